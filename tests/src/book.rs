@@ -1,4 +1,4 @@
-//! The project's documents as tests see them: files, fenced blocks, links, and names of files in the tree.
+//! Parses the project's documents for tests: fenced blocks, links and file names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use xtask::workspace;
 /// A fenced block: ```` ```language argument ````.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// Where it begins, for messages: `docs/testing.md:12`.
+    /// Start of the block, for error messages: `docs/testing.md:12`.
     pub location: String,
     pub language: String,
-    /// What stands behind the language; a path in the guides.
+    /// The text after the language; a path in the guides.
     pub argument: String,
     pub lines: Vec<String>,
 }
@@ -22,7 +22,7 @@ pub struct Document {
     pub text: String,
 }
 
-/// Every document that people read, in the order of their paths.
+/// All user-facing documents, sorted by path.
 pub fn documents() -> Vec<Document> {
     let root = workspace::root();
     let mut paths: Vec<PathBuf> = ["README.md", "CONTRIBUTING.md"].map(PathBuf::from).into();
@@ -90,7 +90,7 @@ impl Document {
 }
 
 impl Block {
-    /// Its lines as the text of a file.
+    /// The block's lines as file content.
     pub fn content(&self) -> String {
         let mut content = self.lines.join("\n");
         content.push('\n');
@@ -105,7 +105,7 @@ pub fn links(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// What stands in `backticks` in a line.
+/// The spans in `backticks` in a line.
 pub fn quoted(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }

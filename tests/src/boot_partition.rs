@@ -1,4 +1,4 @@
-//! The FAT file system in a boot image: finds it, and changes `rayos.cfg` as people's computers do.
+//! Locates the FAT file system in a boot image and edits `rayos.cfg` as a desktop OS would.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ const SECTOR_BYTES: u64 = 512;
 const ENTRY_BYTES: usize = 32;
 const TOOL_WITHIN: Duration = Duration::from_secs(60);
 
-/// Which image of a pair.
+/// Selects the BIOS or the UEFI image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Firmware {
     Bios,
@@ -29,7 +29,7 @@ impl Firmware {
     }
 }
 
-/// Deletes `rayos.cfg` and writes another one, as an editor does that saves under a new name first.
+/// Deletes and recreates `rayos.cfg`, like an editor that saves to a temporary file first.
 pub fn replace_config(image: &Path, firmware: Firmware, text: &str) -> anyhow::Result<()> {
     let new = image.with_extension("cfg");
     fs::write(&new, text)?;
@@ -46,8 +46,8 @@ pub fn delete_config(image: &Path, firmware: Firmware) -> anyhow::Result<()> {
     mtools("mdel", image, firmware, &["::rayos.cfg"])
 }
 
-/// Leaves `rayos.cfg` as Windows and Linux write a new file of this name: a short entry in capitals with a flag that
-/// shows it in small letters, somewhere else in the directory, and no long name.
+/// Rewrites the entry of `rayos.cfg` as Windows and Linux would create it: an upper-case short entry with the
+/// lower-case flags, in another directory slot, and no long name.
 pub fn leave_short_name_only(image: &Path, firmware: Firmware) -> anyhow::Result<()> {
     let mut bytes = fs::read(image)?;
     let root = root_directory(&bytes, firmware)?;
@@ -62,7 +62,7 @@ pub fn leave_short_name_only(image: &Path, firmware: Firmware) -> anyhow::Result
     let mut entry = directory[old..old + ENTRY_BYTES].to_vec();
     entry[12] = 0x18;
     directory[free..free + ENTRY_BYTES].copy_from_slice(&entry);
-    // Its long name is the entry in front of it.
+    // The preceding entry holds the long name.
     directory[old] = 0xe5;
     directory[old - ENTRY_BYTES] = 0xe5;
     Ok(fs::write(image, bytes)?)
@@ -91,7 +91,7 @@ fn partition_start(image: &[u8], firmware: Firmware) -> anyhow::Result<u64> {
     let sector = match firmware {
         // The second entry of the MBR; the first one is the loader's second stage.
         Firmware::Bios => u64::from(read_u32(image, 446 + 16 + 8)?),
-        // The first entry of the GPT, whose place the header in the second sector names.
+        // The first GPT entry, located through the header in the second sector.
         Firmware::Uefi => {
             let entries = read_u64(image, SECTOR_BYTES + 72)?;
             read_u64(image, entries * SECTOR_BYTES + 32)?

@@ -1,4 +1,4 @@
-//! A real browser that looks at a node's dashboard; `tests/browser` drives it.
+//! A real browser for testing a node's dashboard, driven by `tests/browser`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +13,7 @@ use xtask::{process, workspace};
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 const FILES: [&str; 3] = ["package.json", "package-lock.json", "look.mjs"];
 
-/// It ends with its handle.
+/// A browser process, killed on drop.
 pub struct Browser {
     child: Child,
     input: ChildStdin,
@@ -21,7 +21,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Opens the dashboard behind a port of this host.
+    /// Opens the dashboard at a local port.
     pub fn open(port: u16) -> anyhow::Result<Browser> {
         Browser::open_at(&format!("http://127.0.0.1:{port}"))
     }
@@ -50,7 +50,7 @@ impl Browser {
         })
     }
 
-    /// What comes of a command of `look.mjs`, which has deadlines of its own.
+    /// Runs a `look.mjs` command and returns its result. The script has its own timeouts.
     pub fn run(&mut self, command: &str) -> anyhow::Result<String> {
         writeln!(self.input, "{command}")?;
         let mut line = String::new();
@@ -73,7 +73,7 @@ impl Drop for Browser {
     }
 }
 
-/// The script with its packages, in a directory of the build: nothing is installed among the sources.
+/// Installs the script and its packages in the build directory, to keep the source tree clean.
 pub fn install() -> anyhow::Result<PathBuf> {
     let from = workspace::root().join("tests/browser");
     let to = workspace::target().join("browser");

@@ -13,43 +13,43 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use rustix::net::{self, AddressFamily, SocketType};
 
-/// Where a guest on QEMU's own network reaches this host.
+/// This host's address on QEMU's user-mode network.
 const HOST: &str = "10.0.2.2";
 
 #[derive(Default)]
 struct Received {
     requests: usize,
     spans: Vec<Span>,
-    /// Why a request was not as it should be.
+    /// The reason why a request was invalid.
     error: Option<String>,
 }
 
-/// What happens to a request.
+/// The way the collector handles a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Behaviour {
-    /// With the status, and a wait of a second.
+    /// Responds with this status and `Retry-After: 1`.
     Defer(&'static str),
-    /// It takes the spans, after a while.
+    /// Accepts the spans after a delay.
     Delay,
-    /// It has read the request, does not answer, and is not there for a while.
+    /// Reads the request, does not respond, and stops listening for a while.
     Crash,
     Accept,
 }
 
-/// Of the first requests; it takes all others.
+/// Behaviour for the first requests; all later ones are accepted.
 const FAULTS: [Behaviour; 4] = [
     Behaviour::Crash,
     Behaviour::Defer("503 Service Unavailable"),
     Behaviour::Defer("429 Too Many Requests"),
     Behaviour::Delay,
 ];
-/// Attempts that fail for sure: when it is away, more may.
+/// Minimum number of failed attempts; more may fail while the collector is down.
 pub const FAILURES: u64 = 3;
 /// Far below the 15 s after which the kernel sends the spans again.
 const DELAY: Duration = Duration::from_millis(200);
 const DOWNTIME: Duration = Duration::from_secs(2);
 
-/// Takes spans by OTLP/HTTP, once it has been busy, slow and dead.
+/// An OTLP/HTTP collector that is down, busy and slow before it works normally.
 pub struct Collector {
     port: u16,
     received: Arc<Mutex<Received>>,
@@ -57,7 +57,7 @@ pub struct Collector {
 
 impl Collector {
     pub fn start() -> anyhow::Result<Collector> {
-        // A socket that does not listen keeps the port from other tests while the collector is away.
+        // A bound socket that does not listen reserves the port while the collector is down.
         let reserved = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
         net::sockopt::set_socket_reuseaddr(&reserved, true)?;
         net::bind(&reserved, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
@@ -65,7 +65,7 @@ impl Collector {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         let received = Arc::<Mutex<Received>>::default();
         let shared = received.clone();
-        // It ends with the test.
+        // The thread ends with the test.
         thread::spawn(move || {
             let _reserved = reserved;
             let mut listener = Some(listener);
@@ -99,12 +99,12 @@ impl Collector {
         format!("otlp=http://{HOST}:{}", self.port)
     }
 
-    /// Has it been everything that a collector can be?
+    /// Whether all scripted faults have been injected.
     pub fn has_recovered(&self) -> bool {
         self.received.lock().unwrap().requests >= FAULTS.len()
     }
 
-    /// All spans up to now; an error if a request was no valid one.
+    /// All spans received so far; an error if any request was invalid.
     pub fn spans(&self) -> anyhow::Result<Vec<Span>> {
         let received = self.received.lock().unwrap();
         ensure!(received.error.is_none(), "{:?}", received.error);
@@ -165,7 +165,7 @@ fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec
     })
 }
 
-/// Takes messages by UDP.
+/// A syslog server on UDP.
 pub struct SyslogServer(UdpSocket);
 
 /// The parts of a message (RFC 5424, 6).

@@ -1,4 +1,4 @@
-//! What QEMU says that a machine's cores do.
+//! The state of a machine's cores, as reported by QEMU.
 
 use std::time::Duration;
 

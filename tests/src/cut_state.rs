@@ -1,4 +1,4 @@
-//! What a guest finds on its disk, to be compared with what should be there.
+//! Reads a guest's disk contents for comparison with the expected state.
 
 use anyhow::Context;
 use rayos_sim::life::{State, Texts, VOLUME};
@@ -6,7 +6,7 @@ use rayos_sim::life::{State, Texts, VOLUME};
 use crate::lab::guest::Guest;
 use crate::report::Report;
 
-/// Of snapshots only their names are seen.
+/// Reads files, objects and snapshot names, but not snapshot contents.
 pub fn read(guest: &mut Guest) -> anyhow::Result<State> {
     let mut state = State::default();
     for file in names(&guest.ask("ls")?, "files", "name")? {

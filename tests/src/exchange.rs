@@ -1,4 +1,4 @@
-//! The exchange partition of a disk image, as the tools of the host see it.
+//! Access to a disk image's exchange partition with host tools.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use xtask::deadline::Deadline;
 use xtask::process;
 
 const SECTOR_BYTES: u64 = 512;
-/// The first partition of a disk that the kernel has laid out begins here.
+/// Start of the first partition on a disk formatted by the kernel.
 const FIRST_SECTOR: u64 = 2048;
 const CHUNK_BYTES: usize = 1 << 16;
 const TOOL_WITHIN: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ impl Exchange {
         })
     }
 
-    /// Makes a fresh file system, as people do on another machine.
+    /// Creates a new file system with the host's `mkfs.fat`.
     pub fn format(&self, bits: u32, sectors_per_cluster: u32) -> anyhow::Result<()> {
         let arguments = [
             "-F".to_string(),
@@ -64,13 +64,13 @@ impl Exchange {
         run("mkfs.fat", &arguments).map(|_| ())
     }
 
-    /// Copies a file of the host in.
+    /// Copies a host file into the partition.
     pub fn copy_in(&self, file: &Path, path: &str) -> anyhow::Result<()> {
         let (file, path) = (file.display().to_string(), format!("::{path}"));
         self.mtools("mcopy", &[&file, &path]).map(|_| ())
     }
 
-    /// What is in a file.
+    /// Returns the contents of a file.
     pub fn copy_out(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         let copy = self.image.with_extension("copied");
         let (file, path) = (copy.display().to_string(), format!("::{path}"));
@@ -84,12 +84,12 @@ impl Exchange {
         self.mtools("mmd", &[&format!("::{path}")]).map(|_| ())
     }
 
-    /// The listing of a directory, for people.
+    /// A human-readable directory listing.
     pub fn list(&self, path: &str) -> anyhow::Result<String> {
         self.mtools("mdir", &[&format!("::{path}")])
     }
 
-    /// Has a checker look at it that changes nothing and has to find nothing.
+    /// Runs a read-only `fsck.fat`, which must find no errors.
     pub fn check(&self) -> anyhow::Result<()> {
         let part = self.image.with_extension("part");
         let (image, copy) = (File::open(&self.image)?, File::create(&part)?);
@@ -111,7 +111,7 @@ impl Exchange {
         output.map(|_| ())
     }
 
-    /// Has two programs look at the table that know disks of other systems; neither changes anything.
+    /// Verifies the partition table with `sfdisk` and `sgdisk`, read-only.
     pub fn check_table(&self) -> anyhow::Result<()> {
         for (program, verdict) in [
             ("sfdisk", "No errors detected"),
@@ -139,7 +139,7 @@ fn run(program: &str, arguments: &[String]) -> anyhow::Result<String> {
     let path = process::find_program(program)
         .with_context(|| format!("{program} is not installed; `cargo xtask doctor` installs it"))?;
     let mut command = Command::new(path);
-    // Images of any size are taken for what they are.
+    // Accept images of any size.
     command
         .args(arguments)
         .env("MTOOLS_SKIP_CHECK", "1")

@@ -1,4 +1,4 @@
-//! The short form of a test, for every day, and the long one; what a short form leaves out is said.
+//! The short (default) and long forms of tests. A short form reports the cases it skips.
 
 use std::fs::File;
 use std::io::Write;
@@ -10,7 +10,7 @@ pub fn is_long() -> bool {
     std::env::var_os(LONG_VARIABLE).is_some()
 }
 
-/// Records what the running test leaves out, and why; `cargo xtask test` names the file at its end.
+/// Records what the running test skips and why; `cargo xtask test` prints the log's path when it finishes.
 pub fn record_skipped(what_and_why: &str) {
     let thread = std::thread::current();
     let line = format!("{}: {what_and_why}\n", thread.name().unwrap_or("a test"));
@@ -25,7 +25,7 @@ pub fn record_skipped(what_and_why: &str) {
     .expect("cannot record a skipped case");
 }
 
-/// The long form's cases in a long run; else the short form's, and the word that the rest was left out.
+/// Returns the long form's cases in a long run; otherwise the short form's, recording the rest as skipped.
 pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
     if is_long() {
         return long();

@@ -1,4 +1,4 @@
-//! What the tests that boot the kernel share.
+//! Shared helpers for the tests that boot the kernel.
 
 pub mod book;
 pub mod boot_partition;

@@ -1,4 +1,4 @@
-//! A panic's report, taken apart into what a person looks for in it.
+//! Parses a kernel panic report.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use xtask::session::{Failure, Session};
 use xtask::workspace;
 
-/// The kernel's own code, as its symbols name it.
+/// Path prefix of kernel sources in the symbol table.
 const KERNEL_SOURCES: &str = "crates/";
 
 /// A line of the backtrace.
@@ -95,12 +95,12 @@ impl PanicReport {
         u64::from_str_radix(value, 16).with_context(|| format!("{name} is {value}"))
     }
 
-    /// How many events the tail of the trace ring has.
+    /// Number of events in the report's trace section.
     pub fn trace_events(&self) -> anyhow::Result<usize> {
         Ok(self.section("trace:")?.len())
     }
 
-    /// Whether the kernel says that it halts, or that it reboots.
+    /// The last line, which says whether the kernel halts or reboots.
     pub fn end(&self) -> Option<&str> {
         self.text.lines().last()
     }

@@ -1,4 +1,4 @@
-//! Waits for what nothing announces: looks, sleeps a little, looks again, until a deadline.
+//! Polls a condition with back-off until a deadline.
 //!
 //! The only place where a test sleeps.
 
@@ -10,7 +10,7 @@ use xtask::deadline::Deadline;
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// What `look` finds, as soon as it finds something. An error of `look` ends the wait.
+/// Calls `probe` until it returns a value or an error.
 pub fn until<T>(
     what: &str,
     within: Duration,
@@ -19,7 +19,7 @@ pub fn until<T>(
     let deadline = Deadline::after(within);
     let mut pause = PAUSE_MIN;
     loop {
-        // Asked before the look, so that there is a look after the time is over: a slow one is not held against it.
+        // Checked before probing, so one probe always starts after the deadline and a slow probe causes no timeout.
         let is_over = deadline.is_over();
         if let Some(found) = probe()? {
             return Ok(found);

@@ -17,7 +17,7 @@ use crate::poll;
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// It ends with its handle.
+/// A Prometheus process, killed on drop.
 pub struct Prometheus {
     child: Child,
     port: u16,
@@ -46,7 +46,7 @@ impl Prometheus {
             scratch.path().join("rules.yml"),
             format!("groups: [{{name: rayos, rules: [{{alert: fault, expr: '{alert}'}}]}}]\n"),
         )?;
-        // Free a moment ago; another program that takes it now makes Prometheus end, which is seen.
+        // If another program takes the port in the meantime, Prometheus exits and the test fails.
         let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
         let program = process::find_program("prometheus").context("no Prometheus")?;
         let child = process::dying_with_parent(&program)
@@ -81,7 +81,7 @@ impl Prometheus {
         Ok(answer["data"].clone())
     }
 
-    /// The value of an expression for each series; it has no blanks.
+    /// Evaluates `expression`, which must contain no spaces; returns one value per series.
     pub fn query(&self, expression: &str) -> anyhow::Result<Vec<f64>> {
         let data = self.get(&format!("/api/v1/query?query={expression}"))?;
         let series = data["result"].as_array().context("no result")?;
@@ -90,20 +90,20 @@ impl Prometheus {
         values.collect()
     }
 
-    /// Has each target been scraped so often without a fault?
+    /// Whether each target has been scraped successfully at least `times` times.
     pub fn has_scraped(&self, targets: usize, times: f64) -> anyhow::Result<bool> {
         let scrapes = self.query("sum_over_time(up[1h])")?;
         Ok(scrapes.len() == targets && scrapes.iter().all(|count| *count >= times))
     }
 
-    /// Does the alert fire?
+    /// Whether the alert is firing.
     pub fn is_firing(&self) -> anyhow::Result<bool> {
         let alerts = self.get("/api/v1/alerts")?;
         let alerts = alerts["alerts"].as_array().context("no alerts")?;
         Ok(alerts.iter().any(|alert| alert["state"] == "firing"))
     }
 
-    /// What it could not read, or did not like, in its own words.
+    /// Scrape errors, and the warnings and errors in Prometheus's log.
     pub fn complaints(&self) -> anyhow::Result<Vec<String>> {
         let targets = self.get("/api/v1/targets")?;
         let targets = targets["activeTargets"].as_array().context("no targets")?;
@@ -132,14 +132,14 @@ pub struct WebhookReceiver {
 }
 
 impl WebhookReceiver {
-    /// Takes everything until the handle and its clients have gone.
+    /// Starts receiving webhooks on a background thread.
     pub fn listen() -> anyhow::Result<WebhookReceiver> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let port = listener.local_addr()?.port();
         let (sender, posted) = channel();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // Whoever sends nonsense is not heard, and the test misses it.
+                // A malformed alert is dropped, so the test times out waiting for it.
                 let is_accepted = receive(&stream).is_ok_and(|alert| sender.send(alert).is_ok());
                 let status = if is_accepted {
                     "200 OK"

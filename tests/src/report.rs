@@ -1,4 +1,4 @@
-//! A command's answer as JSON, taken apart into the blocks that outside programs rely on.
+//! Parses a command's JSON output into the blocks that external programs rely on.
 
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value};
@@ -10,19 +10,19 @@ pub fn boot(shape: &Shape) -> anyhow::Result<Session> {
     Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
 }
 
-/// The document of one command.
+/// The JSON output of one command.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub command: String,
     blocks: Vec<Value>,
 }
 
-/// What stays the same whatever was measured.
+/// The structure of a block, without its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outline {
     pub kind: String,
     pub title: String,
-    /// Keys of fields or columns of a table, with the units at their ends.
+    /// Field keys or column names, including their unit suffixes.
     pub names: Vec<String>,
 }
 
@@ -105,7 +105,7 @@ impl Report {
     }
 }
 
-/// One document, which is one line.
+/// Parses a JSON document that must be a single line.
 pub fn parse_line(text: &str) -> anyhow::Result<Value> {
     let line = text.strip_suffix('\n').unwrap_or(text);
     ensure!(!line.contains('\n'), "more than one line: {text}");

@@ -1,4 +1,4 @@
-//! A scenario's target that is a real kernel.
+//! Runs scenarios against a real kernel.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use xtask::session::Session;
 use crate::poll;
 use crate::report;
 
-/// What a span may take longer than it says: the machine's clock is its own, and the host may be busy.
+/// Extra time allowed for a wait: the machine has its own clock, and the host may be busy.
 const SPAN_GRACE: Duration = Duration::from_secs(60);
 
 /// A kernel in QEMU with a framed shell.
@@ -20,7 +20,7 @@ pub struct MachineTarget {
 }
 
 impl MachineTarget {
-    /// Boots a machine as the scenario wants it.
+    /// Boots a machine with the scenario's command line.
     pub fn for_scenario(scenario: &Scenario) -> anyhow::Result<Self> {
         let mut shape = Shape::new(Boot::Pvh).setting("shell=framed");
         if !scenario.command_line.is_empty() {
@@ -42,7 +42,7 @@ impl MachineTarget {
         uptime.with_context(|| format!("no uptime in {document}"))
     }
 
-    /// Lets the machine's own clock go on; it cannot be made to go faster.
+    /// Waits for the machine's clock to advance by `span`; it cannot be fast-forwarded.
     fn wait(&mut self, span: Duration) -> anyhow::Result<()> {
         let span_ns = u64::try_from(span.as_nanos())?;
         let end_ns = self.uptime_ns()?.saturating_add(span_ns);

@@ -1,4 +1,4 @@
-//! Reads the text off a screendump, as a person would: by the shapes of the letters.
+//! Reads text from a screendump by matching glyph shapes.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -12,7 +12,7 @@ use xtask::workspace;
 
 use crate::poll;
 
-/// Darker letters than this on their ground are not letters.
+/// A cell with less contrast than this is blank.
 const CONTRAST_MIN: u8 = 40;
 /// The mean squared difference of a pixel's coverage beyond which no letter is recognised.
 const DIFFERENCE_MAX: u32 = 2500;
@@ -25,7 +25,7 @@ pub struct Picture {
 }
 
 impl Picture {
-    /// Reads a picture in the format PPM, with three bytes a pixel.
+    /// Parses a PPM image with three bytes per pixel.
     pub fn parse(bytes: &[u8]) -> anyhow::Result<Picture> {
         let mut rest = bytes;
         let mut word = || {
@@ -39,7 +39,7 @@ impl Picture {
         if header[0] != "P6" || header[3] != "255" || rest.len() < width * height * 3 {
             bail!("the screendump is no PPM picture of {width}x{height}");
         }
-        // The brightest part counts, so that a red letter is as much a letter as a white one.
+        // Use the brightest channel, so that red text is as legible as white.
         let grey = |pixel: &[u8]| pixel.iter().copied().max().unwrap_or_default();
         Ok(Picture {
             width,
@@ -47,7 +47,7 @@ impl Picture {
         })
     }
 
-    /// The text, line by line without the blanks at its end.
+    /// The text on the screen, with trailing spaces trimmed from each line.
     pub fn text(&self) -> String {
         let readings = [
             RasterHeight::Size16,
@@ -55,14 +55,14 @@ impl Picture {
             RasterHeight::Size24,
         ]
         .map(|size| self.read(size));
-        // In a wrong size, almost nothing looks like a letter.
+        // With the wrong font size, almost no glyph matches.
         let best = readings
             .into_iter()
             .max_by_key(|text| text.chars().filter(char::is_ascii_graphic).count());
         best.unwrap_or_default()
     }
 
-    /// The text in letters of this size, in a grid that begins a letter's width from the left and from the top.
+    /// Reads the text at this font size. The left and top margins are one glyph width.
     fn read(&self, size: RasterHeight) -> String {
         let cell_width = get_raster_width(FontWeight::Regular, size);
         let cell_height = size.val();
@@ -182,7 +182,7 @@ pub fn type_line(machine: &mut Machine, line: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// Paints as a screen would: blue letters on a dark ground.
+    /// Renders blue text on a dark background.
     fn paint(lines: &[&str], size: RasterHeight, width: usize, height: usize) -> Vec<u8> {
         let mut pixels = vec![[10, 12, 14]; width * height];
         let cell_width = get_raster_width(FontWeight::Regular, size);

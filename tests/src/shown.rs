@@ -1,9 +1,9 @@
-//! What a page shows of a session, as the pattern that a real session is compared with.
+//! Turns a session transcript from the documentation into patterns that a real session must match.
 //!
-//! Pages show real values. In a comparison a number stands for any number, a time for any time, a size for any size;
-//! a line of three dots stands for any lines. What remains are the words, the rows and their order.
+//! The documentation shows real values, but a number matches any number, a time any time, and a size any size; a `...`
+//! line matches any lines. Only the words, the rows and their order are compared.
 
-/// The lines of an answer as a page shows them, with the placeholders of scenarios in them.
+/// Replaces the values in documented output with scenario placeholders.
 pub fn patterns(lines: &[String]) -> Vec<String> {
     lines.iter().map(|line| pattern(line)).collect()
 }

@@ -1,4 +1,4 @@
-//! Kernels with one byte changed, where nothing ever looks, so that they run like the built one.
+//! Kernels with one harmless byte changed, so that they still run like the original.
 
 use std::fs;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-/// What the linker puts between functions.
+/// The linker's padding between functions (`int3`).
 const TRAP: u8 = 0xcc;
 const TRAPS: usize = 8;
 const HELP: &[u8] = b"show the state of the system, missing devices and full tables";
@@ -15,9 +15,9 @@ const HELP: &[u8] = b"show the state of the system, missing devices and full tab
 pub enum KernelSection {
     /// Between two functions.
     Text,
-    /// A letter of the help.
+    /// A letter of a help text.
     ReadOnlyData,
-    /// The column of a place of the source, which only a panic there would tell.
+    /// The column of a source location, which only a panic at that location would print.
     Data,
 }
 
@@ -53,7 +53,7 @@ fn position(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     windows.position(|window| window == wanted)
 }
 
-/// Where the column of a place of the source stands: address and length of a file's name, line, column.
+/// Finds the column field of a `Location`, whose layout is: file name address and length, line, column.
 fn column(bytes: &[u8], segments: &[Segment], inside: &[u8]) -> Option<usize> {
     const LOCATION: usize = 24;
     const COLUMN: usize = 20;
@@ -106,7 +106,7 @@ fn segments(bytes: &[u8]) -> anyhow::Result<Vec<Segment>> {
     Ok(segments)
 }
 
-/// Low byte first.
+/// Reads a little-endian integer of `count` bytes.
 fn number(bytes: &[u8], at: usize, count: usize) -> Option<u64> {
     let field = bytes.get(at..at + count)?;
     let digits = field.iter().rev();

@@ -20,7 +20,7 @@ pub fn call(arguments: &[&str], input: &str, within: Duration) -> anyhow::Result
         .with_context(|| format!("xtask {arguments:?}"))
 }
 
-/// The program beside the test binaries.
+/// Path of the `xtask` binary, next to the test binaries.
 ///
 /// `cargo xtask test` has built it. Plain `cargo test` has not, so there it is built if it is missing or stale.
 pub fn path() -> anyhow::Result<&'static Path> {
@@ -59,13 +59,13 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-/// When a file was last changed; what is not there was never.
+/// A file's modification time; the Unix epoch if the file is missing.
 fn modified(path: &Path) -> SystemTime {
     let modified = std::fs::metadata(path).and_then(|data| data.modified());
     modified.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// When a file below this directory was last changed.
+/// The latest modification time below this directory.
 fn newest(directory: &Path) -> SystemTime {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let times = entries.map(|entry| {

@@ -1,4 +1,4 @@
-//! Real hardware signals are noticed, and strategies have their effect in a real kernel.
+//! A real kernel detects hardware faults, and its recovery strategies take effect.
 
 use anyhow::{Result, ensure};
 use rayos_tests::lab::containers::{Node, WITHIN};
@@ -38,7 +38,7 @@ fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
     node.guest.ask("recover undo")?;
     ensure!(node.cell("spin", "state")? == "running");
     node.guest.ask("recover run restart-container spin")?;
-    // It leaves the heap larger than it need be, for a second.
+    // The benchmark leaves the heap oversized for a second.
     node.guest.ask("mem bench 64")?;
     let (has_gained, output) = node.guest.attempt("recover run defragment")?;
     ensure!(

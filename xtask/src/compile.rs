@@ -78,7 +78,7 @@ fn host_build(profile: &str) -> Command {
     cargo
 }
 
-/// Builds the compiler if its sources have changed; answers where to find it.
+/// Builds the compiler if its sources have changed; returns the target directory.
 fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
     let _lock = workspace::lock("compiler")?;
     let target = workspace::target().join("compiler");
@@ -116,7 +116,7 @@ fn compile(
     })
 }
 
-/// With which a node is booted to trust this code.
+/// The boot setting that makes a node trust this code.
 pub fn setting(name: &str, code: &[u8]) -> String {
     let digest = Sha256::digest(code);
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();

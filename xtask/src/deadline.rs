@@ -2,21 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-/// When a wait ends, carried through every step of the wait so that the steps together keep it.
+/// A time limit shared by all steps of a wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline(Instant);
 
 impl Deadline {
     pub fn after(duration: Duration) -> Self {
         let now = Instant::now();
-        // A duration that does not fit the clock is as good as a year.
+        // On overflow, use one year.
         Deadline(
             now.checked_add(duration)
                 .unwrap_or(now + Duration::from_secs(365 * 24 * 3600)),
         )
     }
 
-    /// What is left, or `None` when the time is over. Never zero, because a zero time-out means "for ever" to a socket.
+    /// The time left, or `None` once expired. Never zero, which a socket treats as no timeout.
     pub fn remaining(self) -> Option<Duration> {
         self.0
             .checked_duration_since(Instant::now())

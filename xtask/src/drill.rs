@@ -21,7 +21,7 @@ use crate::{delegate, workspace};
 const WEIGHTS: &str = "crates/kernel/src/foresight/health/weights.rs";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// In which the injected leak takes all memory.
+/// Time for the injected leak to exhaust memory.
 const LEAK_SECONDS: u64 = 120;
 
 /// Inject failures and attacks, and measure how well they are noticed and averted
@@ -75,7 +75,7 @@ pub fn train() -> anyhow::Result<ExitCode> {
     )
 }
 
-/// A real kernel with an NVMe disk. What it does not notice or cannot do is an error.
+/// A drill on a real kernel with an NVMe disk. An undetected fault or failed recovery is an error.
 pub struct MachineDrill {
     session: Session,
     table: Table,
@@ -105,7 +105,7 @@ impl MachineDrill {
         })
     }
 
-    /// The first block of the answer.
+    /// Runs a command and returns the first block of its report.
     fn ask(&mut self, line: &str) -> anyhow::Result<Value> {
         let answer = self.session.run_within(line, TIMEOUT)?;
         ensure!(answer.ok, "{line}: {}", answer.output);

@@ -88,7 +88,7 @@ fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<Pat
     })
 }
 
-/// Runs a tool; its failure is an error with what it has said.
+/// Runs a tool; on failure, the error includes its stderr.
 pub fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let shown = process::format_command(command.get_program(), command.get_args());
     let said = process::output(command, Deadline::after(TIMEOUT)).context(shown.clone())?;

@@ -54,7 +54,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(outcome.into())
 }
 
-/// Opens the ports that lead to the machine. Only who asks is told: the answers alone are printed.
+/// Opens the port forwards, and lists them only in verbose mode.
 fn open_ports(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow::Result<()> {
     let Some(machine) = session.machine() else {
         return Ok(());
@@ -80,7 +80,7 @@ fn run_all(
     let mut outcome = Outcome::Success;
     for command in commands {
         let answer = session.run_within(command, left())?;
-        // A reader that went away has heard what it wanted; the verdict still counts.
+        // Ignore a closed stdout; the command's status still counts.
         let mut stdout = std::io::stdout().lock();
         let _ = stdout
             .write_all(answer.output.as_bytes())
@@ -92,7 +92,7 @@ fn run_all(
     wait_until_done(session, commands, left()).map(|()| outcome)
 }
 
-/// Waits until the kernel is done with the last command: one that breaks it answers first and breaks then.
+/// Waits until the last command has fully finished, since the kernel may crash after replying.
 fn wait_until_done(
     session: &mut Session,
     commands: &[String],
@@ -106,7 +106,7 @@ fn wait_until_done(
     }
 }
 
-/// Whether a line asks for the end, so that the end is no failure.
+/// Whether a line requests a shutdown, which is then not a failure.
 fn ends_the_machine(line: &str) -> bool {
     line.split(|c: char| c.is_whitespace() || c == ';')
         .any(|word| word == "poweroff" || word == "reboot")

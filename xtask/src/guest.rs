@@ -159,7 +159,7 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
         .join("release/rayos-guest"))
 }
 
-/// Makes a node's disk with the files of `directory`, and with what these commands leave on it.
+/// Creates a node's disk with the guest files in `directory`, then runs `commands` on it.
 pub fn make_disk(
     (image, bytes): (&Path, u64),
     directory: &Path,
@@ -169,7 +169,7 @@ pub fn make_disk(
     File::create(image)?.set_len(bytes)?;
     let mut shape = Shape::new(Boot::Pvh)
         .cores(1)
-        // A machine outside of a cluster would found a store of its own on the disk.
+        // A standalone machine would bootstrap its own store on the disk.
         .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
         .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
         .virtio(Device::new("disk0", Role::Disk(image.into())));

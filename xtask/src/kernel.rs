@@ -79,7 +79,7 @@ impl Build {
             .join("rayos")
     }
 
-    /// What the executable was built from.
+    /// The file that records the build's inputs.
     fn stamp(self) -> PathBuf {
         workspace::cache().join(format!("kernel-{}.stamp", self.name()))
     }
@@ -107,7 +107,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// The path of a kernel that is up to date: the one that `RAYOS_KERNEL` names, else the one built from this checkout.
 ///
-/// The first call of a process builds when something changed; later calls only answer.
+/// Only the first call in a process rebuilds.
 pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
     static BUILT: Mutex<Vec<Build>> = Mutex::new(Vec::new());
     if let Some(path) = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from) {
@@ -120,7 +120,7 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
         }
         return Ok(path);
     }
-    // A panic elsewhere while this was held leaves the list as it was, and the list alone is what is guarded.
+    // A panic cannot leave the list inconsistent, so poisoning is ignored.
     let mut built = BUILT
         .lock()
         .unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -132,7 +132,7 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
 }
 
 fn build_when_stale(build: Build) -> anyhow::Result<()> {
-    // Two processes must not fill the same file: the later one waits, and then finds it up to date.
+    // Serialises builds across processes; the later one finds the kernel up to date.
     let _lock = workspace::lock("kernel")?;
 
     // Taken before the build, so that a source that changes meanwhile is seen to differ the next time.
@@ -156,7 +156,7 @@ fn is_stamped(build: Build, sources: &str) -> bool {
     fs::read_to_string(build.stamp()).is_ok_and(|stamp| stamp == stamped(build, sources))
 }
 
-/// What the stamp says of a kernel built from these sources: the checkout, the sources, the executable.
+/// The stamp's contents: the checkout path and the fingerprints of sources and executable.
 fn stamped(build: Build, sources: &str) -> String {
     let root = workspace::root();
     let kernel = fingerprint(&build.elf());
@@ -168,14 +168,14 @@ fn is_of_checkout(stamp: &str, root: &Path) -> bool {
     stamp.lines().next() == Some(&root.display().to_string())
 }
 
-/// Compiles the kernel. What cargo keeps of the last build is used only if that was a build of this checkout: cargo
-/// compares times, and those of a copy say nothing about which source is in it.
+/// Compiles the kernel. Cargo's cache is reused only if it comes from this checkout, because cargo compares
+/// modification times, which are meaningless in a copy.
 fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     let toolchain = match toolchain::search() {
         Search::Found(toolchain) => toolchain,
         Search::LinkerMissing(_) | Search::CoreMissing => {
             doctor::require(&[Purpose::Build])?;
-            // It came between the two looks; the next build finds it.
+            // The toolchain appeared between the two checks; the next build finds it.
             bail!(Unusable("the toolchain has changed; try again".to_string()))
         }
     };

@@ -6,19 +6,19 @@ use object::read::elf::{ElfFile64, FileHeader, ProgramHeader};
 use object::{Endianness, ReadRef};
 use sha2::{Digest, Sha256};
 
-/// A digest, and of how many bytes it is.
+/// A digest and the number of bytes it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
     pub digest: [u8; 32],
     pub bytes: u64,
 }
 
-/// Digests over what the file holds of the loaded segments, in the order of their addresses.
+/// Digests of the file contents of the loadable segments, in address order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KernelDigests {
-    /// Of those that cannot be written.
+    /// Read-only segments.
     pub code: Measured,
-    /// Of those that can.
+    /// Writable segments.
     pub data: Measured,
 }
 
@@ -121,7 +121,7 @@ mod tests {
         for at in 0..whole.len() {
             let mut spoiled = whole.clone();
             spoiled[at] ^= 0xff;
-            // Some bytes mean nothing; whatever they are, there is an answer.
+            // Some bytes are irrelevant, so only check that nothing panics.
             let _ = of(&spoiled);
         }
     }

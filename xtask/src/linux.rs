@@ -36,7 +36,7 @@ pub const NETWORK_MODULES: &[&str] = &[
     "virtio_net",
 ];
 
-/// The same for a virtual machine of RayOS, whose devices have their registers in memory.
+/// Drivers for a RayOS guest, which has MMIO devices.
 pub const GUEST_MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
@@ -52,7 +52,7 @@ pub const GUEST_MODULES: &[&str] = &[
     "evdev",
 ];
 
-/// The same for a host of virtual machines.
+/// Drivers for a KVM host.
 pub const KVM_MODULES: &[&str] = &[
     "irqbypass",
     "kvm",
@@ -77,7 +77,7 @@ pub const GRAPHICS_MODULES: &[&str] = &[
     "virtio_input",
 ];
 
-/// The same for a virtio disk.
+/// Drivers for a virtio disk.
 pub const DISK_MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
@@ -99,7 +99,7 @@ fn has_hardware() -> bool {
     Model::chosen_disk().or(Model::chosen_card()).is_some()
 }
 
-/// These drivers of virtio devices, and those of the hardware that takes their place.
+/// The given virtio drivers, plus those of any hardware selected instead.
 pub fn with_hardware(virtio: &[&'static str]) -> Vec<&'static str> {
     let others = HARDWARE_MODULES.split(' ').filter(|_| has_hardware());
     virtio.iter().copied().chain(others).collect()
@@ -121,14 +121,14 @@ pub const FLOWTABLE_MODULES: &[&str] = &[
     "nft_flow_offload",
 ];
 
-/// What the guest's first process says on the serial line.
+/// Printed on the serial line by the guest's init.
 pub const MARKER: &str = "first process runs";
 
-/// The first process: a shell that says so and then waits to be ended.
+/// Init script: prints the marker and sleeps.
 const INIT: &str =
     "#!/bin/busybox sh\necho 'first process runs'\nexec /bin/busybox sleep 1000000\n";
 
-/// Everything that boots.
+/// The files needed to boot Linux.
 #[derive(Clone, Debug)]
 pub struct Guest {
     pub version: String,
@@ -173,7 +173,7 @@ pub fn write_program(path: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts a file of the host at the same place below this root.
+/// Copies a host file to the same path below `root`.
 pub fn copy_file(root: &Path, from: &Path) -> anyhow::Result<()> {
     let to = root.join(from.strip_prefix("/").unwrap_or(from));
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -181,7 +181,7 @@ pub fn copy_file(root: &Path, from: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A program of the host with the libraries that it is linked with.
+/// Copies a host program and its shared libraries below `root`.
 pub fn copy_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
     let output = process::output(
         Command::new("ldd").arg(program),
@@ -199,7 +199,7 @@ pub fn copy_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
     libraries.try_for_each(|library| copy_file(root, Path::new(library)))
 }
 
-/// Drivers, as `/modules/NAME.ko`.
+/// Copies kernel modules to `/modules/NAME.ko`.
 pub fn copy_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
     fs::create_dir_all(root.join("modules"))?;
     for name in names {
@@ -210,7 +210,7 @@ pub fn copy_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Resul
     Ok(())
 }
 
-/// The line of a script that loads them.
+/// A shell line that loads the modules.
 pub fn load_modules(names: &[&str]) -> String {
     format!(
         "for module in {}; do {BUSYBOX} insmod /modules/$module.ko; done",
@@ -254,7 +254,7 @@ pub fn kernel_version() -> Option<String> {
     has_all.then_some(version)
 }
 
-/// Where a driver is kept.
+/// The path of a cached kernel module.
 pub fn module(version: &str, name: &str) -> PathBuf {
     directory().join(format!("modules-{version}/{name}.ko"))
 }
@@ -414,7 +414,7 @@ fn find_below(directory: &Path, name: &str) -> Option<PathBuf> {
     })
 }
 
-/// The package with the kernel itself, which the package for "the newest" depends on.
+/// Resolves a kernel metapackage to the package containing the kernel.
 fn newest_package(packages: &[&str]) -> anyhow::Result<String> {
     for name in packages {
         let mut command = Command::new("apt-cache");

@@ -1,7 +1,7 @@
 //! `migratable`: prepares a WebAssembly program so that nodes can save it while it runs.
 //!
 //! Binaryen's Asyncify lets it unwind its stack at each system call. Its globals are exported under the names that
-//! `workloads/containers/migration/transit.rs` of the kernel looks for.
+//! `crates/wasi/src/transit.rs` of the kernel looks for.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::outcome::Outcome;
 use crate::process;
 use crate::workspace::Scratch;
 
-/// What compilers use by default. Stripped programs do not say so themselves.
+/// Features that compilers enable by default; stripped programs do not declare them.
 const FEATURES: [&str; 7] = [
     "bulk-memory",
     "multivalue",

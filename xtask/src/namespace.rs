@@ -1,7 +1,7 @@
-//! A private network namespace, which ends with its handle.
+//! A private network namespace, removed on drop.
 //!
-//! A process holds it and nothing else does: no name below `/run/netns`, nothing to clean up. When this process ends,
-//! however it ends, the holder's input closes and the kernel takes the namespace away with everything in it.
+//! Only a holder process refers to it, so there is no name in `/run/netns` to clean up. When this process exits for any
+//! reason, the holder's stdin closes and the kernel removes the namespace.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is to be done where none can be made.
+/// Advice for when no namespace can be created.
 const REMEDY: &str = "run `cargo xtask test` as root, or where user namespaces are allowed, on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A new one with nothing but a loopback interface that is up.
+    /// Creates a namespace with only the loopback interface, which is up.
     pub fn new() -> anyhow::Result<Namespace> {
         make().map_err(|error| {
             anyhow::Error::from(Unusable(format!(
@@ -40,7 +40,7 @@ impl Namespace {
         })
     }
 
-    /// The file that names it.
+    /// The namespace's file in `/proc`.
     pub fn file(&self) -> &Path {
         &self.file
     }
@@ -53,12 +53,12 @@ impl Namespace {
         Ok(process::dying_in_namespace(&path, &self.file))
     }
 
-    /// Runs `ip` inside with these words.
+    /// Runs `ip` in the namespace.
     pub fn ip(&self, arguments: &str) -> anyhow::Result<String> {
         self.output("ip", arguments.split_whitespace())
     }
 
-    /// Runs a program that ends quickly, and returns what it says.
+    /// Runs a short-lived program and returns its stdout.
     pub fn output<S: AsRef<OsStr>>(
         &self,
         program: &str,
@@ -83,7 +83,7 @@ impl Namespace {
         self.add_tap_with(name, "")
     }
 
-    /// With further words of `ip tuntap add`, such as `multi_queue`.
+    /// Like `add_tap`, with extra `ip tuntap add` flags such as `multi_queue`.
     pub fn add_tap_with(&self, name: &str, flags: &str) -> anyhow::Result<()> {
         self.ip(format!("tuntap add dev {name} mode tap vnet_hdr {flags}").trim_end())
             .map_err(|error| anyhow::Error::from(Unusable(format!("{error:#}; {REMEDY}"))))?;
@@ -96,7 +96,7 @@ impl Namespace {
         to.ip(&format!("link set {name} up")).map(|_| ())
     }
 
-    /// Does this work inside. Sockets that it makes stay inside wherever they are used later.
+    /// Runs `work` in the namespace. Sockets it creates stay there, wherever they are used later.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
         let file = File::open(&self.file).context("the network namespace is gone")?;
         std::thread::scope(|scope| {
@@ -189,7 +189,7 @@ impl Namespace {
             if deadline.is_over() {
                 bail!("unshare makes none in time");
             }
-            // Nothing announces it.
+            // There is no notification, so poll.
             std::thread::sleep(POLL_INTERVAL);
         }
     }

@@ -22,7 +22,7 @@ impl From<Outcome> for ExitCode {
     }
 }
 
-/// An error after which there is nothing to try before the user changes something.
+/// An error that the user must fix before retrying.
 #[derive(Debug)]
 pub struct Unusable(pub String);
 

@@ -14,25 +14,25 @@ use anyhow::{Context, bail};
 use crate::deadline::Deadline;
 
 const POLL_MAX: Duration = Duration::from_millis(20);
-/// What every pipe holds (POSIX asks for 512, Linux gives a page at least).
+/// Minimum pipe capacity (POSIX requires 512 bytes, Linux gives at least a page).
 const PIPE_BYTES: usize = 4096;
 
-/// What a short command said.
+/// The status and output of a finished command.
 #[derive(Debug)]
 pub struct CommandOutput {
     pub success: bool,
-    /// Unknown when a signal ended it.
+    /// `None` if killed by a signal.
     pub exit_code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
 
-/// Runs a command that answers quickly and collects what it says; kills it when the deadline is over.
+/// Runs a short command and captures its output; kills it at the deadline.
 pub fn output(command: &mut Command, deadline: Deadline) -> anyhow::Result<CommandOutput> {
     output_with_input(command, &[], deadline)
 }
 
-/// The same with something to read: no more than a pipe takes at once, since nobody waits for it to be read.
+/// Like `output`, with data on stdin. The data must fit in a pipe, so that writing never blocks.
 pub fn output_with_input(
     command: &mut Command,
     input: &[u8],
@@ -50,7 +50,7 @@ pub fn output_with_input(
         .spawn()
         .with_context(|| format!("cannot start {name}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Who has ended before it was written does not want it.
+        // The child may exit without reading its input.
         let _ = stdin.write_all(input);
     }
     let stdout = collect(child.stdout.take());
@@ -71,7 +71,7 @@ pub fn output_with_input(
     })
 }
 
-/// Runs a command whose output belongs to the user; kills it when the deadline is over.
+/// Runs a command with inherited output; kills it at the deadline.
 pub fn run(command: &mut Command, deadline: Deadline) -> anyhow::Result<ExitStatus> {
     let name = name_of(command);
     let mut child = command
@@ -89,7 +89,7 @@ pub fn run(command: &mut Command, deadline: Deadline) -> anyhow::Result<ExitStat
 
 /// Waits for a child until the deadline; `None` when it still runs then.
 pub fn wait(child: &mut Child, deadline: Deadline) -> io::Result<Option<ExitStatus>> {
-    // There is no wait with a deadline for a child, so it is asked at growing intervals.
+    // std has no timed wait, so poll with backoff.
     let mut interval = Duration::from_millis(1);
     loop {
         if let Some(status) = child.try_wait()? {
@@ -103,7 +103,7 @@ pub fn wait(child: &mut Child, deadline: Deadline) -> io::Result<Option<ExitStat
     }
 }
 
-/// Kills a child and takes its status, so that no zombie stays.
+/// Kills and reaps a child.
 pub fn stop(child: &mut Child) {
     // Both fail only when the child is gone already.
     let _ = child.kill();
@@ -186,7 +186,7 @@ pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
         let (requests, inbox) = channel::<SpawnRequest>();
         std::thread::spawn(move || {
             for (mut command, reply) in inbox {
-                // Who ordered and no longer listens gets no child: it is killed at once instead of leaked.
+                // If the caller is gone, kill the child rather than leak it.
                 if let Err(undelivered) = reply.send(command.spawn())
                     && let Ok(mut child) = undelivered.0
                 {
@@ -250,7 +250,7 @@ fn collect(pipe: Option<impl Read + Send + 'static>) -> std::thread::JoinHandle<
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
         if let Some(mut pipe) = pipe {
-            // A pipe that breaks leaves what came before; the exit status tells the rest.
+            // On a read error, return the partial output; the exit status reports the failure.
             let _ = pipe.read_to_end(&mut bytes);
         }
         bytes

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::thread::JoinHandle;
 
-/// Gives these bytes to the first who asks; the port, and the thread that does it.
+/// Serves `bytes` to the first client. Returns the port and the server thread.
 pub fn serve_once(bytes: Vec<u8>) -> anyhow::Result<(u16, JoinHandle<()>)> {
     serve_once_at(Ipv4Addr::LOCALHOST, bytes)
 }
@@ -20,7 +20,7 @@ pub fn serve_once_at(address: Ipv4Addr, bytes: Vec<u8>) -> anyhow::Result<(u16, 
         let mut request = [0; 4096];
         let _ = stream.read(&mut request);
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", bytes.len());
-        // Whoever hangs up early has its own reasons, and says them.
+        // A client that disconnects early reports its own error.
         let _ = stream.write_all(head.as_bytes());
         let _ = stream.write_all(&bytes);
     });

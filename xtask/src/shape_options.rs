@@ -74,7 +74,7 @@ pub struct ShapeOptions {
     pub verbose: bool,
 }
 
-/// What `--net` says.
+/// The value of `--net`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Net(Option<Backend>);
 
@@ -149,14 +149,14 @@ impl ShapeOptions {
     }
 }
 
-/// The machine with a TPM whose state is this directory, or else the first kept one that no other machine holds.
+/// Adds a TPM with the given state directory, or else the first free persistent one.
 pub fn with_tpm(
     mut shape: Shape,
     interface: TpmInterface,
     state: Option<&Path>,
 ) -> anyhow::Result<Shape> {
     let state = match state {
-        // swtpm runs elsewhere than the user's shell stands, for all it knows.
+        // swtpm may have a different working directory.
         Some(state) => std::path::absolute(state)?,
         None => {
             let (state, lock) = tpm::take_state(&workspace::cache().join("tpm"))?;

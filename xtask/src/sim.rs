@@ -1,4 +1,4 @@
-//! `sim`: asks simulated worlds.
+//! `sim`: runs measurements in the simulator.
 
 use std::process::ExitCode;
 

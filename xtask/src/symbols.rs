@@ -17,7 +17,7 @@ use rayos_symbols::{HEADER_BYTES, MAGIC, Symbols, SymbolsError};
 /// The section that the kernel reserves for its symbols.
 pub const SECTION: &str = ".rayos_symbols";
 
-/// What a kernel's symbol section holds.
+/// Statistics of a kernel's symbol section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// Functions with a name.
@@ -45,7 +45,7 @@ fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<Summary> {
         .file_range()
         .with_context(|| format!("the section {SECTION} takes no space in the file"))?;
     let reserved = section.data()?;
-    // The linker writes the whole file again, so what is filled was filled from this very link.
+    // The linker rewrites the whole file, so a filled section is always up to date.
     match Symbols::parse(reserved) {
         Ok(symbols) => return Ok(summary(&symbols, reserved)),
         Err(SymbolsError::NoMagic) => {

@@ -29,7 +29,7 @@ impl Table {
             .unwrap_or(0)
     }
 
-    /// A column of numbers is easier to compare when its units stand below each other.
+    /// Whether a column holds only numbers, and so is right-aligned.
     fn is_numeric(&self, column: usize) -> bool {
         let cells = || self.rows.iter().filter_map(|row| row.get(column));
         cells().count() > 0

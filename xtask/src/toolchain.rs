@@ -30,7 +30,7 @@ pub(crate) const HOST: &str = "x86_64-unknown-linux-gnu";
 const RUST_VERSION_MIN: (u32, u32) = (1, 95);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why this toolchain can build the kernel.
+/// Where the toolchain's core library comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoreOrigin {
     /// The core library for the target is installed.
@@ -53,7 +53,7 @@ pub struct Toolchain {
     pub linker: Option<PathBuf>,
 }
 
-/// What is there, and what is still missing.
+/// The result of searching for a toolchain.
 #[derive(Clone, Debug)]
 pub enum Search {
     Found(Toolchain),
@@ -63,7 +63,7 @@ pub enum Search {
     CoreMissing,
 }
 
-/// One compiler with the facts that decide.
+/// An installed compiler.
 #[derive(Clone, Debug)]
 struct Compiler {
     cargo: PathBuf,
@@ -105,7 +105,7 @@ pub(crate) fn rustup_home() -> Option<PathBuf> {
     }
 }
 
-/// The decision itself, on facts only.
+/// Chooses among the detected compilers and linkers.
 fn choose(active: Option<&Compiler>, debian: Option<&Compiler>, linkers: &[PathBuf]) -> Search {
     let candidates = [
         active
@@ -170,7 +170,7 @@ pub(crate) fn has_source(sysroot: &Path) -> bool {
 }
 
 impl Toolchain {
-    /// Cargo, prepared so that the arguments after `subcommand` are all that is left to say.
+    /// A cargo command for the kernel's target; the caller adds the remaining arguments.
     ///
     /// The rustflags of `.cargo/config.toml` are part of the kernel's contract; a `RUSTFLAGS` of the user would
     /// silently replace them, so it is removed.
@@ -236,7 +236,7 @@ impl Toolchain {
 
 #[derive(Clone, Copy)]
 enum Environment {
-    /// What this process was started with.
+    /// This process's environment.
     Active,
     /// Debian's tools only: rustup's proxies and libraries must not be found.
     Debian,
@@ -253,7 +253,7 @@ impl Environment {
     }
 }
 
-/// Removes what cargo told *this* process and what would change the kernel behind its configuration.
+/// Removes variables inherited from cargo and those that would override the kernel's build configuration.
 fn clean(command: &mut Command) {
     for name in [
         "RUSTFLAGS",
@@ -293,7 +293,7 @@ pub(crate) fn debian_version() -> Option<String> {
         .map(|compiler| short(&compiler.version).to_string())
 }
 
-/// Asks a compiler what it is; an error when it is not there or too old.
+/// Queries a compiler's version and sysroot; fails if it is missing or too old.
 fn compiler(cargo: &Path, rustc: &Path, environment: Environment) -> anyhow::Result<Compiler> {
     let ask = |argument: &[&str]| {
         let mut command = Command::new(rustc);
@@ -327,7 +327,7 @@ fn compiler(cargo: &Path, rustc: &Path, environment: Environment) -> anyhow::Res
     })
 }
 
-/// A version without the commit and the date behind it.
+/// A version without its commit and date.
 fn short(version: &str) -> &str {
     version.split(' ').next().unwrap_or(version)
 }

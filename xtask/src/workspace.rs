@@ -67,12 +67,12 @@ pub fn files_below(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// What xtask keeps between runs: stamps, downloaded peers of benchmarks, logs.
+/// xtask's cache directory: stamps, downloaded benchmark peers and logs.
 pub fn cache() -> PathBuf {
     target().join("xtask")
 }
 
-/// Waits until no other thread or process makes this part of the cache; dropping the file lets the next one in.
+/// Locks a part of the cache against other threads and processes until the file is dropped.
 pub fn lock(part: &str) -> anyhow::Result<File> {
     let path = cache().join(format!("{part}.lock"));
     let file = fs::create_dir_all(cache()).and_then(|()| File::create(&path));
@@ -80,7 +80,7 @@ pub fn lock(part: &str) -> anyhow::Result<File> {
         .with_context(|| format!("cannot lock {}", path.display()))
 }
 
-/// A directory of the cache that `make` fills at its first use. One that was interrupted does not pass for whole.
+/// A cache directory that `make` fills on first use. An interrupted attempt is discarded.
 pub fn cached(
     name: &str,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
@@ -106,7 +106,7 @@ pub fn new_serial_log() -> io::Result<PathBuf> {
     Ok(directory.join(format!("{}.log", unique_name())))
 }
 
-/// A directory of one's own that only this user can enter; removed when dropped.
+/// A private temporary directory, removed on drop.
 ///
 /// It lies in the system's temporary directory and not under `target`, because the path of a unix socket must fit
 /// into 108 bytes.
@@ -131,12 +131,12 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What cannot be removed lies in the temporary directory, which the system empties.
+        // The system cleans up any leftovers.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// A name no other process and no other thread of this one makes; names sort by the time of their making.
+/// A name unique across processes and threads; names sort by creation time.
 fn unique_name() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! What was booted: the inputs of the first measurements, as boot found them.
+//! The inputs of measured boot, captured at boot time.
 
 use crate::digest::{Digest, sha256};
 use crate::limits::COMMAND_LINE_MAX;
@@ -6,7 +6,7 @@ use crate::token;
 use alloc::boxed::Box;
 use sha2::{Digest as _, Sha256};
 
-/// A digest, and of how many bytes it is.
+/// A digest and the length of the hashed data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SizedDigest {
     pub digest: Digest,
@@ -14,12 +14,12 @@ pub struct SizedDigest {
 }
 
 impl SizedDigest {
-    /// Of bytes as they are.
+    /// Hashes the bytes unchanged.
     pub fn of(bytes: &[u8]) -> Self {
         Self::of_parts(&[bytes])
     }
 
-    /// Of several parts as if they were one.
+    /// Hashes the concatenation of `parts`.
     pub fn of_parts(parts: &[&[u8]]) -> Self {
         Self {
             digest: sha256(parts),
@@ -27,8 +27,8 @@ impl SizedDigest {
         }
     }
 
-    /// Of settings as they may be shown, so that nobody can try out secrets on the digest; of
-    /// bytes that are no text as they are.
+    /// Hashes settings with secrets redacted, so that the digest cannot be used to guess them. Input that is not UTF-8
+    /// is hashed unchanged.
     pub fn of_settings(bytes: &[u8]) -> Self {
         let Ok(text) = core::str::from_utf8(bytes) else {
             return Self::of(bytes);
@@ -39,7 +39,7 @@ impl SizedDigest {
             hasher.update(text);
             length += text.len() as u64;
         };
-        // A secret ends where its word ends, so the text can be shown word by word.
+        // A secret never spans whitespace, so the text can be redacted word by word.
         for word in text.split_inclusive(char::is_whitespace) {
             match word.contains('=') && word.len() <= COMMAND_LINE_MAX {
                 true => add(&token::redacted::<{ 2 * COMMAND_LINE_MAX }>(word)),
@@ -53,18 +53,18 @@ impl SizedDigest {
     }
 }
 
-/// What a machine was booted with.
+/// The kernel image and configuration that the machine booted with.
 #[derive(Clone, Debug)]
 pub struct BootInputs {
-    /// The kernel's read-only segments, as far as its file holds them, in the order of their
-    /// addresses. They do not change, so they are hashed later, by another core.
+    /// The file-backed parts of the kernel's read-only segments, in address order. They do not change, so another core
+    /// hashes them later.
     pub code: [&'static [u8]; 2],
-    /// What the file holds of the writable segment, before the kernel changed it.
+    /// The file-backed part of the writable segment, before the kernel modified it.
     pub data: Option<SizedDigest>,
-    /// The text after QEMU's `-append`, secrets hidden; empty where there is none.
+    /// The argument of QEMU's `-append`, with secrets redacted; may be empty.
     pub command_line: SizedDigest,
     pub token: Option<Digest>,
-    /// The module of PVH or the file `rayos.cfg`, secrets hidden where it is text.
+    /// The PVH module or the file `rayos.cfg`, with secrets redacted if it is text.
     pub ramdisk: Option<SizedDigest>,
     /// The firmware's log in the crypto-agile format (TCG PC Client Platform Firmware Profile,
     /// 10.2); empty where there is none.

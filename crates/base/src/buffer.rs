@@ -1,9 +1,9 @@
 //! Memory that the kernel shares with a device.
 //!
-//! Whoever holds a `Buffer` may touch it; giving it to a driver gives it away
-//! until the driver returns it. So bytes are moved between floors, not copied.
+//! Only the owner of a `Buffer` may access it; a driver takes ownership until it returns the buffer. Data is thus moved
+//! between layers, not copied.
 
-/// A piece of memory in one run, for the whole life of the machine.
+/// Contiguous DMA memory with a static lifetime.
 #[derive(Debug)]
 pub struct Buffer {
     bytes: &'static mut [u8],
@@ -11,7 +11,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// `device_address` is where a device finds the first byte.
+    /// `device_address` is the DMA address of the first byte.
     pub const fn new(bytes: &'static mut [u8], device_address: u64) -> Self {
         Self {
             bytes,
@@ -39,7 +39,7 @@ impl Buffer {
         self.bytes
     }
 
-    /// The memory itself, for a pool that takes it back.
+    /// Unwraps the memory, so that a pool can reclaim it.
     pub const fn into_bytes(self) -> &'static mut [u8] {
         self.bytes
     }

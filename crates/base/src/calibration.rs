@@ -2,14 +2,14 @@
 
 /// The measurement lasts 2 ms, because the boot waits for it.
 const WINDOWS_PER_SECOND: u64 = 500;
-/// The quickest of so many readings counts.
+/// Readings per sample; the fastest is used.
 const READINGS: usize = 4;
-/// A timer that has not advanced by then is missing.
+/// Polls after which a timer that has not advanced is considered absent.
 const POLLS_MAX: usize = 250_000;
-/// The last attempt counts even if it was paused.
+/// The last attempt is used even if it was interrupted.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Ticks a second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.
+/// Returns ticks per second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.
 pub fn measure_rate(
     ticks: impl Fn() -> u64,
     timer: impl Fn() -> u64,
@@ -35,8 +35,8 @@ pub fn measure_rate(
     rate
 }
 
-/// The timer and the ticks at one moment. A host or the firmware can stop the core between two
-/// readings, for longer than the whole measurement; such a reading is slow, and is dropped.
+/// Samples the timer and the ticks at the same moment. The host or firmware can stall the core between two reads for
+/// longer than the whole measurement, so slow readings are discarded.
 fn read_together(ticks: &impl Fn() -> u64, timer: &impl Fn() -> u64) -> Option<(u64, u64)> {
     let readings = (0..READINGS).map(|_| {
         let (before, count) = (ticks(), timer());

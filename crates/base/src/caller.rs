@@ -1,4 +1,4 @@
-//! Who runs a command, and whether the request may change anything.
+//! The caller of a command, and whether it may change state.
 
 use crate::span::TraceContext;
 use crate::subject::Subject;
@@ -6,9 +6,9 @@ use crate::subject::Subject;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     pub subject: Subject,
-    /// False for what a browser asks without being told to by a person: it follows links.
+    /// False for requests that a browser may send without user action, such as by following a link.
     pub may_change: bool,
-    /// The trace of the request with which the command came.
+    /// The trace context of the request that carried the command.
     pub cause: Option<TraceContext>,
 }
 
@@ -21,12 +21,12 @@ impl Caller {
         }
     }
 
-    /// The same, for a request whose trace is known.
+    /// Sets the trace context.
     pub const fn with_cause(self, cause: Option<TraceContext>) -> Self {
         Self { cause, ..self }
     }
 
-    /// One that may look and nothing else.
+    /// A caller that may not change state.
     pub const fn read_only(subject: Subject) -> Self {
         Self {
             subject,

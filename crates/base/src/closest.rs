@@ -1,15 +1,15 @@
-//! "Did you mean": the known word that a mistyped one is nearest to.
+//! "Did you mean" suggestions: the known word closest to a mistyped one.
 
 use crate::fixed::Vec;
 
-/// Longer words are compared with nothing: they are not slips of the finger.
+/// Longer words are not treated as typos and never match.
 const WORD_CHARS_MAX: usize = 32;
 
 type Row = [u8; WORD_CHARS_MAX + 1];
 
-/// The candidate with the fewest slips from `word`, if it is near enough to be meant.
+/// Returns the candidate with the smallest edit distance from `word`, if it is close enough.
 ///
-/// Of equally near ones the first; upper case counts as lower case.
+/// Ties go to the first candidate. ASCII case is ignored.
 pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = letters(word)?;
     let allowed = allowed_edits(word.len());
@@ -20,7 +20,7 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
             continue;
         };
         let edits = distance(&word, &letters);
-        // A word that shares nothing with what was typed is no correction of it.
+        // A candidate that has nothing in common with the input is not a correction.
         if edits < best_edits && edits < word.len().max(letters.len()) {
             best_edits = edits;
             best = Some(candidate);
@@ -29,7 +29,7 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     best
 }
 
-/// Is it the known word, or one slip away from it?
+/// Whether `word` is within one edit of `known`.
 pub fn is_near(word: &str, known: &str) -> bool {
     word.len().abs_diff(known.len()) <= 1
         && letters(word)
@@ -37,7 +37,7 @@ pub fn is_near(word: &str, known: &str) -> bool {
             .is_some_and(|(word, known)| distance(&word, &known) <= 1)
 }
 
-/// Short words turn into each other too easily to allow many.
+/// Short words allow fewer edits, since they easily turn into other words.
 const fn allowed_edits(length: usize) -> usize {
     match length {
         0..=4 => 1,
@@ -54,8 +54,8 @@ fn letters(word: &str) -> Option<Vec<char, WORD_CHARS_MAX>> {
     Some(letters)
 }
 
-/// Insertions, deletions, changes and swaps of neighbours that lead from one word
-/// to the other (Damerau-Levenshtein, no letter touched twice).
+/// The number of insertions, deletions, substitutions and transpositions between two words (restricted
+/// Damerau-Levenshtein: no character is edited twice).
 fn distance(from: &[char], to: &[char]) -> usize {
     let mut before_last: Row = [0; WORD_CHARS_MAX + 1];
     let mut last: Row = core::array::from_fn(|index| index as u8);

@@ -1,13 +1,13 @@
-//! Little-endian fields of messages and records, with checked bounds.
+//! Bounds-checked little-endian encoding of messages and records.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Terms and indices stay below, so that counting on never overflows.
+/// Upper bound of terms and indices, so that incrementing never overflows.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// Why a message or a record is not understood.
+/// Why a message or record cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {
     /// A later version of RayOS wrote it.
@@ -85,7 +85,7 @@ impl<'a> WireReader<'a> {
         }
     }
 
-    /// Bytes behind their length.
+    /// Reads a length-prefixed byte string.
     pub fn length_prefixed(&mut self) -> Result<Arc<[u8]>, DecodeError> {
         let length = self.u32()?;
         self.bytes(length as usize).map(Arc::from)
@@ -122,7 +122,7 @@ impl<'a> WireReader<'a> {
 pub struct WireWriter<'a>(&'a mut Vec<u8>);
 
 impl<'a> WireWriter<'a> {
-    /// Replaces what is in `bytes`, whose memory is used again.
+    /// Overwrites `bytes`, reusing its allocation.
     pub fn new(bytes: &'a mut Vec<u8>, version: u8) -> Self {
         bytes.clear();
         bytes.push(version);

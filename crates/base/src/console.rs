@@ -2,37 +2,37 @@
 
 use crate::time::Instant;
 
-/// `Console::read` gives this byte where received bytes were lost; no UTF-8 text has it.
+/// The byte that `Console::read` inserts where input was lost; it never occurs in UTF-8.
 pub const LOST: u8 = 0xff;
 
-/// A serial line, or a screen with a keyboard: what a shell session sits on.
+/// The device of a shell session: a serial line, or a screen with a keyboard.
 pub trait Console {
-    /// `serial`, `screen`: the name that tables show.
+    /// The display name, such as `serial` or `screen`.
     fn name(&self) -> &'static str;
 
     /// Moves received bytes into `buffer`; 0 when there are none.
     fn read(&mut self, buffer: &mut [u8]) -> usize;
 
-    /// When the first of the bytes came that were read since the last call; `None` if there are none, or nobody knows.
+    /// The arrival time of the first byte read since the last call; `None` if there is none or the time is unknown.
     fn take_arrival(&mut self) -> Option<Instant> {
         None
     }
 
-    /// How many bytes `write` takes at this moment.
+    /// The number of bytes that `write` currently accepts.
     fn write_space(&self) -> usize;
 
-    /// Takes as many of the bytes as fit now and says how many; never waits.
+    /// Writes as many bytes as fit and returns their number; never blocks.
     fn write(&mut self, bytes: &[u8]) -> usize;
 
-    /// Has the device put out everything that it took? Asked before the power goes off.
+    /// Whether the device has transmitted all written bytes. Checked before power-off.
     fn is_drained(&self) -> bool {
         true
     }
 
-    /// Columns of the display, where they are known.
+    /// Columns of the display, if known.
     fn columns(&self) -> Option<u16>;
 
-    /// Rows of the display, where they are known.
+    /// Rows of the display, if known.
     fn rows(&self) -> Option<u16> {
         None
     }
@@ -40,13 +40,13 @@ pub trait Console {
     fn view(&self) -> ConsoleView;
 }
 
-/// What has gone through a console since boot.
+/// Statistics of a console since boot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsoleView {
     pub name: &'static str,
     pub received_bytes: u64,
     pub sent_bytes: u64,
-    /// Overruns of the device, or bytes for which there was no room.
+    /// Bytes lost to device overruns or a full buffer.
     pub receive_dropped_bytes: u64,
     /// Parity, framing and break conditions that the device reported.
     pub line_errors: u64,

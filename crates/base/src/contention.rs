@@ -1,6 +1,6 @@
-//! Where cores have waited for a lock that another one held.
+//! Lock contention statistics per call site.
 //!
-//! Limits: `LOCK_SITES_MAX` places in the source; waits at others are counted together.
+//! Limits: `LOCK_SITES_MAX` call sites; waits at further sites are counted together.
 
 use crate::limits::LOCK_SITES_MAX;
 use crate::time::{Duration, Instant};
@@ -15,7 +15,7 @@ struct Site {
     longest_nanos: AtomicU64,
 }
 
-/// The last one is for those that find no room.
+/// The last entry collects the sites that do not fit.
 static SITES: [Site; LOCK_SITES_MAX + 1] = [const {
     Site {
         location: Once::new(),
@@ -27,22 +27,22 @@ static SITES: [Site; LOCK_SITES_MAX + 1] = [const {
 
 static CLOCK: Once<fn() -> Instant> = Once::new();
 
-/// What happened at one place, since boot.
+/// The waits at one call site since boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockWaits {
-    /// `None` for all that found no room.
+    /// `None` for the overflow entry.
     pub location: Option<&'static Location<'static>>,
     pub waits: u64,
     pub waited: Duration,
     pub longest: Duration,
 }
 
-/// Waits are timed from now on.
+/// Enables the timing of waits.
 pub fn set_clock(clock: fn() -> Instant) {
     CLOCK.call_once(|| clock);
 }
 
-/// Waits for something, and notes how long that took.
+/// Runs `wait` and records its duration.
 #[cold]
 pub fn wait<R>(location: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
     let Some(clock) = CLOCK.get() else {

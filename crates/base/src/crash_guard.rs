@@ -17,7 +17,7 @@ pub const RECORD_BYTES: usize = 4 + 8 * HISTORY;
 /// Uses atomics, because the panic handler cannot take a lock.
 pub struct CrashGuard {
     running: AtomicU64,
-    /// What was running when earlier kernels crashed, the newest first.
+    /// IDs of the work that was running in earlier crashes, newest first.
     history: [AtomicU64; HISTORY],
     failpoint: Option<fn(&[u8])>,
 }

@@ -1,4 +1,4 @@
-//! CRC-32 (IEEE 802.3), as partition tables use it.
+//! CRC-32 (IEEE 802.3), as used by partition tables.
 
 /// The reversed polynomial.
 const POLYNOMIAL: u32 = 0xedb8_8320;

@@ -1,4 +1,4 @@
-//! CRC-32C (Castagnoli), as iSCSI and ext4 use it: finds what was changed.
+//! CRC-32C (Castagnoli), as used by iSCSI and ext4 to detect corruption.
 
 /// The reversed polynomial.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -35,7 +35,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     extend(0, bytes)
 }
 
-/// The checksum of what `before` is of, with these bytes behind it.
+/// Continues the checksum `crc` over `bytes`.
 pub fn extend(crc: u32, bytes: &[u8]) -> u32 {
     let mut value = !crc;
     let (chunks, rest) = bytes.as_chunks::<8>();

@@ -15,12 +15,12 @@ pub struct Csprng {
 }
 
 impl Csprng {
-    /// For code that cannot reach the kernel's generator; `seed` comes from `Around::seed`.
+    /// For code that cannot reach the kernel's generator; `seed` comes from `KernelContext::seed`.
     pub const fn new(seed: Seed) -> Self {
         Self { key: seed }
     }
 
-    /// The old key still counts, so input that an attacker knows does no harm.
+    /// Mixes `input` into the old key, so input known to an attacker does no harm.
     pub fn reseed(&mut self, input: &[u8]) {
         self.key = sha256(&[b"rayos reseed", &self.key, input]);
     }

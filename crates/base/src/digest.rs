@@ -1,14 +1,14 @@
-//! SHA-256, and bytes as hexadecimal digits.
+//! SHA-256 and hexadecimal encoding.
 
 use core::fmt;
 use sha2::{Digest as _, Sha256};
 
 pub const DIGEST_BYTES: usize = 32;
 
-/// The SHA-256 of something.
+/// A SHA-256 digest.
 pub type Digest = [u8; DIGEST_BYTES];
 
-/// Of all parts, one behind the other.
+/// Hashes the concatenation of `parts`.
 pub fn sha256(parts: &[&[u8]]) -> Digest {
     let mut hasher = Sha256::new();
     parts.iter().for_each(|part| hasher.update(part));
@@ -33,7 +33,7 @@ impl<'a> Hashed<'a> {
     }
 }
 
-/// Of parts that come one after the other.
+/// An incremental SHA-256 hasher.
 #[derive(Clone, Default)]
 pub struct Hasher(Sha256);
 
@@ -56,7 +56,7 @@ impl fmt::Display for Hex<'_> {
     }
 }
 
-/// Reads digits of either case into `bytes`; `None` for an odd one, a stranger, or too many.
+/// Decodes hex digits of either case into `bytes`; `None` for an odd length, an invalid digit or too many digits.
 pub fn parse_hex<'b>(text: &str, bytes: &'b mut [u8]) -> Option<&'b [u8]> {
     let digits = text.as_bytes();
     let bytes = bytes.get_mut(..digits.len() / 2)?;

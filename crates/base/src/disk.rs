@@ -6,7 +6,7 @@ use crate::limits::IO_PIECES_MAX;
 use alloc::boxed::Box;
 use core::fmt;
 
-/// Bytes of the unit in which disks are addressed.
+/// The size of a sector, the unit of disk addressing.
 pub const SECTOR_BYTES: usize = 512;
 /// The block size of local and distributed volumes.
 pub const BLOCK_BYTES: usize = 4096;
@@ -15,40 +15,39 @@ pub const BLOCK_BYTES: usize = 4096;
 pub trait Disk {
     fn info(&self) -> DiskInfo;
 
-    /// Puts a request before the device, which begins at the next `kick` at the latest.
-    /// What is refused comes back with its reason.
+    /// Queues a request; the device starts it by the next `kick` at the latest. A rejected request is returned with the
+    /// error.
     fn submit(&mut self, request: DiskRequest) -> Result<(), (DiskError, DiskRequest)>;
 
-    /// Tells the device of all that was submitted since the last time.
+    /// Notifies the device of all requests submitted since the last call.
     fn kick(&mut self);
 
-    /// The next request that has ended, in any order. A disk that was unplugged gives
-    /// back what it had first.
+    /// Returns the next completed request, in any order. An unplugged disk first returns its outstanding requests.
     fn completed(&mut self) -> Option<DiskCompletion>;
 
     fn view(&self) -> DiskView;
 }
 
-/// What a disk has done since boot.
+/// Statistics of a disk since boot.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct DiskView {
     pub reads: u64,
     pub writes: u64,
     pub flushes: u64,
-    /// Discards and zeroes.
+    /// Discard and write-zeroes requests.
     pub others: u64,
     pub read_bytes: u64,
     pub written_bytes: u64,
     /// Requests that the device failed.
     pub failed: u64,
-    /// Requests that were not given to the device.
+    /// Requests rejected before they reached the device.
     pub refused: u64,
     pub in_flight: usize,
     pub in_flight_high_water: usize,
 }
 
 impl DiskView {
-    /// Counts a request that has ended.
+    /// Counts a completed request.
     pub fn count(&mut self, done: &DiskCompletion) {
         let bytes = done.request.sectors.saturating_mul(SECTOR_BYTES as u64);
         match (&done.result, done.request.operation) {
@@ -69,52 +68,52 @@ impl DiskView {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskInfo {
-    /// `disk0`: the name that tables show.
+    /// The display name, such as `disk0`.
     pub name: &'static str,
     pub sectors: u64,
     pub is_read_only: bool,
-    /// Has it a cache that must be flushed before data is safe?
+    /// Whether the disk has a cache that must be flushed to make writes durable.
     pub has_write_cache: bool,
     pub can_discard: bool,
     pub can_write_zeroes: bool,
-    /// Requests that it takes at the same time.
+    /// Maximum number of requests in flight.
     pub requests_max: usize,
-    /// Buffers of one request, and its bytes.
+    /// Maximum number of buffers per request.
     pub segments_max: usize,
     pub transfer_bytes_max: usize,
-    /// How often it was started: with each start what its cache held before may be lost.
+    /// Number of times the device was started. Each start may lose the contents of its write cache.
     pub starts: u32,
 }
 
 #[derive(Debug)]
 pub struct DiskRequest {
-    /// The asker's own number; comes back with the answer.
+    /// An identifier chosen by the caller and returned with the completion.
     pub tag: u64,
     pub operation: DiskOperation,
     pub sector: u64,
     /// 0 for a flush.
     pub sectors: u64,
-    /// What is written or filled: only reads and writes have any.
+    /// The buffers of a read or write; other operations have none.
     pub data: DiskPayload,
 }
 
-/// The memory of a request.
+/// The data buffers of a request.
 #[derive(Debug, Default)]
 pub enum DiskPayload {
     #[default]
     None,
-    /// It may be longer than the request's sectors are.
+    /// A single buffer, which may be longer than the transfer.
     One(Buffer),
-    /// In the order of the sectors; together as long as they are.
+    /// Buffers in sector order, whose lengths add up to the transfer length.
     Many(Box<DiskSegments>),
 }
 
-/// Buffers of requests that were merged, each with the bytes of it that take part.
+/// The scatter-gather list of merged requests: each buffer with the number of bytes used.
 #[derive(Debug, Default)]
 pub struct DiskSegments(pub Vec<(Buffer, usize), IO_PIECES_MAX>);
 
 impl DiskPayload {
-    /// Its only buffer, if it has one.
+    /// Returns the buffer of a single-buffer payload.
     pub fn into_one(self) -> Option<Buffer> {
         match self {
             Self::One(buffer) => Some(buffer),
@@ -134,7 +133,7 @@ impl DiskPayload {
         self.len() == 0
     }
 
-    /// Bytes that are there for sectors.
+    /// The number of bytes available for the transfer.
     pub fn bytes(&self) -> usize {
         match self {
             Self::None => 0,
@@ -143,7 +142,7 @@ impl DiskPayload {
         }
     }
 
-    /// Every piece of the first `total` bytes, with its length.
+    /// Visits each segment of a transfer of `total` bytes, with its length.
     pub fn visit(&self, total: usize, visit: &mut dyn FnMut(&Buffer, usize)) {
         match self {
             Self::None => {}
@@ -155,7 +154,7 @@ impl DiskPayload {
         }
     }
 
-    /// The same, to fill them.
+    /// Like `visit`, but with mutable access to the bytes.
     pub fn visit_mut(&mut self, total: usize, visit: &mut dyn FnMut(&mut [u8])) {
         match self {
             Self::None => {}
@@ -179,13 +178,13 @@ impl From<Option<Buffer>> for DiskPayload {
 }
 
 impl DiskSegments {
-    /// Puts a buffer behind the others.
+    /// Appends a buffer.
     pub fn push(&mut self, buffer: Buffer, bytes: usize) -> Result<(), Full> {
         self.0.push((buffer, bytes))
     }
 }
 
-/// The disks of a machine by their places.
+/// The disks of a machine, by index.
 pub trait Disks {
     fn disk(&mut self, index: usize) -> Option<&mut dyn Disk>;
 }
@@ -194,14 +193,14 @@ pub trait Disks {
 pub enum DiskOperation {
     Read,
     Write,
-    /// All writes that were answered before are safe when this is answered.
+    /// Makes all previously completed writes durable.
     Flush,
     Discard,
     WriteZeroes,
 }
 
 impl DiskOperation {
-    /// Can the disk hold something else afterwards?
+    /// Whether the operation can modify the contents of the disk.
     pub const fn is_mutating(self) -> bool {
         match self {
             Self::Read | Self::Flush => false,
@@ -218,20 +217,20 @@ pub struct DiskCompletion {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskError {
-    /// The device takes no more at the moment; try again when one has ended.
+    /// The device's queue is full; retry after a completion.
     Busy,
-    /// Behind the last sector, or not whole sectors.
+    /// Past the last sector, or not a whole number of sectors.
     OutOfRange {
         sector: u64,
     },
     ReadOnly,
-    /// The device cannot do that.
+    /// The device does not support the operation.
     Unsupported,
-    /// The device says that it failed at or behind this sector.
+    /// The device reported a failure at or after this sector.
     Device {
         sector: u64,
     },
-    /// The device was unplugged or reset before it answered.
+    /// The device was unplugged or reset before the request completed.
     Gone,
 }
 

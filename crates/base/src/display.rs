@@ -14,24 +14,24 @@ pub trait Display {
 
     fn set_keymap(&mut self, keymap: Keymap);
 
-    /// A key was pressed or let go at a keyboard that belongs to the display.
+    /// Handles a key press or release on one of the display's keyboards.
     fn on_key(&mut self, event: &InputEvent);
 
-    /// The lights for its keyboards, once for each change.
+    /// Returns the state of the keyboard LEDs, once per change.
     fn take_leds(&mut self) -> Option<KeyboardLeds>;
 
     fn show_panel(&mut self, items: &PanelItems);
 
-    /// Brings at most `cells_max` changed cells to the display; true when more wait.
+    /// Draws at most `cells_max` changed cells; returns true if more are pending.
     fn draw(&mut self, now: Instant, cells_max: usize) -> bool;
 
-    /// Clears the display and leaves it and its keys to a virtual machine, or shows the shell again.
+    /// Clears the display and lends it, with its keyboards, to a virtual machine, or returns it to the shell.
     fn lend(&mut self, is_lent: bool);
 
-    /// Draws a part of a line while it is lent; a pixel is blue, green, red and an unused byte.
+    /// Draws part of a scan line while the display is lent. A pixel is blue, green, red and an unused byte.
     fn show_pixels(&mut self, x: usize, y: usize, pixels: &[u8]);
 
-    /// The next key that is not for the shell: `SWITCH_KEY`, and all others while it is lent.
+    /// The next key that bypasses the shell: `SWITCH_KEY`, or any key while the display is lent.
     fn take_key(&mut self) -> Option<InputEvent>;
 
     fn view(&self) -> DisplayView;
@@ -43,9 +43,9 @@ pub struct DisplayView {
     pub height: usize,
     pub columns: usize,
     pub rows: usize,
-    /// Rectangles that were shown since boot, and their pixels.
+    /// Rectangles drawn since boot.
     pub rectangles: u64,
     pub pixels: u64,
-    /// Times that the display had another size.
+    /// Number of resolution changes.
     pub resizes: u64,
 }

@@ -6,9 +6,9 @@ use crate::csprng::{Csprng, Seed};
 use crate::time::Instant;
 use alloc::vec::Vec;
 
-/// A device that makes random bytes, with some of them kept ready.
+/// A hardware random number generator with a buffer of ready bytes.
 pub trait EntropySource {
-    /// Fills `bytes` with fresh ones, or none of them when it has not so many ready.
+    /// Fills `bytes` with fresh random data. Returns false and takes nothing if too few bytes are ready.
     fn take(&mut self, bytes: &mut [u8]) -> bool;
 
     fn view(&self) -> EntropyView;
@@ -19,7 +19,7 @@ pub struct EntropyView {
     pub ready_bytes: usize,
     pub received_bytes: u64,
     pub given_bytes: u64,
-    /// Times that fewer bytes were ready than were wanted.
+    /// Requests that found too few bytes ready.
     pub refused: u64,
 }
 

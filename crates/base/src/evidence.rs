@@ -1,6 +1,6 @@
-//! What may be part of an attack, on its way to `observe::threat`.
+//! Evidence of possible attacks, queued for `observe::threat`.
 //!
-//! Only failures are evidence, so honest work pays nothing for it.
+//! Only failures are evidence, so legitimate work has no overhead.
 
 use crate::digest::sha256;
 use crate::fixed::Text;
@@ -15,7 +15,7 @@ limits! {
     EVIDENCE_MAX = 256;
 }
 
-/// What is done about threats.
+/// The reaction to detected threats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ThreatMode {
     Off,
@@ -38,7 +38,7 @@ impl ThreatMode {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Suspect {
-    /// Nobody in particular: many sources, or forged ones.
+    /// No specific suspect: the sources are many, or spoofed.
     Node,
     Address(IpAddr),
     Subject(Subject),
@@ -58,26 +58,26 @@ impl fmt::Display for Suspect {
     }
 }
 
-/// What a suspect did. A `u32` tells attempts apart: who repeats one is mistaken, who varies them is searching.
+/// An action of a suspect. The `u32` fingerprints the attempt: repeats suggest a mistake, variations suggest probing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SuspectAction {
     ValidSecret,
-    /// A login with this key of SSH, and the removal of the key.
+    /// A login with this SSH key; `RemovedKey` reports the key's removal.
     ValidKey(u32),
     RemovedKey(u32),
     WrongSecret(u32),
     ClosedPort(u32),
     DeniedCommand(u32),
     DeniedConnection(u32),
-    /// So many calls were refused, such as those with a path out of the program's directories.
+    /// The number of denied calls, such as those with a path outside the program's directories.
     ForbiddenCalls(u16),
-    /// So many calls named a buffer that is not in the program's memory.
+    /// The number of calls with a buffer outside the program's memory.
     BadBuffers(u16),
     MemoryTrap,
     MiningProtocol,
 }
 
-/// Tells attempts apart without keeping them.
+/// A short hash that distinguishes attempts without storing them.
 pub fn fingerprint(parts: &[&[u8]]) -> u32 {
     let [a, b, c, d, ..] = sha256(parts);
     u32::from_le_bytes([a, b, c, d])
@@ -90,7 +90,7 @@ pub struct Evidence {
     pub action: SuspectAction,
 }
 
-/// Takes memory when the first piece comes.
+/// A bounded queue of evidence; allocates on first use.
 #[derive(Default)]
 pub struct EvidenceQueue {
     waiting: VecDeque<Evidence>,
@@ -109,7 +109,7 @@ impl EvidenceQueue {
         }
     }
 
-    /// Takes over what a machine has collected in a queue of its own.
+    /// Moves the evidence from a state machine's own queue into this one.
     #[inline]
     pub fn take_from(&mut self, other: &mut Self) {
         while let Some(Evidence {

@@ -1,4 +1,4 @@
-//! Why a command failed: a sentence for people, a verdict for programs.
+//! A command error: a message for users and a verdict for programs.
 
 use crate::fixed::Text;
 use crate::verdict::Verdict;
@@ -12,17 +12,17 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// It was understood and tried.
+    /// A valid command failed.
     pub fn new(text: fmt::Arguments<'_>) -> Self {
         Self::of(Verdict::Failed, text)
     }
 
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     pub fn malformed(text: fmt::Arguments<'_>) -> Self {
         Self::of(Verdict::Malformed, text)
     }
 
-    /// A limit that is none; `unit` says what is counted.
+    /// The error for an invalid limit value; `unit` names the expected unit.
     pub fn invalid_limit(word: &str, unit: &str) -> Self {
         let word = shown(word);
         Self::new(format_args!(
@@ -41,17 +41,17 @@ impl Failure {
     }
 }
 
-/// Errors of subsystems are sentences already.
+/// Subsystem errors already display as user-facing messages.
 impl<E: fmt::Display> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::new(format_args!("{error}"))
     }
 }
 
-/// A word as errors show it.
+/// An argument, shortened for error messages.
 pub type Excerpt = Text<32>;
 
-/// As much of a word as errors show.
+/// Shortens an argument for an error message.
 pub fn shown(word: &str) -> Excerpt {
     Text::truncated(word)
 }

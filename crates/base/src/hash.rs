@@ -3,7 +3,7 @@
 use sha1::Sha1;
 use sha2::{Sha256, Sha384, Sha512};
 
-/// Bytes of the longest digest.
+/// The length of the longest digest.
 pub const DIGEST_BYTES_MAX: usize = 64;
 
 /// An algorithm that this kernel can compute (TCG Algorithm Registry, 6.1).
@@ -49,7 +49,7 @@ impl HashAlgorithm {
         }
     }
 
-    /// The digest of all parts, one behind the other.
+    /// Hashes the concatenation of `parts`.
     pub fn hash(self, parts: &[&[u8]]) -> AnyDigest {
         fn hash_with<D: sha2::Digest>(parts: &[&[u8]], digest: &mut [u8]) {
             let mut hasher = D::new();

@@ -1,10 +1,10 @@
-//! A histogram of durations, in buckets that grow with the value.
+//! A histogram of durations with logarithmic buckets.
 //!
-//! Four buckets for each doubling, so that a percentile is at most a fifth too high.
+//! There are four buckets per power of two, so a percentile is at most 25% too high.
 
 use crate::time::Duration;
 
-/// Buckets of one doubling.
+/// Buckets per power of two.
 const STEPS: u64 = 4;
 /// Beyond 2^44 ns, almost five hours, everything is in the last bucket.
 const BUCKETS: usize = 43 * STEPS as usize;
@@ -33,7 +33,7 @@ impl Histogram {
         self.longest = self.longest.max(sample);
     }
 
-    /// What both have counted.
+    /// Combines the samples of both histograms.
     pub fn merged(mut self, other: &Self) -> Self {
         for (own, others) in self.buckets.iter_mut().zip(other.buckets) {
             *own += others;
@@ -47,18 +47,18 @@ impl Histogram {
         self.buckets.iter().sum()
     }
 
-    /// All times together.
+    /// The sum of all samples.
     pub const fn sum(&self) -> Duration {
         self.sum
     }
 
-    /// How many took less than 2^`power` ns.
+    /// The number of samples below 2^`power` ns.
     pub fn below_power(&self, power: u32) -> u64 {
         let buckets = self.buckets.iter();
         buckets.take(bucket_of(1 << power)).sum()
     }
 
-    /// What was added since it was `earlier`; the longest is that of all.
+    /// The samples added since the snapshot `earlier`. `longest` still covers all samples.
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();
         let before = earlier.buckets.iter();
@@ -70,12 +70,12 @@ impl Histogram {
         since
     }
 
-    /// `None` before anything was counted.
+    /// The longest sample; `None` if there are none.
     pub fn longest(&self) -> Option<Duration> {
         (self.count() > 0).then_some(self.longest)
     }
 
-    /// So many of a thousand took at most this; `None` before anything was counted.
+    /// The quantile at `share` / 1000; `None` if there are no samples.
     pub fn per_mille(&self, share: u64) -> Option<Duration> {
         let wanted = (self.count() * share.min(1000)).div_ceil(1000).max(1);
         let mut seen = 0;

@@ -1,15 +1,15 @@
-//! Events of keyboards, mice and touch screens, with the codes of Linux.
+//! Keyboard, mouse and touch screen events, with Linux evdev codes.
 
 use core::fmt;
 
-/// The codes of <linux/input-event-codes.h>, which virtio has taken over.
+/// Codes from <linux/input-event-codes.h>, which virtio also uses.
 pub mod event {
     pub const SYNCHRONIZE: u16 = 0;
     pub const KEY: u16 = 1;
     pub const RELATIVE: u16 = 2;
     pub const ABSOLUTE: u16 = 3;
     pub const LED: u16 = 0x11;
-    /// Keys below this are on keyboards; the others are buttons of pointers.
+    /// Codes below this are keyboard keys; the rest are pointer buttons.
     pub const FIRST_BUTTON: u16 = 0x100;
     pub const TOUCH_BUTTON: u16 = 0x14a;
     pub const FIRST_TOUCH_AXIS: u16 = 0x2f;
@@ -22,13 +22,13 @@ pub struct InputEvent {
     pub value: i32,
 }
 
-/// Who should care.
+/// The kind of device that an event belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InputClass {
     Keyboard,
     Pointer,
     Touch,
-    /// Ends of groups, and what nobody here listens to.
+    /// Synchronisation events and unhandled event types.
     Other,
 }
 
@@ -44,14 +44,14 @@ impl InputEvent {
     }
 }
 
-/// The lights of a keyboard.
+/// The state of a keyboard's LEDs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KeyboardLeds {
     pub is_num_lock: bool,
     pub is_caps_lock: bool,
 }
 
-/// A device that people touch.
+/// A keyboard, mouse or touch screen.
 pub trait InputDevice {
     fn next_event(&mut self) -> Option<InputEvent>;
 

@@ -1,8 +1,8 @@
-//! `invariant!`: a check of our own promises that is never compiled out.
+//! `invariant!`: an internal assertion that is never compiled out.
 
-/// Stops the kernel when a promise of ours does not hold.
+/// Panics if an internal invariant does not hold.
 ///
-/// For own bugs only: what a device, a peer or a user says gets a typed error.
+/// For kernel bugs only: bad input from a device, a peer or a user gets a typed error.
 #[macro_export]
 macro_rules! invariant {
     ($condition:expr, $($message:tt)+) => {

@@ -1,11 +1,11 @@
-//! Entropy from variations in execution time, after Linux's jitterentropy.
+//! Entropy from execution time jitter, modelled on Linux's jitterentropy.
 
 use crate::csprng::Seed;
 use crate::digest::sha256;
 use alloc::vec;
 use core::hint::black_box;
 
-/// Each is credited with 1/8 bit.
+/// Each sample is credited with 1/8 bit of entropy.
 const SAMPLES: usize = 2048;
 /// Larger than a level 1 cache.
 const MEMORY_BYTES: usize = 64 << 10;

@@ -1,9 +1,9 @@
 //! Jobs: work that takes longer than a tick, done by other cores.
 //!
-//! A machine has a `JobQueue` and workers that take from it. Jobs share nothing with the
-//! control loop: what they need is moved into them, and their result is moved out.
+//! Worker cores take jobs from the machine's `JobQueue`. Jobs share nothing with the control loop: their inputs are
+//! moved in and their result is moved out.
 //!
-//! Limits: `JOBS_MAX` wait at the same time.
+//! Limits: `JOBS_MAX` queued jobs.
 
 use crate::fixed::{Full, Vec};
 use crate::limits::{JOBS_MAX, TENANTS_MAX};
@@ -12,23 +12,23 @@ use crate::time::{Duration, Instant};
 use alloc::boxed::Box;
 use core::any::Any;
 
-/// What somebody wants of a job besides its result.
+/// The scheduling parameters of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobOptions {
-    /// Higher ones go first.
+    /// Jobs with a higher priority run first.
     pub priority: u8,
-    /// Not begun any more after that time.
+    /// The job is not started after this time.
     pub deadline: Option<Instant>,
     /// Of two tenants, the one with fewer running jobs goes first.
     pub tenant: Tenant,
-    /// What it takes about; simulated cores take exactly that.
+    /// The estimated run time; simulated cores take exactly this long.
     pub cost: Duration,
-    /// It may take seconds, and shares a core with others meanwhile.
+    /// Whether the job may take seconds, in which case it shares a core with others.
     pub is_long: bool,
 }
 
 impl JobOptions {
-    /// One of the kernel's own, without haste.
+    /// Options for a kernel job with the lowest priority and no deadline.
     pub const fn normal(cost: Duration) -> Self {
         Self {
             priority: 0,
@@ -39,7 +39,7 @@ impl JobOptions {
         }
     }
 
-    /// One that others need not wait for, though it may take seconds.
+    /// Options for a job that may take seconds and must not block others.
     pub const fn long(cost: Duration) -> Self {
         Self {
             is_long: true,
@@ -56,34 +56,34 @@ pub struct Job {
     pub work: Box<dyn FnOnce() -> JobResult + Send>,
 }
 
-/// A job that is over.
+/// The outcome of a job.
 pub struct FinishedJob {
     pub number: u64,
-    /// When a core took it; `None` if it failed.
+    /// When a core started the job; `None` if it failed.
     pub started_at: Option<Instant>,
-    /// `None` if it failed, or was not begun in time.
+    /// `None` if the job failed or missed its start deadline.
     pub result: Option<JobResult>,
 }
 
-/// Work that has a core to itself; each call is one round.
+/// A polling function that runs on a dedicated core; each call is one iteration.
 pub type PollFn = Box<dyn FnMut() -> PollOutcome + Send>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PollOutcome {
     Continue,
-    /// The control loop is to run a tick.
+    /// Requests a tick of the control loop.
     NeedsTick,
     Ended,
 }
 
-/// Every so many jobs, the oldest one is next, so that nobody waits for ever.
+/// After this many jobs the oldest one runs next, to prevent starvation.
 const OLDEST_EVERY: u8 = 8;
 
 pub struct JobQueue {
-    /// In the order of their coming.
+    /// In arrival order.
     waiting: Vec<Job, JOBS_MAX>,
     running: [u8; TENANTS_MAX],
-    /// Taken since the oldest one was next.
+    /// Jobs taken since the oldest one was last given precedence.
     taken: u8,
 }
 
@@ -110,7 +110,7 @@ impl JobQueue {
         self.waiting.push(job)
     }
 
-    /// The job to run next, of those that the worker takes; whoever has taken it says when it has ended.
+    /// Takes the next job among those that `accepts` allows. The worker must call `on_ended` afterwards.
     pub fn take(&mut self, accepts: impl Fn(&JobOptions) -> bool) -> Option<Job> {
         let running = |job: &Job| self.running[job.options.tenant.index()];
         let is_oldest_next = self.taken >= OLDEST_EVERY;
@@ -142,7 +142,7 @@ impl JobQueue {
 }
 
 impl Job {
-    /// Runs it, unless it is too late for that.
+    /// Runs the job unless its deadline has passed.
     pub fn run(self, now: Instant) -> FinishedJob {
         let is_late = self.options.deadline.is_some_and(|deadline| deadline < now);
         FinishedJob {

@@ -1,8 +1,8 @@
-//! Strings as JSON has them.
+//! JSON string escaping.
 
 use core::fmt::{self, Write};
 
-/// A text between quotation marks.
+/// Displays text as a JSON string literal.
 pub struct Quoted<'a>(pub &'a str);
 
 impl fmt::Display for Quoted<'_> {
@@ -13,7 +13,7 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Escapes what passes: quotation mark, backslash and every control character.
+/// A writer that escapes quotation marks, backslashes and control characters.
 pub struct Escaping<'a, 'b>(pub &'a mut (dyn Write + 'b));
 
 impl Write for Escaping<'_, '_> {

@@ -1,7 +1,7 @@
-//! What a kernel that panics leaves in memory for the next one.
+//! The crash record that a panicking kernel leaves in RAM for the next boot.
 //!
-//! Nothing there is trusted: firmware may have used the memory, or the machine was off.
-//! Invariant: what was sealed stays readable while more is written behind it.
+//! The record is untrusted: firmware may have used the memory, or power may have been lost.
+//! Invariant: sealed data stays readable while more is appended.
 
 use crate::crc32::crc32;
 use crate::fixed::Text;
@@ -11,28 +11,28 @@ use crate::wall_time::WallTime;
 use alloc::boxed::Box;
 use core::fmt::{self, Write};
 
-/// Behind it: a checksum of all that follows, and how many bytes that are.
+/// Followed by the checksum and the length of the rest of the record.
 const MAGIC: &[u8; 8] = b"RayOS \x18\x04";
 const CHECKSUM_AT: usize = 8;
 const LENGTH_AT: usize = 12;
 const FIELDS_AT: usize = 16;
-/// Since boot, time of day (0 where it is unknown), core, bytes of the reason: 8 bytes each.
+/// Header fields of 8 bytes each: uptime, wall time (0 if unknown), core, length of the reason.
 const FIELDS: usize = 4;
 const REASON_BYTES_MAX: usize = 240;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastPanic {
-    /// After the start of that kernel.
+    /// The uptime of the crashed kernel.
     pub at: Instant,
     pub time: Option<WallTime>,
     pub core: u64,
     pub reason: Text<REASON_BYTES_MAX>,
-    /// As the serial line got it.
+    /// The report as printed on the serial line.
     pub report: Box<str>,
 }
 
 impl LastPanic {
-    /// `None` where nobody has left anything.
+    /// Returns `None` if `memory` holds no valid record.
     pub fn read(memory: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u32::from_le_bytes(*memory.get(at..)?.first_chunk()?));
         let length = usize::try_from(word(LENGTH_AT)?).ok()?;
@@ -67,14 +67,14 @@ impl LastPanic {
     }
 }
 
-/// Writes the report into memory that outlives the kernel; what does not fit is left out.
+/// Writes the report to memory that survives a reboot, truncating it if necessary.
 pub struct PanicRecordWriter<'a> {
     memory: &'a mut [u8],
     end: usize,
 }
 
 impl<'a> PanicRecordWriter<'a> {
-    /// Seals the facts at once, for the report may fail.
+    /// Seals the header and reason immediately, because writing the report may fail.
     pub fn begin(
         memory: &'a mut [u8],
         (at, time): (Instant, Option<WallTime>),
@@ -96,7 +96,7 @@ impl<'a> PanicRecordWriter<'a> {
         writer
     }
 
-    /// Makes readable what was written up to now.
+    /// Updates the checksum and length to cover everything written so far.
     pub fn seal(&mut self) {
         let sealed = self.memory.get(FIELDS_AT..self.end).unwrap_or_default();
         let (sum, length) = (crc32(sealed), sealed.len() as u32);
@@ -104,7 +104,7 @@ impl<'a> PanicRecordWriter<'a> {
         self.put_at(LENGTH_AT, &length.to_le_bytes());
     }
 
-    /// Says whether there was room.
+    /// Appends `bytes`; returns whether they fit.
     fn put(&mut self, bytes: &[u8]) -> bool {
         let fits = self.put_at(self.end, bytes);
         self.end += if fits { bytes.len() } else { 0 };

@@ -1,8 +1,8 @@
-//! A static that is filled in later and until then consists of zeros.
+//! A static that is initialised late and is all zeros until then.
 //!
-//! `Option` may say "none" by any byte of the value, and then all of a large static stands in
-//! the kernel's file, is loaded, and is measured before the first step of boot. Here a byte
-//! of its own says it, as 0, so the static lies in memory that begins as zeros.
+//! `Option` may encode `None` in a non-zero niche of the value. A large static then ends up in the kernel image, and is
+//! loaded and measured before boot starts. `Late` has an explicit tag that is 0 when empty, so the static goes into
+//! `.bss`.
 
 /// Like an `Option`, but all zeros while it is empty.
 #[repr(u8)]
@@ -20,7 +20,7 @@ impl<T> Late<T> {
         *self = Self::Present(value);
     }
 
-    /// Leaves it empty.
+    /// Takes the value, leaving `Absent`.
     pub fn take(&mut self) -> Option<T> {
         match core::mem::replace(self, Self::Absent) {
             Self::Absent => None,

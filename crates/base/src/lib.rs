@@ -1,4 +1,4 @@
-//! L0: what every layer uses; no devices, no lock order, no unsafe code.
+//! L0: types shared by all layers; no devices, lock order or unsafe code.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The log: the newest records of text, with a level for each source.
+//! The kernel log: a ring of text records, with a level for each source.
 
 use crate::fixed::{Map, Ring, Text};
 use crate::limits::{LOG_FILTERS_MAX, LOG_RECORDS_MAX, LOG_TEXT_MAX};
@@ -9,11 +9,11 @@ use crate::time::Instant;
 use core::fmt;
 use core::panic::Location;
 
-/// The usual level is 0, so that a log that nobody has written to is nothing but zeros.
+/// The default level is 0, so that an empty log is all zeros.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(i8)]
 pub enum Level {
-    /// Somebody has to look at once.
+    /// Requires immediate attention.
     Critical = -3,
     Error = -2,
     Warn = -1,
@@ -43,7 +43,7 @@ impl Level {
         }
     }
 
-    /// Its place in `ALL`.
+    /// The level's index in `ALL`.
     const fn index(self) -> usize {
         (self as i8 - Self::Critical as i8) as usize
     }
@@ -55,19 +55,19 @@ impl Level {
 
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Counts all records since boot.
+    /// The sequence number since boot.
     pub number: u64,
     pub at: Instant,
     pub level: Level,
     pub source: &'static str,
-    /// Of the sampled request that was worked on.
+    /// The trace of the sampled request that was being handled.
     pub trace: Option<TraceId>,
     pub text: Text<LOG_TEXT_MAX>,
 }
 
 type SourceName = heapless::String<16>;
 
-/// Which records are kept: a level for all, and others for named sources.
+/// The log filter: a default level, with overrides for named sources.
 #[derive(Clone, Debug)]
 pub struct LogFilter {
     default: Level,
@@ -82,13 +82,13 @@ impl LogFilter {
         }
     }
 
-    /// Reads `info,raft=debug`; says in words what is wrong with the text.
+    /// Parses a filter such as `info,raft=debug`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         Self::new().updated(text)
     }
 
-    /// A text with a default level replaces all levels, another one only those of the sources
-    /// that it names.
+    /// Applies `text` to a copy of the filter. A text with a default level replaces all levels; otherwise only the
+    /// named sources change.
     pub fn updated(&self, text: &str) -> Result<Self, &'static str> {
         let has_default = text.split(',').any(|part| !part.contains('='));
         let mut levels = match has_default {
@@ -129,7 +129,7 @@ impl LogFilter {
 }
 
 impl fmt::Display for LogFilter {
-    /// As `parse` reads it.
+    /// Uses the syntax of `parse`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.default.name())?;
         let mut sources = self.sources.iter();
@@ -148,7 +148,7 @@ struct State {
     records: Ring<Record, LOG_RECORDS_MAX>,
     next: u64,
     by_level: [u64; Level::ALL.len()],
-    /// Records not kept because of their level.
+    /// Records discarded because of their level.
     filtered: u64,
     sites: LogRateLimiter,
 }
@@ -202,7 +202,7 @@ impl Log {
         self.state.with(|state| state.levels.clone())
     }
 
-    /// Places in the code that repeat themselves are cut off for a while.
+    /// Writes a record. Each call site is rate-limited.
     #[track_caller]
     pub fn write(&self, at: Instant, level: Level, source: &'static str, text: fmt::Arguments<'_>) {
         self.write_traced(None, at, level, source, text);
@@ -234,7 +234,7 @@ impl Log {
         });
     }
 
-    /// Calls `visit` for each place that writes too much now.
+    /// Calls `visit` for each call site that is currently rate-limited.
     pub fn visit_flooding(&self, visit: impl FnMut(&LogSite)) {
         self.state
             .with(|state| state.sites.flooding().for_each(visit));
@@ -251,7 +251,7 @@ impl Log {
         });
     }
 
-    /// As `visit_from`, for the panic path: gives up when the log is being written.
+    /// Like `visit_from`, for the panic path: does nothing if the log is locked.
     pub fn try_visit_from(&self, number: u64, mut visit: impl FnMut(&Record)) {
         self.state.try_with(|state| {
             let wanted = state
@@ -284,13 +284,13 @@ impl Default for Log {
 pub struct LogView {
     pub retained: u64,
     pub written: u64,
-    /// The same, in the order of `Level::ALL`.
+    /// Written records per level, in the order of `Level::ALL`.
     pub by_level: [u64; Level::ALL.len()],
-    /// Records that newer ones pushed out.
+    /// Records evicted by newer ones.
     pub dropped: u64,
-    /// Records whose level was not wanted.
+    /// Records discarded because of their level.
     pub filtered: u64,
-    /// Records of places that had written too much.
+    /// Records suppressed by the rate limit.
     pub suppressed: u64,
 }
 

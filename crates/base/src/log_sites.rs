@@ -1,7 +1,7 @@
-//! How much each place in the code may write to the log.
+//! Rate limiting of the log per call site.
 //!
-//! Limits: `LOG_SITE_RECORDS_MAX` in each span of `WINDOW`, so that one message that repeats
-//! does not push out all others; of `LOG_SITES_MAX` places at the same time.
+//! Limits: `LOG_SITE_RECORDS_MAX` records per site and `WINDOW`, so that a repeating message does not evict all others;
+//! `LOG_SITES_MAX` sites tracked at a time.
 
 use crate::fixed::Vec;
 use crate::limits::{LOG_SITE_RECORDS_MAX, LOG_SITES_MAX};
@@ -12,13 +12,13 @@ use core::panic::Location;
 
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// A place in the code that has written something lately.
+/// A call site that has logged recently.
 #[derive(Clone, Copy, Debug)]
 pub struct LogSite {
     pub location: &'static Location<'static>,
     pub level: Level,
     pub source: &'static str,
-    /// Records that it has written too much since `since`.
+    /// Records suppressed in the current window.
     pub suppressed: u64,
     window_start: Instant,
     written: usize,
@@ -27,7 +27,7 @@ pub struct LogSite {
 #[derive(Debug)]
 pub struct LogRateLimiter {
     sites: Vec<LogSite, LOG_SITES_MAX>,
-    /// Places that have written too much.
+    /// Number of sites over the limit.
     flooding: usize,
     suppressed: u64,
 }
@@ -41,7 +41,7 @@ impl LogRateLimiter {
         }
     }
 
-    /// May this place write a record now?
+    /// Counts a record from this call site; returns whether it may be written.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -64,7 +64,7 @@ impl LogRateLimiter {
             let is_old = |site: &&mut LogSite| site.suppressed == 0 && site.is_expired(now);
             match self.sites.iter_mut().find(is_old) {
                 Some(old) => *old = new,
-                // With so many places at once, no single one is to blame.
+                // If the table is full, no single site is flooding; leave this one untracked.
                 None => {
                     let _ = self.sites.push(new);
                 }
@@ -85,7 +85,7 @@ impl LogRateLimiter {
         false
     }
 
-    /// A place that has written too much and may write again.
+    /// Removes a rate-limited site whose window has ended.
     pub fn take_expired(&mut self, now: Instant) -> Option<LogSite> {
         if self.flooding == 0 {
             return None;
@@ -96,12 +96,12 @@ impl LogRateLimiter {
         self.sites.remove(index)
     }
 
-    /// Places that write too much now.
+    /// The sites that are currently over the limit.
     pub fn flooding(&self) -> impl Iterator<Item = &LogSite> {
         self.sites.iter().filter(|site| site.suppressed > 0)
     }
 
-    /// Records that were left out since boot.
+    /// Records suppressed since boot.
     pub const fn suppressed(&self) -> u64 {
         self.suppressed
     }

@@ -14,18 +14,18 @@ pub enum DebugAction {
     Hang,
 }
 
-/// A proof that the running machine gives of itself.
+/// A test that the kernel runs on the live machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SelfTest {
-    /// Every exception is raised or entered, and comes back.
+    /// Raises or enters every exception and checks that it returns.
     Exceptions,
-    /// So many wake-ups from core to core, none lost.
+    /// Sends `count` cross-core wake-ups and checks that none is lost.
     WakeUps { count: u64 },
-    /// Random pre-emption for so long, with registers and stacks checked.
+    /// Pre-empts threads at random for `seconds`, checking registers and stacks.
     Preemption { seconds: u64 },
 }
 
-/// How far the self test that was started last has come.
+/// The progress of the most recent self test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SelfTestView {
     /// Empty when none was started.
@@ -34,9 +34,9 @@ pub struct SelfTestView {
     /// Checks that passed.
     pub passed: u64,
     pub failed: u64,
-    /// What the first failure was about: a vector, a thread.
+    /// The vector or thread of the first failure.
     pub first_failure: Option<u64>,
-    /// Times that a thread was taken off its core while it was checked.
+    /// Number of times that a thread under test was pre-empted.
     pub switches: u64,
 }
 

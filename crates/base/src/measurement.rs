@@ -1,23 +1,23 @@
-//! Measurements: every number that monitoring collects, with its meaning.
+//! Measurements: the values that monitoring collects, with help texts.
 //!
-//! A subsystem hands them out in `Subsystem::visit_measurements`. A struct of counters that
-//! the macro `counters!` has made does so by itself.
+//! A subsystem emits them in `Subsystem::visit_measurements`. Structs defined with `counters!` get a method that does
+//! this.
 
 use crate::histogram::Histogram;
 use crate::time::Duration;
 
-/// What was measured.
+/// The value of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
-    /// Events since boot, or bytes; it only grows.
+    /// A monotonic count of events or bytes since boot.
     Counter(u64),
-    /// What rises and falls.
+    /// A value that can go up and down.
     Gauge(u64),
-    /// Time since boot that something took in all; it only grows.
+    /// A monotonic total of time spent since boot.
     TimeCounter(Duration),
-    /// A time that may become shorter again.
+    /// A duration that can go up and down.
     TimeGauge(Duration),
-    /// How long each of many things took.
+    /// A distribution of durations.
     Distribution(&'a Histogram),
 }
 
@@ -27,22 +27,22 @@ impl From<bool> for Value<'_> {
     }
 }
 
-/// What tells equal measurements apart, such as `("disk", "0")`.
+/// Labels that distinguish measurements of the same name, such as `("disk", "0")`.
 pub type Labels<'a> = &'a [(&'static str, &'a str)];
 
 #[derive(Clone, Copy, Debug)]
 pub struct Measurement<'a> {
-    /// Such as `tcp_received_bytes`: its group first, its unit last.
+    /// The name, with the group first and the unit last, such as `tcp_received_bytes`.
     pub name: &'static str,
     pub help: &'static str,
     pub value: Value<'a>,
     pub labels: Labels<'a>,
 }
 
-/// Takes measurements one by one.
+/// A callback that receives each measurement.
 pub type Visit<'v> = dyn FnMut(&Measurement<'_>) + 'v;
 
-/// Hands out measurements of one thing: their names, what they mean, and their values.
+/// Emits measurements that share `labels`, each given as name, help text and value.
 pub fn emit(
     labels: Labels<'_>,
     visit: &mut Visit<'_>,
@@ -58,7 +58,7 @@ pub fn emit(
     }
 }
 
-/// Hands out counts of one name that differ in a label.
+/// Emits one counter for each value of `label`.
 pub fn emit_counters<'a>(
     (name, help): (&'static str, &'static str),
     label: &'static str,
@@ -74,7 +74,7 @@ pub fn emit_counters<'a>(
     }
 }
 
-/// What `counters!` makes.
+/// Implemented by the structs that `counters!` defines.
 pub trait Counters {
     /// Calls `visit` with the name of each field.
     fn visit_fields(&self, visit: &mut dyn FnMut(&'static str, Value<'_>));
@@ -91,7 +91,7 @@ impl Counted for u64 {
     }
 }
 
-/// What rises and falls, or the most that there was.
+/// A `usize` field is a gauge: a current level or a high-water mark.
 impl Counted for usize {
     fn value(&self) -> Value<'_> {
         Value::Gauge(*self as u64)
@@ -110,10 +110,10 @@ impl Counted for Histogram {
     }
 }
 
-/// Defines a struct of counters, each with its meaning, and how they are handed out.
+/// Defines a struct of counters with help texts, and a method that emits them.
 ///
-/// `counters! { /// Frames. pub struct FrameCounters: "frames" { /// Sent. sent, } }` makes the
-/// field `sent` and the measurement `frames_sent`. A field without a type is a count.
+/// `counters! { /// Frames. pub struct FrameCounters: "frames" { /// Sent. sent, } }` defines the field `sent` and the
+/// measurement `frames_sent`. A field without a type is a `u64` counter.
 #[macro_export]
 macro_rules! counters {
     ($( $(#[$about:meta])* $visible:vis struct $name:ident: $group:literal {

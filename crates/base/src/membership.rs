@@ -1,11 +1,11 @@
-//! Which cluster a machine belongs to, as its configuration says.
+//! The cluster membership settings of a machine.
 
 use crate::fixed::{Text, Vec};
 use crate::limits::CLUSTER_ADDRESSES_MAX;
 use crate::token::Secret;
 use core::net::{IpAddr, Ipv4Addr};
 
-/// Length of the prefix of the network between nodes.
+/// The prefix length of the cluster network.
 pub const CLUSTER_PREFIX: u8 = 24;
 
 /// A group of machines that are close to each other.
@@ -15,15 +15,15 @@ pub type Region = Text<32>;
 pub struct Membership {
     /// The number of this machine: 1 to 254.
     pub node: Option<u8>,
-    /// Who knows it belongs to the cluster.
+    /// The shared secret that proves cluster membership.
     pub key: Option<Secret>,
-    /// So many nodes with empty disks found a cluster when they meet.
+    /// Number of nodes with empty disks needed to bootstrap a cluster.
     pub bootstrap_nodes: Option<u8>,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
     /// The mesh prefers instances in this region.
     pub region: Option<Region>,
-    /// What scheduled containers may reserve; virtual network cards do not tell their speed.
+    /// The bandwidth that scheduled containers may reserve; virtual NICs do not report their speed.
     pub link_mbit_per_s: Option<u32>,
 }
 
@@ -37,19 +37,19 @@ impl Membership {
         link_mbit_per_s: None,
     };
 
-    /// The address of the second network port.
+    /// The address of the second NIC, on the cluster network.
     pub fn address(&self) -> Option<Ipv4Addr> {
         Some(Ipv4Addr::new(10, 77, 0, self.node?))
     }
 }
 
-/// Is it the address of a node's second port?
+/// Whether the address is on the cluster network, which the nodes' second NICs use.
 pub const fn is_on_cluster_network(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
 }
 
-/// Announcements and certificates allow guessing the key offline. Stretching that a boot can afford would add only some
-/// 16 bits to a password, so the key must have the length of 128 bits in hexadecimal.
+/// Announcements and certificates allow offline guessing of the key. Key stretching that is affordable at boot would
+/// add only about 16 bits to a password, so the key must be as long as 128 bits in hexadecimal.
 pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
     let key = Secret::parse(value)
         .ok()

@@ -16,7 +16,7 @@ pub enum CompressionLevel {
     Fast,
     /// Deflate for the pages that LZ4 does not halve.
     Balanced,
-    /// The smaller of both.
+    /// Whichever of LZ4 and Deflate gives the smaller result.
     Best,
 }
 
@@ -32,11 +32,11 @@ impl CompressionLevel {
 
 #[derive(Clone, Copy, Debug)]
 pub struct MemorySettings {
-    /// The share of the heap; `None` leaves it to the size of the machine.
+    /// The heap size; if `None`, it is derived from the machine's memory.
     pub heap_bytes: Option<u64>,
     pub heap_debug: HeapDebug,
     pub compression: CompressionLevel,
-    /// What compiled containers may ask for while compression is on.
+    /// The memory overcommit limit for compiled containers while compression is on.
     pub overcommit_percent: u64,
 }
 

@@ -2,7 +2,7 @@
 
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A count that only grows.
+/// A monotonic counter.
 #[derive(Default)]
 pub struct Counter(AtomicU64);
 
@@ -24,7 +24,7 @@ impl Counter {
     }
 }
 
-/// A level that rises and falls, with the highest it has been.
+/// A value that can go up and down, with its high-water mark.
 #[derive(Default)]
 pub struct Gauge {
     level: AtomicU64,
@@ -62,23 +62,23 @@ impl Gauge {
     }
 }
 
-/// How much of a bounded thing is in use: a row of `limits` and of `status`.
+/// The usage of a bounded resource: a row of `limits` and of `status`.
 ///
-/// `None` where nobody counts.
+/// Fields that are not tracked are `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Usage {
-    /// The name of the capacity in `limits.rs`.
+    /// The name of the capacity in `crates/base/src/limits/mod.rs`.
     pub name: &'static str,
     pub used: Option<u64>,
     pub high_water: Option<u64>,
     pub capacity: u64,
-    /// How often something was refused because it was full, or had to give way.
+    /// Number of items rejected or evicted because the resource was full.
     pub refused: Option<u64>,
-    /// Does the oldest make room for the newest? Then being full is its normal state.
+    /// Whether new items evict the oldest, so that being full is normal.
     pub is_ring: bool,
 }
 
-/// How full a limit's thing is: `usage!(PORTS_MAX, used: 3, high_water: 5, refused: 0)`.
+/// Builds the `Usage` of a limit: `usage!(PORTS_MAX, used: 3, high_water: 5, refused: 0)`.
 #[macro_export]
 macro_rules! usage {
     ($name:ident $(, $fact:ident: $count:expr)+) => {
@@ -87,7 +87,7 @@ macro_rules! usage {
     };
 }
 
-/// A number of things.
+/// Converts a count to `u64` for `usage!`.
 pub trait Amount {
     fn amount(self) -> u64;
 }
@@ -105,7 +105,7 @@ impl Amount for usize {
 }
 
 impl Usage {
-    /// Nothing known yet.
+    /// A usage with only the name and capacity set.
     pub const fn of(name: &'static str, capacity: usize) -> Self {
         Self {
             name,
@@ -145,19 +145,19 @@ impl Usage {
         }
     }
 
-    /// The most of it that is known to have been in use.
+    /// The highest known usage.
     pub fn highest(&self) -> u64 {
         let high_water = self.high_water.unwrap_or_default();
         self.used.unwrap_or_default().max(high_water)
     }
 
-    /// Has it refused something, or is or was it in use by so many percent?
+    /// Whether anything was rejected, or usage has ever reached `percent` (ignored for rings).
     pub fn is_near_limit(&self, percent: u64) -> bool {
         let is_filled = self.highest().saturating_mul(100) >= self.capacity.saturating_mul(percent);
         self.refused.is_some_and(|refused| refused > 0) || (is_filled && !self.is_ring)
     }
 
-    /// Two things of one kind as one: the fuller one, and the refusals of both.
+    /// Combines two instances of a resource: the higher usage, and the sum of the rejections.
     pub fn merge(self, other: &Self) -> Self {
         let sum = |a: Option<u64>, b: Option<u64>| match (a, b) {
             (None, None) => None,

@@ -1,15 +1,16 @@
-//! Where a virtio-mmio device is, as monitors say on Linux's command line.
+//! The location of a virtio-mmio device, in Linux's command line syntax.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MmioLocation {
     pub address: u64,
     pub bytes: usize,
-    /// The I/O APIC's input.
+    /// The I/O APIC input line.
     pub line: u32,
 }
 
 impl MmioLocation {
-    /// The transport's registers and some configuration; nobody needs more than the most.
+    /// Valid region sizes: at least the transport registers and some configuration space. No device needs more than the
+    /// maximum.
     const BYTES: core::ops::RangeInclusive<usize> = 0x200..=0x10000;
     const ADDRESS_END: u64 = 1 << 46;
 

@@ -1,6 +1,6 @@
 //! `names!`: lists the names of all variants, for the table of commands.
 
-/// Of a constant array whose items have a `const fn name`.
+/// Builds the array of names for a constant array whose items have a `const fn name`.
 #[macro_export]
 macro_rules! names {
     ($all:expr) => {{

@@ -11,19 +11,19 @@ use core::ops::Range;
 pub trait NetworkPort {
     fn info(&self) -> NicInfo;
 
-    /// The oldest frame that has arrived and was not taken yet.
+    /// Takes the oldest received frame.
     fn receive(&mut self) -> Option<Frame>;
 
-    /// Gives the memory of a received frame, or of one that was never sent, back to the port.
+    /// Returns the buffer of a received or unsent frame to the NIC.
     fn recycle(&mut self, frame: Frame);
 
-    /// An empty frame of at least `bytes` to build in; `None` when all are on their way.
+    /// Allocates a transmit frame of at least `bytes`; `None` if all are in flight.
     fn take_frame(&mut self, bytes: usize) -> Option<Frame>;
 
-    /// Puts a frame on its way. The port keeps the memory until the device has sent it.
+    /// Queues a frame. The NIC owns the buffer until the device has sent it.
     fn transmit(&mut self, frame: Frame, offload: Offload);
 
-    /// Tells the device about all that was handed over since the last call.
+    /// Notifies the device of all buffers queued since the last call.
     fn flush(&mut self);
 
     fn counters(&self) -> NicCounters;
@@ -33,44 +33,44 @@ pub trait NetworkPort {
         Err(frame)
     }
 
-    /// Gives back borrowed frames that the device has sent, each with its owner.
+    /// Returns the borrowed frames that the device has sent, each with its owner.
     fn return_borrowed(&mut self, _returned: &mut Vec<(u8, Frame)>) {}
 
-    /// How many received frames can be outside the port before it stops receiving.
+    /// The number of received frames that callers can hold before the NIC stops receiving.
     fn receive_buffers(&self) -> usize {
         NETWORK_RECEIVE_FRAMES_MAX
     }
 
-    /// So many of its frames wait elsewhere; it must not replace them with its send buffers.
+    /// Sets the number of this NIC's frames that are queued elsewhere; it must not replace them with transmit buffers.
     fn set_lent(&mut self, _frames: usize) {}
 
-    /// A polled port raises no interrupts, and keeps the loop awake.
+    /// A polled NIC raises no interrupts and keeps the loop awake.
     fn set_polled(&mut self, _is_polled: bool) {}
 
-    /// Can the device read these bytes where they are, right now?
+    /// Whether the device can currently send `tail` by scatter-gather, without copying.
     fn can_gather(&mut self, _tail: &[&[u8]]) -> bool {
         false
     }
 
-    /// Sends headers and a tail that `can_gather` has accepted, or refuses them. No piece of the
-    /// tail may change until `take_gathered` has returned its address.
+    /// Sends headers and a tail that `can_gather` has accepted, or rejects them. A fragment of the tail must not change
+    /// until `take_gathered` has returned its address.
     fn transmit_gathered(&mut self, headers: Frame, _tail: &[&[u8]]) -> Result<(), Frame> {
         Err(headers)
     }
 
-    /// The address of a piece that the device has read.
+    /// Returns the address of a fragment that the device has finished reading.
     fn take_gathered(&mut self) -> Option<usize> {
         None
     }
 
     fn visit_offloads(&self, _visit: &mut dyn FnMut(&OffloadView)) {}
 
-    /// Pairs of queues that it has besides its own.
+    /// The number of queue pairs in addition to the first.
     fn extra_queue_pairs(&self) -> usize {
         0
     }
 
-    /// Spreads the flows that arrive over up to so many further pairs of queues, and returns them.
+    /// Spreads incoming flows over at most the given number of extra queue pairs, and returns those pairs.
     fn spread_flows(&mut self, _pairs: usize) -> Vec<QueuePair> {
         Vec::new()
     }
@@ -79,59 +79,59 @@ pub trait NetworkPort {
 /// A pair of queues that another core polls. It sends only borrowed frames.
 pub type QueuePair = Arc<IrqLock<dyn NetworkPort + Send>>;
 
-/// Work that a device may do for the kernel.
+/// The status of one hardware offload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OffloadView {
     pub name: &'static str,
     pub is_offered: bool,
-    /// `None` if it is used.
+    /// `None` if the offload is in use.
     pub unused_reason: Option<&'static str>,
 }
 
 /// Where a frame starts in its buffer: the IP header is aligned to a cache line, and a tunnel's
 /// headers, a VLAN tag and the device's header fit in front.
 pub const FRAME_START: usize = 128 - 14;
-/// What stays free in front of a frame for the device's header.
+/// Headroom reserved for the device's header.
 const DEVICE_HEADER_BYTES: usize = 12;
 
-/// What is known of a port; it may change when its device is unplugged.
+/// The properties of a NIC; they may change when the device is unplugged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NicInfo {
-    /// `eth0`: the name that tables show.
+    /// The display name, such as `eth0`.
     pub name: &'static str,
     pub hardware_address: [u8; 6],
     pub is_link_up: bool,
-    /// Bytes of the largest packet behind the Ethernet header.
+    /// The maximum packet size, excluding the Ethernet header.
     pub mtu: usize,
-    /// The device completes the checksum of a TCP or UDP segment that is sent.
+    /// Whether the device completes TCP and UDP checksums on transmit.
     pub has_checksum_offload: bool,
-    /// The device cuts TCP segments of up to so many bytes, all headers included; 0 when it does not.
+    /// The maximum frame size for TCP segmentation offload, including all headers; 0 if unsupported.
     pub tso_bytes_max: usize,
 }
 
-/// A frame in memory that a device can reach; the frame's bytes are a window of it.
+/// An Ethernet frame, stored as a window into a DMA buffer.
 #[derive(Debug)]
 pub struct Frame {
     buffer: Buffer,
     window: Range<usize>,
-    /// What is known of the checksums inside a received frame.
+    /// The checksum status of a received frame.
     pub checksums: ChecksumStatus,
-    /// What its sender has left undone; whoever forwards the frame must see to it.
+    /// Offloads that the sender requested and that must be completed when the frame is forwarded.
     pub pending: Offload,
 }
 
-/// Who has looked at the TCP or UDP checksum of a received frame.
+/// Whether the TCP or UDP checksum of a received frame has been verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ChecksumStatus {
-    /// Nobody; the stack has to.
+    /// The stack must verify the checksum.
     #[default]
     Unchecked,
-    /// The device has, or the frame never left the host.
+    /// The device verified the checksum, or the frame never left the host.
     Trusted,
 }
 
 impl Frame {
-    /// `window` must lie inside of the buffer; it is cut where it does not.
+    /// `window` is clamped to the buffer.
     #[inline]
     pub fn new(buffer: Buffer, window: Range<usize>) -> Self {
         let end = window.end.min(buffer.capacity());
@@ -162,12 +162,12 @@ impl Frame {
         self.window.is_empty()
     }
 
-    /// Makes the frame shorter; longer lengths change nothing.
+    /// Shortens the frame; a greater length has no effect.
     pub fn truncate(&mut self, length: usize) {
         self.window.end = self.window.end.min(self.window.start + length);
     }
 
-    /// Adds bytes in front and behind; `None` if the buffer has no room for them.
+    /// Extends the frame at both ends; `None` if headroom or tailroom is insufficient.
     pub fn grow(&mut self, front: u8, back: usize) -> Option<()> {
         let start = self.window.start.checked_sub(front.into())?;
         let end = self.window.end + back;
@@ -183,7 +183,7 @@ impl Frame {
         self.pending.shift(-i16::from(bytes));
     }
 
-    /// Where in the buffer the frame's bytes are.
+    /// The range of the buffer that holds the frame.
     #[inline]
     pub fn window(&self) -> Range<usize> {
         self.window.clone()
@@ -193,7 +193,7 @@ impl Frame {
         &self.buffer
     }
 
-    /// The whole buffer, the room in front of the frame included.
+    /// The whole buffer, including the headroom.
     #[inline]
     pub const fn buffer_mut(&mut self) -> &mut Buffer {
         &mut self.buffer
@@ -205,20 +205,20 @@ impl Frame {
     }
 }
 
-/// What the device does to a frame on its way out.
+/// The transmit offload requested for a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Offload {
-    /// Sends it as it is.
+    /// The frame is sent unchanged.
     #[default]
     None,
-    /// Sums from `start` to the end and stores the result `offset` bytes behind `start`,
-    /// where the pseudo header's sum already stands.
+    /// Sums from `start` to the end and stores the result at `start + offset`, which already holds the pseudo-header
+    /// sum.
     Checksum { start: u16, offset: u16 },
-    /// Cuts the TCP segment into ones of `segment_bytes` of payload and completes their checksums.
+    /// Splits the TCP segment into segments with `segment_bytes` of payload and completes their checksums.
     Segments {
         start: u16,
         offset: u16,
-        /// Bytes in front of the payload: Ethernet, IP and TCP headers.
+        /// The total length of the Ethernet, IP and TCP headers.
         headers_bytes: u16,
         segment_bytes: u16,
         is_ipv6: bool,
@@ -226,7 +226,7 @@ pub enum Offload {
 }
 
 impl Offload {
-    /// The headers have moved in their frame; a checksum that was cut off is not needed any more.
+    /// Adjusts the offsets after the start of the frame has moved. Cancels the offload if its header was stripped.
     fn shift(&mut self, by: i16) {
         if let Self::Segments { headers_bytes, .. } = self {
             *headers_bytes = headers_bytes.saturating_add_signed(by);
@@ -239,7 +239,7 @@ impl Offload {
         }
     }
 
-    /// Where the open checksum begins to sum, and where it is stored.
+    /// The offsets at which the partial checksum starts and is stored.
     #[inline]
     pub const fn partial_checksum(self) -> Option<(usize, usize)> {
         match self {
@@ -251,16 +251,16 @@ impl Offload {
     }
 }
 
-/// What has gone through a port since its device was found.
+/// Statistics of a NIC since its device was discovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NicCounters {
     pub received_frames: u64,
     pub received_bytes: u64,
     pub sent_frames: u64,
     pub sent_bytes: u64,
-    /// Frames that were to be sent while no memory or no link was there.
+    /// Frames not sent because no buffer was free or the link was down.
     pub send_refused: u64,
-    /// Frames of the device that were no frames: too short, too long.
+    /// Received frames that were too short or too long.
     pub receive_errors: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Which memory is near which core, as the firmware says.
+//! The NUMA topology reported by the firmware.
 //!
 //! Limits: `NUMA_RANGES_MAX` ranges; memory and cores beyond the tables belong to no node.
 
@@ -6,7 +6,7 @@ use crate::fixed::Vec;
 use crate::limits::{CORES_MAX, NUMA_RANGES_MAX};
 use core::ops::Range;
 
-/// Empty on machines whose firmware says nothing.
+/// Empty if the firmware reports no topology.
 #[derive(Clone, Debug, Default)]
 pub struct NumaTopology {
     /// Physical addresses with their node.

@@ -1,10 +1,10 @@
 //! Slows down addresses that send wrong passwords.
 //!
-//! Guessing is slow, and who shares an address with somebody who guesses only waits a
-//! moment: the right password always works.
+//! Guessing is slow, but a client that shares an attacker's address is only delayed briefly: the right password always
+//! works.
 //!
-//! Limits: `OFFENDERS_MAX` addresses; when more try, the one that was quiet longest
-//! is forgotten. An IPv6 network of a household (/64) counts as one address.
+//! Limits: `OFFENDERS_MAX` addresses; beyond that, the least recently seen is evicted. An IPv6 /64 network counts as
+//! one address.
 
 use crate::evidence::{EvidenceQueue, Suspect, SuspectAction, fingerprint};
 use crate::fixed::Table;
@@ -13,11 +13,11 @@ use crate::metric::Usage;
 use crate::time::{Duration, Instant};
 use core::net::{IpAddr, Ipv6Addr};
 
-/// Wrong ones that cost no time; forgiven after a minute without another one.
+/// Failures allowed before throttling; the count is reset after a minute without one.
 const FAILURES_MAX: u32 = 5;
 const RESET_AFTER: Duration = Duration::from_secs(60);
-/// From then on one password is looked at in this time, whoever shows it: if the right one
-/// did not wait as well, an answer that is late would say that it was wrong.
+/// Interval between password checks for a throttled address. The right password waits too; otherwise the delay would
+/// reveal that a password is wrong.
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
@@ -30,14 +30,14 @@ struct Offender {
 #[derive(Default)]
 pub struct Offenders {
     known: Table<Offender, OFFENDERS_MAX>,
-    /// For `Around::evidence`.
+    /// Evidence for the threat monitor.
     pub evidence: EvidenceQueue,
-    /// Who showed the right password last, and until when that is no news.
+    /// Address of the last reported success, and the time until which it is not reported again.
     last_success: Option<(IpAddr, Instant)>,
 }
 
 impl Offenders {
-    /// When a password from that address is looked at; `None` is now.
+    /// Earliest time to check a password from `address`; `None` means now.
     pub fn next_try(&self, address: IpAddr, now: Instant) -> Option<Instant> {
         let address = client_prefix(address);
         let mut known = self.known.iter();
@@ -46,7 +46,7 @@ impl Offenders {
         (offender.failures >= FAILURES_MAX && now < next).then_some(next)
     }
 
-    /// Says whether there were too many before.
+    /// Records a wrong password; returns whether the address was already throttled.
     pub fn on_failure(&mut self, address: IpAddr, now: Instant) -> bool {
         let address = client_prefix(address);
         let mut known = self.known.iter_mut();
@@ -68,7 +68,7 @@ impl Offenders {
         false
     }
 
-    /// Tells the threat monitor of a wrong password.
+    /// Reports a wrong password to the threat monitor.
     pub fn report_failure(&mut self, address: IpAddr, now: Instant, credentials: &[&[u8]]) {
         let suspect = Suspect::Address(client_prefix(address));
         self.evidence.push(
@@ -78,7 +78,7 @@ impl Offenders {
         );
     }
 
-    /// Tells the threat monitor of a client that it must not lock out.
+    /// Reports a successful login, so that the threat monitor does not lock the client out.
     pub fn report_success(&mut self, address: IpAddr, now: Instant) {
         let is_reported = |(last, until)| last == address && now < until;
         if !self.last_success.is_some_and(is_reported) {

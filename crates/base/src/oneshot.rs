@@ -1,7 +1,7 @@
-//! The way back to whoever waits for something.
+//! A single-slot channel that delivers a result to a waiting caller.
 //!
-//! Who is asked holds the `Reply`, who asks awaits the `Answer`. Neither can be forgotten:
-//! a reply that is dropped ends the waiting, and one whose asker has gone says so.
+//! The callee holds the `Sender` and the caller awaits the `Receiver`. Dropping the sender cancels the wait, and the
+//! sender can detect that the receiver was dropped.
 
 use alloc::rc::Rc;
 use core::cell::RefCell;
@@ -9,19 +9,19 @@ use core::fmt;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 
-/// Answers once, or several times where the asker wants to hear of each step.
+/// The sending half. Sends one value, or several to report progress.
 pub struct Sender<T>(Rc<Slot<T>>);
 
-/// What comes of a question.
+/// The receiving half; a future that resolves to the value.
 pub struct Receiver<T>(Rc<Slot<T>>);
 
-/// The question will not be answered any more.
+/// The sender was dropped, so no further value will arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cancelled;
 
 struct Slot<T>(RefCell<(Option<T>, Option<Waker>)>);
 
-/// Both ends of a question.
+/// Creates a channel.
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let slot = Rc::new(Slot(RefCell::new((None, None))));
     (Sender(slot.clone()), Receiver(slot))
@@ -32,18 +32,18 @@ impl<T> Sender<T> {
         self.send_replace(value);
     }
 
-    /// Answers, and may answer again; what was not taken by then is replaced.
+    /// Sends a value without consuming the sender, replacing any unread value.
     pub fn send_replace(&self, value: T) {
         self.0.0.borrow_mut().0 = Some(value);
         self.0.wake();
     }
 
-    /// Has the asker yet to take what was offered?
+    /// Whether a live receiver has yet to read the last value.
     pub fn has_unread(&self) -> bool {
         self.0.0.borrow().0.is_some() && !self.is_closed()
     }
 
-    /// Does nobody wait for it any more?
+    /// Whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.0) == 1
     }
@@ -65,19 +65,19 @@ impl<T> Slot<T> {
 }
 
 impl<T> Receiver<T> {
-    /// What has come by now.
+    /// Returns the value or the cancellation, if either has arrived.
     pub fn try_recv(&self) -> Option<Result<T, Cancelled>> {
         let value = self.0.0.borrow_mut().0.take();
         let is_cancelled = Rc::strong_count(&self.0) == 1;
         value.map(Ok).or(is_cancelled.then_some(Err(Cancelled)))
     }
 
-    /// Is there something to take?
+    /// Whether `try_recv` would return `Some`.
     pub fn is_ready(&self) -> bool {
         self.0.0.borrow().0.is_some() || Rc::strong_count(&self.0) == 1
     }
 
-    /// The next answer of several.
+    /// Waits for the next of several values.
     pub async fn recv(&mut self) -> Result<T, Cancelled> {
         self.await
     }

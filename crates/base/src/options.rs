@@ -1,8 +1,8 @@
-//! Reads options as people type them: `--weight 2`.
+//! Parses command options such as `--weight 2`.
 
 use crate::failure::{Failure, shown};
 
-/// An option: its name, what it expects, and what takes its value.
+/// An option: its name, a description of its value, and a setter.
 pub struct Choice<T> {
     pub name: &'static str,
     /// Empty for a flag, which has no value.
@@ -10,7 +10,7 @@ pub struct Choice<T> {
     pub set: fn(&mut T, &str) -> Option<()>,
 }
 
-/// Fills `settings` from pairs of words.
+/// Parses options and their values into `settings`.
 pub fn read<T>(
     arguments: &[&str],
     choices: &[&[Choice<T>]],
@@ -52,7 +52,7 @@ pub fn read<T>(
     Ok(())
 }
 
-/// Offers the names of options where one may stand.
+/// Offers option names for completion, unless a value is expected next.
 pub fn complete_options<T>(
     arguments: &[&str],
     choices: &[&[Choice<T>]],
@@ -69,7 +69,7 @@ pub fn complete_options<T>(
     }
 }
 
-/// A list of options: the name, what it expects, and what it does; `?` refuses the value.
+/// Defines options, each by name, expected value and setter; `?` in the setter rejects the value.
 #[macro_export]
 macro_rules! choices {
     ($settings:ident, $word:ident; $( $name:literal $expected:expr => $set:expr; )+) => {
@@ -77,7 +77,7 @@ macro_rules! choices {
             name: $name,
             expected: $expected,
             set: |$settings, $word| {
-                // Flags do not look at it.
+                // Flags ignore the value.
                 let _ = $word;
                 $set;
                 Some(())

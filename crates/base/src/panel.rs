@@ -2,11 +2,11 @@
 
 use crate::fixed::Text;
 
-/// What a panel shows, from left to right.
+/// The number of items in a panel, shown from left to right.
 pub const PANEL_ITEMS: usize = 6;
 const VALUE_MAX: usize = 40;
 
-/// One thing with its name; `None` is shown as unknown.
+/// A labelled value; `None` is shown as unknown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PanelItem {
     pub label: &'static str,

@@ -1,8 +1,8 @@
 //! Pause detection: timeouts do not count time in which the loop did not run.
 //!
-//! A host can stop a virtual machine at any moment while its clock goes on. A peer or a device
-//! that was silent meanwhile has not failed. The clock is never adjusted: each timeout opts in,
-//! so leases and everything else stay in real time.
+//! A host can stop a virtual machine at any moment while its clock keeps running. A peer or a device that was silent
+//! meanwhile has not failed. The clock is never adjusted: each timeout opts in, so leases and everything else stay in
+//! real time.
 //!
 //! Invariant: every gap is charged at least `GAP_MAX`, so timeouts expire however often the
 //! machine is paused.
@@ -10,7 +10,7 @@
 use crate::time::{Duration, Instant};
 use core::cell::Cell;
 
-/// The loop was paused if it is later than this. Less than half of Raft's heartbeat interval.
+/// A longer delay of the loop counts as a pause. Less than half of Raft's heartbeat interval.
 const GAP_MAX: Duration = Duration::from_millis(20);
 
 /// Finds the gaps in a series of clock readings.
@@ -21,7 +21,7 @@ pub struct PauseDetector {
     total: Cell<Duration>,
 }
 
-/// The pauses that one user of the detector has taken so far.
+/// The total pause time that one user of the detector has already seen.
 #[derive(Default)]
 pub struct PauseCursor(Duration);
 
@@ -49,14 +49,14 @@ impl PauseDetector {
         self.due.set(until.max(self.last.get()));
     }
 
-    /// The pauses since the cursor's last call, as one.
+    /// Returns the sum of the pauses since the last call with this cursor.
     ///
     /// `now` must be the reading that the caller compares its timeouts with, because a pause
     /// can fall between any two readings.
     pub fn take(&self, now: Instant, cursor: &mut PauseCursor) -> Option<Pause> {
         let last = self.last.replace(now);
         if now.since(self.due.replace(now)) > GAP_MAX {
-            // It may have begun at any time of a sleep, so all of the sleep is included.
+            // The pause may have begun at any point of a sleep, so the whole sleep is included.
             self.total.update(|it| it.plus(now.since(last + GAP_MAX)));
         }
         let taken = core::mem::replace(&mut cursor.0, self.total.get());
@@ -74,7 +74,8 @@ impl Pause {
         *deadline = *deadline + self.length;
     }
 
-    /// Moves the start of a wait, but not into the future: it may be later than the pause.
+    /// Moves the start of a wait forward by the pause, but not into the future: the wait may have begun after the
+    /// pause.
     pub fn exclude(self, since: &mut Instant) {
         *since = (*since + self.length).min(self.noticed_at);
     }

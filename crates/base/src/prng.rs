@@ -31,7 +31,7 @@ impl Prng {
 
     /// A number below `bound`, each equally likely; 0 when `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        // Lemire's multiply-and-reject: unbiased without a division in the usual case.
+        // Lemire's multiply-and-reject method, which is unbiased.
         if bound == 0 {
             return 0;
         }

@@ -1,7 +1,7 @@
-//! What a machine tells about where its time goes, and samples on their way.
+//! The profiler interface of a machine, and its per-core sample rings.
 //!
-//! Limits: `SAMPLE_WORDS_MAX` words of samples wait on each core; more are lost and counted.
-//! Invariant: one writer and one reader a ring, neither of which ever waits for the other.
+//! Limits: each core buffers `SAMPLE_WORDS_MAX` words; further samples are dropped and counted.
+//! Invariant: each ring has one writer and one reader, and both are wait-free.
 
 use crate::contention::LockWaits;
 use crate::limits::{SAMPLE_FRAMES_MAX, SAMPLE_WORDS_MAX};
@@ -10,39 +10,39 @@ use crate::time::Duration;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::*};
 
-/// Addresses in the kernel's code, of which the upper halves are all the same.
+/// A call stack, as the low 32 bits of kernel code addresses; the high bits are constant.
 pub type StackFrames = [u32; SAMPLE_FRAMES_MAX];
 
 const UPPER_HALF: u64 = 0xffff_ffff_0000_0000;
 
 /// A machine whose cores can be sampled.
 pub trait Profiler {
-    /// Takes that many samples a second of each core that is busy.
+    /// Starts sampling each busy core `rate` times per second.
     fn start(&self, rate: u64);
     fn stop(&self);
-    /// The next sample, innermost first; says how many frames it has.
+    /// Takes the next sample, innermost frame first; returns the number of frames.
     fn take(&self, frames: &mut StackFrames) -> Option<usize>;
-    /// Since boot.
+    /// Statistics since boot.
     fn stats(&self) -> SamplingStats;
-    /// Waits for locks since boot, by the places where they were wanted.
+    /// Visits the lock waits since boot, per call site.
     fn visit_locks(&self, visit: &mut dyn FnMut(&LockWaits));
-    /// Samples of the memory in use: so many bytes, and the calls that have allocated them.
+    /// Visits samples of live allocations, each as a size in bytes and the allocating call stack.
     fn visit_heap(&self, visit: &mut dyn FnMut(u64, &[u32]));
     fn symbols(&self) -> Result<Symbols<'static>, SymbolsError>;
 }
 
-/// What sampling has come to, and what it cost.
+/// The number of samples and their overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SamplingStats {
     pub samples: u64,
-    /// Those that found no room.
+    /// Samples dropped because a ring was full.
     pub lost: u64,
-    /// All of them together.
+    /// The total time spent sampling.
     pub cost: Duration,
     pub longest: Duration,
 }
 
-/// The samples of one core that nobody has read yet.
+/// The unread samples of one core.
 pub struct SampleRing {
     words: Box<[AtomicU32]>,
     written: AtomicUsize,
@@ -66,7 +66,7 @@ impl SampleRing {
         &self.words[position % SAMPLE_WORDS_MAX]
     }
 
-    /// Called by the core whose ring it is, with interrupts off.
+    /// Called by the owning core, with interrupts disabled.
     pub fn push(&self, frames: &[u32]) {
         let written = self.written.load(Relaxed);
         let used = written.wrapping_sub(self.read.load(Acquire));
@@ -81,7 +81,7 @@ impl SampleRing {
         self.written.store(written + 1 + frames.len(), Release);
     }
 
-    /// Called by one reader.
+    /// Called by the single reader.
     pub fn pop(&self, frames: &mut StackFrames) -> Option<usize> {
         let read = self.read.load(Relaxed);
         if read == self.written.load(Acquire) {
@@ -100,12 +100,12 @@ impl SampleRing {
     }
 }
 
-/// The whole address of a frame.
+/// Expands a frame to its full address.
 pub const fn address_of(frame: u32) -> u64 {
     UPPER_HALF | frame as u64
 }
 
-/// The frame for an address; none outside of the kernel's code.
+/// Compresses an address to a frame; `None` outside the kernel's code.
 pub fn frame_of(address: u64) -> Option<u32> {
     (address & UPPER_HALF == UPPER_HALF).then_some(address as u32)
 }

@@ -1,9 +1,9 @@
-//! A number as a person types it, with a unit: `1.5 MiB`, `20ms`, `0x2000`.
+//! Parses numbers with units, such as `1.5 MiB`, `20ms` or `0x2000`.
 
 use crate::time::Duration;
 use crate::unit::Unit;
 
-/// More digits behind the point say nothing here.
+/// The maximum number of digits after the decimal point.
 const DECIMALS_MAX: usize = 6;
 
 /// An exact number in the base unit of a column.
@@ -13,7 +13,7 @@ pub struct Quantity {
     pub denominator: u64,
 }
 
-/// Names of units, each with what it is worth: numerator and denominator.
+/// Unit suffixes, each with its factor as numerator and denominator.
 type Suffixes = &'static [(&'static str, u64, u64)];
 
 const BYTES: Suffixes = &[
@@ -50,7 +50,7 @@ const SHARE: Suffixes = &[("%", 1, 100)];
 const PER_SECOND: Suffixes = &[("/s", 1, 1)];
 
 impl Quantity {
-    /// Reads a number for a column of that unit; `None` when it is none.
+    /// Parses a number for a column with the given unit.
     pub fn parse(text: &str, unit: Unit) -> Option<Self> {
         let text = text.trim();
         let (sign, text) = match text.strip_prefix('-') {
@@ -85,14 +85,14 @@ impl Quantity {
         })
     }
 
-    /// Without what is behind the point; `None` below 0.
+    /// The integer part; `None` if it is negative.
     pub fn whole(self) -> Option<u64> {
         let divisor = i128::from(self.denominator);
         u64::try_from(self.numerator / divisor.max(1)).ok()
     }
 }
 
-/// A time with its unit, such as `30s` or `2h`.
+/// Parses a duration with a unit, such as `30s` or `2h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let number = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     // Other tools write 10m for ten minutes; the shell's own unit is `min`.
@@ -107,7 +107,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     quantity?.whole().map(Duration::from_nanos)
 }
 
-/// What one of the named unit is in a column's base unit.
+/// The factor that converts the named unit to the column's base unit, as a fraction.
 fn factor_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
     let name = match unit {
         Unit::BytesPerSecond => name.strip_suffix("/s").unwrap_or(name),
@@ -118,7 +118,7 @@ fn factor_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
     }
     let (names, base) = match unit {
         Unit::Address => return None,
-        // A plain count may be one of bytes as well, as in `limits`.
+        // A plain count may also be a number of bytes, as in `limits`.
         Unit::Plain | Unit::Bytes | Unit::BytesPerSecond => (BYTES, 1),
         Unit::Instant => (TIME, 1),
         Unit::Duration(nanos) => (TIME, nanos),

@@ -1,11 +1,10 @@
-//! Device registers: mapped memory on metal, a model in tests.
+//! Device registers: MMIO on real hardware, a model in tests.
 
 /// Registers in one range, little-endian, addressed by offset.
 ///
-/// An offset outside of the range reads as all ones and writes to nothing, as a
-/// bus without a device does.
+/// Outside the range, reads return all ones and writes are ignored, as on a bus with no device.
 pub trait Registers {
-    /// Bytes of the range.
+    /// The size of the range.
     fn bytes(&self) -> usize;
     fn read_u8(&self, offset: usize) -> u8;
     fn read_u16(&self, offset: usize) -> u16;
@@ -14,7 +13,7 @@ pub trait Registers {
     fn write_u16(&self, offset: usize, value: u16);
     fn write_u32(&self, offset: usize, value: u32);
 
-    /// Two halves, low first: what every device takes, also one without 64-bit accesses.
+    /// Writes two 32-bit halves, low first, which also works on devices without 64-bit access.
     fn write_u64(&self, offset: usize, value: u64) {
         self.write_u32(offset, value as u32);
         self.write_u32(offset + 4, (value >> 32) as u32);

@@ -24,7 +24,7 @@ pub struct Seeds {
 }
 
 struct Search {
-    /// From the clock, so that every search tries other seeds.
+    /// Derived from the clock, so that every search tries different seeds.
     first: u64,
     count: u64,
     deadline: Instant,

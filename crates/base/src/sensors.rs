@@ -1,6 +1,6 @@
-//! What hardware reports about its own condition.
+//! Hardware health sensors.
 
-/// `None` where the processor has no such register.
+/// Sensor readings; a field is `None` if the processor lacks the register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sensors {
     /// Corrected machine-check errors since the last reading.

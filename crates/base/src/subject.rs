@@ -1,19 +1,19 @@
-//! Who runs a command: the kernel, a tenant, a console, or a remote client.
+//! Security subjects: the kernel, tenants, consoles and remote clients.
 
 use crate::limits::{CONSOLES_MAX, SUBJECTS_MAX, TENANTS_MAX};
 use crate::tenant::Tenant;
 use core::fmt;
 
-/// Somebody whose rights are looked at.
+/// A principal whose rights are checked.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Subject {
     /// Tenant 0 is the kernel itself.
     Tenant(Tenant),
-    /// Whoever sits at the console of that index.
+    /// The user at a console.
     Console(ConsoleIndex),
-    /// A client that has shown the token.
+    /// A client authenticated with the API token.
     Api,
-    /// A client that has shown none.
+    /// An unauthenticated client, displayed as `visitor`.
     Anonymous,
     /// A client that has logged in with an authorised key.
     Ssh,
@@ -37,7 +37,7 @@ impl Subject {
         }
     }
 
-    /// Its place in a table of `SUBJECTS_MAX` subjects.
+    /// The index in a table of `SUBJECTS_MAX` subjects.
     pub const fn index(self) -> usize {
         match self {
             Self::Tenant(tenant) => tenant.index(),
@@ -48,7 +48,7 @@ impl Subject {
         }
     }
 
-    /// Everybody there can be.
+    /// All possible subjects.
     pub fn all() -> impl Iterator<Item = Self> {
         let consoles = (0..CONSOLES_MAX).filter_map(Self::console);
         Tenant::all().map(Self::Tenant).chain(consoles).chain([
@@ -58,7 +58,7 @@ impl Subject {
         ])
     }
 
-    /// Is it listed even if it never held a right?
+    /// Whether the subject is listed even if it never held a right.
     pub const fn is_standard(self) -> bool {
         match self {
             Self::Tenant(tenant) => tenant.index() < Tenant::STANDARD,
@@ -66,7 +66,7 @@ impl Subject {
         }
     }
 
-    /// A person's name for it; a tenant may be written as its number alone.
+    /// Parses a subject's name; a tenant may be given by its number alone.
     pub fn parse(word: &str) -> Option<Self> {
         let named = || Self::all().find(|subject| subject.fixed_name() == Some(word));
         Tenant::parse(word).map(Self::Tenant).or_else(named)

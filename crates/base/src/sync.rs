@@ -1,7 +1,7 @@
 //! A lock that interrupt handlers may take, too.
 //!
-//! Interrupts are off on this core while the lock is held, so the holder cannot
-//! be interrupted by someone who waits for it. Hold it for a few moves only.
+//! Interrupts are disabled on this core while the lock is held, so a handler that needs the lock cannot interrupt its
+//! holder. Keep critical sections very short.
 
 use crate::contention;
 use core::panic::Location;
@@ -30,7 +30,7 @@ impl<T: ?Sized> IrqLock<T> {
         })
     }
 
-    /// As `with`, but gives up when another has the lock: for the panic path.
+    /// Like `with`, but returns `None` if the lock is held; for the panic path.
     pub fn try_with<R>(&self, body: impl FnOnce(&mut T) -> R) -> Option<R> {
         without_interrupts(|| self.inner.try_lock().map(|mut value| body(&mut value)))
     }

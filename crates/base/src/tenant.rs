@@ -12,7 +12,7 @@ const _: () = assert!(TENANTS_MAX <= 1 << u8::BITS);
 impl Tenant {
     pub const KERNEL: Self = Self(0);
     pub const LAST: Self = Self((TENANTS_MAX - 1) as u8);
-    /// The first tenants are always listed; the others take memory only once they are used.
+    /// Number of tenants that are always listed; the others take memory only once they are used.
     pub const STANDARD: usize = 8;
     /// Tenants from this number on are leased to pods and virtual machines.
     pub const FIRST_LEASED: usize = 64;
@@ -26,13 +26,13 @@ impl Tenant {
         }
     }
 
-    /// As a person names it: `1` or `tenant-1`. Every command reads tenants with this.
+    /// Parses `1` or `tenant-1`. All commands parse tenants with this function.
     pub fn parse(word: &str) -> Option<Self> {
         let number = word.strip_prefix("tenant-").unwrap_or(word);
         number.parse().ok().and_then(Self::new)
     }
 
-    /// Its place in a table of tenants.
+    /// The index in a table of tenants.
     pub const fn index(self) -> usize {
         self.0 as usize
     }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use core::fmt;
 use core::ops::{Add, Sub};
 
-/// A moment, counted from the machine's start of the clock.
+/// A point in time, in nanoseconds since the machine's clock started.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Instant(u64);
 
@@ -12,12 +12,12 @@ pub struct Instant(u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Duration(u64);
 
-/// Tells the time, on any core.
+/// A clock that can be read from any core.
 pub type Clock = Box<dyn Fn() -> Instant + Send>;
 
 impl Instant {
     pub const ZERO: Self = Self(0);
-    /// Later than every moment that a machine lives to see.
+    /// Later than any reachable instant.
     pub const FAR_FUTURE: Self = Self(u64::MAX);
 
     #[inline]
@@ -114,7 +114,7 @@ impl fmt::Display for Instant {
 }
 
 impl fmt::Display for Duration {
-    /// The largest unit that leaves a readable figure.
+    /// Uses the largest unit that gives a readable number.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0;
         match nanos {

@@ -8,9 +8,9 @@ use core::fmt;
 use core::fmt::Write;
 use core::hint::black_box;
 
-/// Shorter ones can be tried out.
+/// Shorter tokens could be brute-forced.
 pub const TOKEN_BYTES_MIN: usize = 8;
-/// What stands in place of a secret wherever settings are shown.
+/// The placeholder for a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.
 const SECRET_KEYS: [&str; 6] = [
@@ -21,13 +21,13 @@ const SECRET_KEYS: [&str; 6] = [
     "disk-key",
     "ntp-key",
 ];
-/// Makes trying out tokens against a published fingerprint slower.
+/// Hash iterations that slow down brute-forcing a token from its published fingerprint.
 const FINGERPRINT_ROUNDS: usize = 4096;
 
-/// The secret that lets a request change something.
+/// The API token, which authorises requests that change state.
 pub type Token = Secret;
 
-/// It has no face: neither `Display`, nor its own bytes in `Debug`.
+/// A secret that cannot be printed: it has no `Display`, and `Debug` is redacted.
 #[derive(Clone)]
 pub struct Secret {
     bytes: [u8; TOKEN_BYTES_MAX],
@@ -35,7 +35,7 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// Visible ASCII of a sensible length, as it can stand in a header line.
+    /// Accepts 8 to 64 visible ASCII characters, which are safe in an HTTP header.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.len() < TOKEN_BYTES_MIN || !is_valid(text) {
             return Err("must be 8 to 64 printable characters without spaces");
@@ -43,7 +43,7 @@ impl Secret {
         Ok(Self::padded(text.as_bytes()))
     }
 
-    /// One that another system has set, so a short one is taken as well.
+    /// Like `parse`, but accepts short secrets, because another system chose them.
     pub fn parse_foreign(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() || !is_valid(text) {
             return Err("must be 1 to 64 printable characters without spaces");
@@ -51,7 +51,7 @@ impl Secret {
         Ok(Self::padded(text.as_bytes()))
     }
 
-    /// Its length says nothing of what it is.
+    /// The length, which does not reveal the contents.
     pub const fn byte_count(&self) -> usize {
         self.length
     }
@@ -63,10 +63,10 @@ impl Secret {
         Self { bytes, length }
     }
 
-    /// Is it the same as `given`? Takes as long for every answer.
+    /// Compares the secret with `given` in constant time.
     pub fn matches(&self, given: &[u8]) -> bool {
         let other = Self::padded(given);
-        // A given text that was cut is longer than any secret.
+        // If `given` was truncated, it is longer than any secret, so the lengths differ.
         let mut difference = self.length ^ given.len();
         for (own, others) in self.bytes.iter().zip(&other.bytes) {
             difference = black_box(difference | usize::from(own ^ others));
@@ -74,13 +74,13 @@ impl Secret {
         difference == 0
     }
 
-    /// What may be told of it: a digest that takes a while to compute.
+    /// A deliberately slow digest of the secret, which may be published.
     pub fn fingerprint(&self) -> Digest {
         let first = sha256(&[b"rayos token", self.expose()]);
         (0..FINGERPRINT_ROUNDS).fold(first, |digest, _| sha256(&[&digest, self.expose()]))
     }
 
-    /// The secret itself, as a key for what proves that one knows it.
+    /// The raw secret, for use as an authentication key.
     pub fn expose(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
@@ -104,18 +104,18 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Does the text name a setting that must not be shown?
+/// Whether the text contains a secret setting.
 pub fn contains_secret(text: &str) -> bool {
     first_secret(text).is_some()
 }
 
-/// Settings as they may be shown: the value of each secret is replaced.
+/// Returns the settings with the value of each secret replaced.
 pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
     let (mut shown, mut rest) = (Text::new(), settings);
     while let Some(at) = first_secret(rest) {
         let (before, secret) = rest.split_at(at);
         let end = secret.find(char::is_whitespace).unwrap_or(secret.len());
-        // Writing to a `Text` cuts and never fails.
+        // Writing to a `Text` truncates and never fails.
         let _ = write!(shown, "{before}{HIDDEN}");
         rest = &secret[end..];
     }
@@ -123,7 +123,7 @@ pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
     shown
 }
 
-/// Where the value of the first secret begins. A misspelt key counts: its value is the real secret.
+/// The offset of the first secret value. Misspelt keys match too, since their values are real secrets.
 fn first_secret(text: &str) -> Option<usize> {
     let is_key = |before: &str| {
         let mut words = before.rsplit(|it: char| !it.is_ascii_alphabetic() && !"-_".contains(it));

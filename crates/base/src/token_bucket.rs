@@ -1,7 +1,7 @@
 //! A token bucket: limits a rate and its bursts.
 //!
-//! Invariant: what is taken in any span of time is at most rate x span + burst.
-//! Tokens are counted in thousand-millionths, so nothing is rounded and nothing drifts.
+//! Invariant: the tokens taken in any interval are at most rate x interval + burst. Tokens are counted in billionths,
+//! so there is no rounding or drift.
 
 use crate::time::{Duration, Instant};
 
@@ -13,12 +13,12 @@ pub struct TokenBucket {
     burst: u64,
     /// Tokens x `NANOS`; at most burst x `NANOS`.
     credit: u128,
-    /// Up to when the credit has been given.
+    /// The time of the last refill.
     filled_at: Instant,
 }
 
 impl TokenBucket {
-    /// Full at first.
+    /// Creates a full bucket.
     pub const fn new(rate_per_s: u64, burst: u64) -> Self {
         Self {
             rate_per_s,
@@ -32,9 +32,9 @@ impl TokenBucket {
         self.rate_per_s
     }
 
-    /// Takes all of `amount`, or nothing and says when it can be had.
+    /// Takes `amount` tokens, or takes none and returns when they will be available.
     ///
-    /// `None`: it never can, for it is more than the burst.
+    /// `Err(None)` means never: `amount` exceeds the burst, or the rate is 0.
     pub fn take(&mut self, now: Instant, amount: u64) -> Result<(), Option<Instant>> {
         self.refill(now);
         let wanted = u128::from(amount) * NANOS;
@@ -50,7 +50,7 @@ impl TokenBucket {
         Err(Some(self.filled_at + wait))
     }
 
-    /// Puts back what was taken and not used; never more than the burst stays.
+    /// Returns unused tokens, up to the burst size.
     pub fn refund(&mut self, amount: u64) {
         let full = u128::from(self.burst) * NANOS;
         let given = u128::from(amount) * NANOS;
@@ -58,7 +58,7 @@ impl TokenBucket {
     }
 
     fn refill(&mut self, now: Instant) {
-        // A clock that steps back gives nothing and takes nothing.
+        // If the clock steps back, the credit is unchanged.
         let elapsed = u128::from(now.since(self.filled_at).as_nanos());
         let full = u128::from(self.burst) * NANOS;
         let earned = elapsed * u128::from(self.rate_per_s);
@@ -105,12 +105,12 @@ mod tests {
 
     #[test]
     fn a_day_of_small_steps_gives_exactly_what_one_large_step_gives() {
-        // 7 tokens a second asked for every 1.000003 ms: any rounding would add up.
+        // 7 tokens per second, requested every 1.000003 ms: any rounding would accumulate.
         let (step, steps) = (1_000_003, 86_400_000);
         let mut bucket = TokenBucket::new(7, 1);
         let mut taken: u128 = 0;
         let mut now = 0;
-        // Most steps earn nothing whole; going from one success to the next is the same.
+        // Most steps earn less than a token, so skip from one success to the next.
         while now < step * steps {
             match bucket.take(at(now), 1) {
                 Ok(()) => taken += 1,

@@ -4,22 +4,22 @@ use crate::pause::Pause;
 use crate::time::Instant;
 use core::fmt;
 
-/// A TPM behind its registers, real or simulated. One command at a time.
+/// The transport to a real or simulated TPM. It runs one command at a time.
 pub trait TpmPort {
     fn info(&self) -> TpmInfo;
 
-    /// Takes a whole command, or says why not.
+    /// Submits a complete command.
     fn send(&mut self, now: Instant, command: &[u8]) -> Result<(), TpmFault>;
 
-    /// The whole answer to it once there is one: its length in `answer`.
+    /// Polls for the response; once it is complete, returns its length in `response`.
     ///
-    /// It never waits; one call accesses the device a bounded number of times.
+    /// Never blocks; each call accesses the device a bounded number of times.
     fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>>;
 
-    /// Takes a pause of the machine out of the timeout of the command that is under way.
+    /// Excludes a pause of the machine from the timeout of the current command.
     fn on_pause(&mut self, _pause: Pause) {}
 
-    /// When it wants to be polled again; `None` when nothing is under way.
+    /// When to poll next; `None` if no command is in progress.
     fn next_deadline(&self, now: Instant) -> Option<Instant>;
 }
 
@@ -34,26 +34,26 @@ pub struct TpmInfo {
     pub faults: u64,
 }
 
-/// Why a TPM did not answer as it should.
+/// A failure of the TPM transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TpmFault {
-    /// The one before is not answered yet.
+    /// The previous command has not completed.
     Busy,
-    /// Longer than the device takes, or no command at all.
+    /// The command is malformed, or too long for the device.
     BadCommand { bytes: usize },
-    /// It did not give its interface, or did not get ready for a command.
+    /// The TPM did not grant access to its interface, or did not become ready for a command.
     NotReady { waited_for: &'static str },
-    /// It began, and then nothing came in time.
+    /// The TPM started the command but did not respond in time.
     TimedOut { waited_for: &'static str },
-    /// A register or a field that no TPM has.
+    /// A register or field has an invalid value.
     InvalidValue { name: &'static str, value: u64 },
-    /// More than it announced, or than anybody asks for.
+    /// The response is longer than announced, or than any expected response.
     TooLong { bytes: u64 },
-    /// Less than it announced, twice.
+    /// The response was shorter than announced, on two attempts.
     TooShort { bytes: usize },
-    /// It gave up the command, or somebody took the interface away.
+    /// The TPM cancelled the command, or its interface was seized.
     Aborted,
-    /// It is not there any more.
+    /// The device has disappeared.
     Gone,
 }
 

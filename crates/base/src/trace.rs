@@ -1,13 +1,13 @@
 //! The trace ring: the last events of every core, written without a lock.
 //!
-//! A writer claims a slot by one atomic addition; a reader that meets a slot in
-//! the middle of being written sees that by its sequence number and skips it.
+//! A writer claims a slot with one atomic addition. Readers detect a partly written slot by its sequence number and
+//! skip it.
 
 use crate::limits::TRACE_EVENTS_MAX;
 use crate::time::Instant;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 
-/// What happened; `first` and `second` of an event mean what is said here.
+/// The type of an event. Each variant documents the meaning of `first` and `second`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum TraceEventKind {
@@ -17,7 +17,7 @@ pub enum TraceEventKind {
     Switch,
     /// Woke a thread: its slot, its core.
     Wake,
-    /// Exception that ends the kernel: vector, address of the instruction.
+    /// Fatal exception: vector, instruction address.
     Exception,
     /// Tick over budget: nanoseconds used, budget.
     SlowTick,
@@ -45,7 +45,7 @@ impl TraceEventKind {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceEvent {
-    /// Counts all events since boot.
+    /// The sequence number since boot.
     pub number: u64,
     pub at: Instant,
     pub core: u8,
@@ -106,7 +106,7 @@ impl TraceRing {
         self.next.load(Relaxed)
     }
 
-    /// The last `count` events that are still there, oldest first.
+    /// The last `count` events that have not been overwritten, oldest first.
     pub fn tail(&self, count: usize) -> impl Iterator<Item = TraceEvent> + '_ {
         let written = self.written();
         let count = written.min(count.min(TRACE_EVENTS_MAX) as u64);

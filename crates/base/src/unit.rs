@@ -1,13 +1,13 @@
-//! What the numbers of reports count, as their keys say.
+//! The units of numbers in reports, derived from their keys.
 
-/// What a number counts, as the suffix of its key says.
+/// The unit of a number, given by the suffix of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unit {
     Plain,
     Bytes,
-    /// A moment since boot, in nanoseconds.
+    /// A point in time, in nanoseconds since boot.
     Instant,
-    /// A span; nanoseconds in one of its unit.
+    /// A duration, with the number of nanoseconds per unit.
     Duration(u64),
     Hertz,
     PerSecond,

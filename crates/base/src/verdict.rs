@@ -1,19 +1,19 @@
-//! The result of a command as one character, for programs.
+//! The exit status of a command, encoded as one character for programs.
 
-/// The first failure of a line decides for the line.
+/// The exit status of a command. A line has the status of its first failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Verdict {
     #[default]
     Succeeded,
-    /// Understood and tried; refused, or something did not work.
+    /// The command was valid, but was rejected or failed.
     Failed,
-    /// Who asks may not have it done, nor shown.
+    /// The caller is not authorised.
     Forbidden,
     /// There is no such command.
     Unknown,
-    /// The line or the arguments make no sense.
+    /// The line or its arguments are invalid.
     Malformed,
-    /// It changes something, and this way of asking only looks.
+    /// The command changes state, but the request is read-only.
     NotReadOnly,
 }
 
@@ -27,7 +27,7 @@ impl Verdict {
         Self::NotReadOnly,
     ];
 
-    /// The digit behind the answer's end.
+    /// The digit sent after the end of the output.
     pub const fn digit(self) -> u8 {
         b'0' + self as u8
     }
@@ -38,7 +38,7 @@ impl Verdict {
             .find(|verdict| verdict.digit() == digit)
     }
 
-    /// For hosts that know success and failure only.
+    /// Reduces the status to success or failure, for hosts that know no others.
     pub const fn coarse(self) -> Self {
         match self {
             Self::Succeeded => Self::Succeeded,
@@ -46,7 +46,7 @@ impl Verdict {
         }
     }
 
-    /// The verdict on both: the first that is no success.
+    /// Combines two verdicts; the first failure wins.
     pub const fn and(self, next: Self) -> Self {
         match self {
             Self::Succeeded => next,

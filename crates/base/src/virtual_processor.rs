@@ -1,7 +1,7 @@
-//! The processor of a virtual machine, as whoever builds the rest sees it.
+//! The virtual CPU interface that the virtual machine monitor uses.
 //!
-//! It runs until something has to be done for it, says what, and goes on when that is done.
-//! `arch/svm.rs` is the only implementation; one for VT-x would need no change above this trait.
+//! A vCPU runs until a VM exit, reports the reason, and resumes once the exit is handled. `crates/platform/src/arch/svm.rs` is the only
+//! implementation; one for VT-x would need no change above this trait.
 
 use crate::time::Instant;
 use alloc::sync::Arc;
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use serde::{Deserialize, Serialize};
 
-/// General registers in the order in which instructions number them.
+/// Indices of the general registers, in instruction encoding order.
 pub const RAX: usize = 0;
 pub const RCX: usize = 1;
 pub const RDX: usize = 2;
@@ -22,32 +22,32 @@ pub trait VirtualProcessor: Send {
 
     fn doorbell(&self) -> Arc<Doorbell>;
 
-    /// Resets it to real mode at the start of that page, as a start-up interrupt does.
+    /// Resets the vCPU to real mode at the start of `page`, like a start-up IPI.
     fn start_at(&mut self, page: u8);
 
-    /// The registers that are not in `State`.
+    /// Serialises the registers that are not in `VcpuState`.
     fn save(&self) -> Vec<u8>;
 
-    /// Takes what `save` gave. No content can harm the node.
+    /// Restores the output of `save`. No input can harm the host.
     fn restore(&mut self, saved: &[u8]) -> Option<()>;
 
-    /// Runs at most until that time.
+    /// Runs the guest until a VM exit, or until `until` at the latest.
     fn run(&mut self, until: Instant) -> VmExit;
 
-    /// What the real processor says of itself (CPUID).
+    /// Executes CPUID on the host.
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];
 
-    /// With the node's counter; the guest's is ahead by `State::time_offset`.
+    /// Reads the host's TSC; the guest's is ahead by `VcpuState::tsc_offset`.
     fn time(&self) -> TscReading;
 
-    /// Do other jobs wait for a core?
+    /// Whether other jobs are waiting for a core.
     fn is_core_wanted(&self) -> bool;
 
-    /// Has the control loop run a tick.
+    /// Requests a tick of the control loop.
     fn wake_node(&self);
 }
 
-/// Makes a processor leave its guest, from any core.
+/// Forces a vCPU out of guest mode, from any core.
 pub struct Doorbell {
     /// The core that runs the guest, plus 1; 0 while none does.
     core: AtomicUsize,
@@ -67,7 +67,7 @@ impl Doorbell {
         }
     }
 
-    /// Keeps the processor out of the guest until `answer`; says whether it was inside.
+    /// Keeps the vCPU out of guest mode until `acknowledge`; returns whether it was in guest mode.
     pub fn ring(&self) -> bool {
         self.is_rung.store(true, SeqCst);
         self.maybe_interrupt()
@@ -95,7 +95,8 @@ impl Doorbell {
         core.map(self.interrupt).is_some()
     }
 
-    /// Runs the guest unless the bell has rung. Interrupts are off; `enter` is told whether to flush translations.
+    /// Enters the guest unless the doorbell is rung. Interrupts are disabled; the argument of `enter` is whether to
+    /// flush the TLB.
     pub fn maybe_enter(&self, core: usize, enter: impl FnOnce(bool)) -> bool {
         self.core.store(core + 1, SeqCst);
         let may_enter = !self.is_rung();
@@ -107,7 +108,7 @@ impl Doorbell {
     }
 }
 
-/// The time stamp counter, which the machine reads itself, and the time that it stands for.
+/// A reading of the time stamp counter, which the guest reads directly, and the corresponding time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TscReading {
     pub now: Instant,
@@ -119,19 +120,19 @@ pub struct TscReading {
 pub struct VcpuState {
     pub general: [u64; 16],
     pub ip: u64,
-    /// Where its page tables are (CR3).
+    /// The address of the top-level page table.
     pub cr3: u64,
-    /// Which of the extended features are on (EFER).
+    /// The extended feature enable register.
     pub efer: u64,
-    /// How pages are cached (PAT).
+    /// The page attribute table.
     pub pat: u64,
     /// Added to the time stamp counter.
     pub tsc_offset: u64,
-    /// Happens before its next instruction.
+    /// The event to inject before the next instruction.
     pub event: Option<InjectedEvent>,
-    /// Can it take an interrupt now?
+    /// Whether the guest can accept an interrupt now.
     pub is_interruptible: bool,
-    /// Stop it when it can take one.
+    /// Requests an exit as soon as the guest can accept an interrupt.
     pub wants_interrupt_window: bool,
 }
 
@@ -139,39 +140,38 @@ pub struct VcpuState {
 pub enum InjectedEvent {
     NonMaskable,
     Interrupt(u8),
-    /// An instruction that there is not.
+    /// The #UD exception.
     InvalidOpcode,
-    /// Something that is not allowed.
+    /// The #GP exception.
     GeneralProtection,
 }
 
-/// Why it has stopped. Where an instruction asks for something, `State::ip` is already behind it, unless it is said
-/// otherwise.
+/// The reason for a VM exit. For intercepted instructions, `VcpuState::ip` already points to the next instruction,
+/// unless noted otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VmExit {
-    /// The time is over, or the real machine had to do something.
+    /// The time slice has ended, or the host had to handle an event.
     Paused,
-    /// It can take an interrupt now.
+    /// The guest can now accept an interrupt.
     InterruptWindow,
-    /// It waits for an interrupt.
+    /// The guest is waiting for an interrupt.
     Halted,
-    /// It waits in a loop.
+    /// The guest is in a spin loop.
     SpinLoop,
-    /// It has caused a fault, which it gets when it goes on.
+    /// The guest caused a fault, which is injected when it resumes.
     Fault,
     Cpuid,
     ReadMsr,
     WriteMsr,
     Port(PortAccess),
-    /// It has reached for an address without memory, or written to a protected page; `ip` is at that instruction.
+    /// An access to an unmapped address, or a write to a protected page; `ip` points to that instruction.
     Memory {
         address: u64,
     },
-    /// It asks the hypervisor for something.
     Hypercall,
-    /// Its faults have led to others until there was no way on.
+    /// A triple fault.
     Shutdown,
-    /// Nothing that this processor should do, by the number of the real one.
+    /// An exit that should not occur, with the hardware's exit code.
     Unexpected(u64),
 }
 
@@ -181,6 +181,6 @@ pub struct PortAccess {
     /// 1, 2 or 4 bytes.
     pub bytes: u8,
     pub is_read: bool,
-    /// Does it move several at once, from or to memory?
+    /// Whether this is a string instruction (INS or OUTS), which transfers to or from memory.
     pub is_string: bool,
 }

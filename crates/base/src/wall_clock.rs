@@ -1,7 +1,7 @@
 //! The wall clock, derived from the time since boot.
 //!
-//! Invariants: the time since boot is never changed. Small errors are worked off slowly, so that
-//! the time neither jumps nor runs backwards; only large ones are corrected in one step.
+//! Invariants: the time since boot is never changed. Small errors are slewed, so that the time neither jumps nor runs
+//! backwards; only large ones are stepped.
 
 use crate::time::{Duration, Instant};
 use crate::wall_time::WallTime;
@@ -10,7 +10,7 @@ use core::net::IpAddr;
 
 /// Larger errors are corrected at once (RFC 5905, 12: the step threshold).
 const STEP_THRESHOLD: Duration = Duration::from_millis(128);
-/// A slewed clock gains or loses one nanosecond in so many: 500 parts in a million.
+/// The slew rate is one nanosecond in this many: 500 ppm.
 const SLEW_DIVISOR: i64 = 2_000;
 
 /// Where the time comes from.
@@ -32,18 +32,18 @@ impl fmt::Display for TimeSource {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockAdjustment {
-    /// When it was set, and what the clock showed then.
+    /// When the clock was set; `time` is its reading at that instant.
     pub at: Instant,
     pub time: WallTime,
     pub source: TimeSource,
-    /// By how much the clock was slow, in nanoseconds; `None` for the first setting.
+    /// How far the clock was slow, in nanoseconds; `None` when it is first set.
     pub offset_ns: Option<i64>,
-    /// What of that is worked off from then on.
+    /// The part of the offset that is slewed from `at` on.
     slew_ns: i64,
 }
 
 impl ClockAdjustment {
-    /// Was the time changed at once? Else the clock runs a little faster or slower for a while.
+    /// Whether the clock was stepped rather than slewed.
     pub fn is_step(&self) -> bool {
         self.offset_ns.is_none_or(is_large)
     }
@@ -53,12 +53,12 @@ const fn is_large(offset_ns: i64) -> bool {
     offset_ns.unsigned_abs() > STEP_THRESHOLD.as_nanos()
 }
 
-/// Unknown until somebody has set it.
+/// The wall clock; it has no time until it is first set.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct WallClock(Option<ClockAdjustment>);
 
 impl WallClock {
-    /// The time at a moment, also one before the clock was set.
+    /// The wall time at `moment`, which may be before the clock was set.
     pub fn at(&self, moment: Instant) -> Option<WallTime> {
         let adjustment = self.0?;
         let nanos = |span: Duration| i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);

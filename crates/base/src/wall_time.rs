@@ -10,7 +10,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 const DAYS_BEFORE_1970: u64 = 719_468;
 const DAYS_PER_CYCLE: u64 = 146_097;
 
-/// A moment that people agree on, unlike an `Instant`, which counts from the boot.
+/// An absolute time in UTC, unlike an `Instant`, which counts from boot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WallTime(u64);
 
@@ -26,7 +26,7 @@ pub struct CalendarTime {
 }
 
 impl WallTime {
-    /// 2025-01-01, before this kernel was written: a clock that shows less was never set.
+    /// 2025-01-01, before this kernel was written; a clock with an earlier time was never set.
     pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
 
     pub const fn from_secs(secs: u64) -> Self {
@@ -45,7 +45,7 @@ impl WallTime {
         self.0 / NANOS_PER_SECOND
     }
 
-    /// `None` for a date that no calendar has, or one before 1970.
+    /// `None` for an invalid date or one before 1970.
     pub fn from_calendar(calendar: &CalendarTime) -> Option<Self> {
         let CalendarTime {
             year, month, day, ..
@@ -54,18 +54,18 @@ impl WallTime {
         if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) || !is_time {
             return None;
         }
-        // Years begin in March, so that the day that comes and goes is the last one.
+        // Years start in March, so that the leap day comes last.
         let year = u64::from(year) - u64::from(month < 3);
         let day_of_year = (153 * ((u64::from(month) + 9) % 12) + 2) / 5 + u64::from(day) - 1;
         let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year;
         let minutes = u64::from(calendar.hour) * 60 + u64::from(calendar.minute);
         let secs = (days - DAYS_BEFORE_1970) * SECONDS_PER_DAY + minutes * 60;
         let time = Self::from_secs(secs + u64::from(calendar.second));
-        // 30 February would be another day.
+        // The round trip rejects dates such as 30 February.
         (time.calendar() == *calendar).then_some(time)
     }
 
-    /// As it is displayed, for tables.
+    /// The `Display` form as a `Text`, for tables.
     pub fn text(self) -> Text<20> {
         Text::format(format_args!("{self}"))
     }

@@ -2,11 +2,11 @@
 
 use unicode_width::UnicodeWidthChar;
 
-/// 0 for what joins the character before it, 2 for wide ones; 0 for control characters.
+/// The width in cells: 0 for combining and control characters, 2 for wide ones.
 pub fn char_cells(character: char) -> usize {
     match character {
         ' '..='~' | '\u{ae}'..='\u{2ff}' | char::REPLACEMENT_CHARACTER => 1,
-        // A sign of Khmer that stands for three: the crate counts them, terminals draw one cell.
+        // A Khmer sign that abbreviates three characters: the crate counts three cells, but terminals draw one.
         '\u{17d8}' => 1,
         _ => character.width().unwrap_or(0),
     }

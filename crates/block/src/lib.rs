@@ -1,7 +1,7 @@
-//! The block layer: queues and schedulers between machines and disks.
+//! The block layer: disk queues and I/O schedulers.
 //!
-//! A machine sends an `IoRequest` with its buffer and gets both back as an `IoDone`. It must
-//! order its own overlapping requests itself: schedulers do not know what they mean.
+//! A caller submits an `IoRequest` with its buffer and gets both back as an `IoDone`. It must order its own overlapping
+//! requests: schedulers may reorder them.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -30,23 +30,23 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskInfo;
 use rayos_base::time::Instant;
 
-/// Takes requests.
+/// Accepts disk requests.
 pub trait SubmitIo {
     /// The features of a disk; `None` if there is none of that index.
     fn facts(&self, disk: usize) -> Option<DiskInfo>;
 
-    /// Free places in the disk's queue.
+    /// Free slots in the disk's queue.
     fn space(&self, disk: usize) -> usize;
 
-    /// Queues a request. If it is refused it comes back at once.
+    /// Queues a request, or returns it with the error.
     fn submit(&mut self, now: Instant, request: IoRequest) -> Result<(), (IoError, IoRequest)>;
 }
 
-/// Memory that disks reach.
+/// Allocates memory that disks can access by DMA.
 pub trait IoMemory {
-    /// For ever; `None` when there is no more.
+    /// Allocates a buffer permanently; `None` when out of memory.
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer>;
 
-    /// For the next who takes some, where that is kept; else it is lost.
+    /// Returns a buffer for reuse. The default implementation leaks it.
     fn release_buffer(&mut self, _: Buffer) {}
 }

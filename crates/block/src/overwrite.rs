@@ -1,13 +1,12 @@
-//! The one rule for writing to a whole disk: a person says `force`.
+//! Raw writes to a disk require the user to type `force`.
 //!
-//! Machines that live on a disk write within the partitions that were laid out for them.
-//! Everything else that writes needs an `Overwrite`, and the queue of the disk checks that
-//! (`Owner::may_write`). No disk is exempt because it looks blank: only reading all of it
-//! would prove that.
+//! Storage components write only within their own partitions. Any other write needs an `OverwritePermit`, which the
+//! disk's queue checks (`IoOwner::may_write`). No disk is exempt because it looks blank: only reading all of it would
+//! prove that.
 
 use core::fmt;
 
-/// The word that a person adds.
+/// The argument that grants permission.
 pub const FORCE: &str = "force";
 
 /// Permission to write anywhere on one disk.
@@ -16,12 +15,12 @@ pub struct OverwritePermit {
     disk: usize,
 }
 
-/// Why there is no permission: what the disk holds, as far as that is known.
+/// The error for a missing `force`, with the disk's contents if they are known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeedsForce(Option<&'static str>);
 
 impl OverwritePermit {
-    /// `word` is what the person typed where `force` belongs.
+    /// Grants permission if `word` is `force`.
     pub fn authorize(
         disk: usize,
         word: Option<&str>,

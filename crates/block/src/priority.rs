@@ -2,22 +2,21 @@
 
 use core::fmt;
 
-/// 0 is what the kernel itself cannot wait for, 1 to 8 are real time, 9 to 16 best
-/// effort, 17 is done when nobody else wants anything.
+/// 0 is for urgent kernel requests, 1 to 8 are real time, 9 to 16 are best effort, and 17 is served when the disk is
+/// otherwise idle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IoPriority(u8);
 
 impl IoPriority {
     pub const COUNT: usize = 18;
-    /// The classes by name; the first goes before all others.
+    /// Class names, highest priority first.
     pub const CLASSES: [&'static str; 4] = ["urgent", "real-time", "best-effort", "idle"];
-    /// Logs and the flushes behind which acknowledgements wait.
+    /// For logs, and flushes that acknowledgements wait for.
     pub const URGENT: Self = Self(0);
-    /// Of tenants that have a real-time task.
+    /// For tenants that have a real-time task.
     pub const REAL_TIME: Self = Self::real_time(4);
-    /// What is asked for without a wish.
     pub const DEFAULT: Self = Self(13);
-    /// Scrubbing, resynchronising, whatever nobody waits for.
+    /// For background work such as scrubbing and resynchronising.
     pub const IDLE: Self = Self(17);
 
     pub const fn new(index: usize) -> Option<Self> {
@@ -42,7 +41,7 @@ impl IoPriority {
         self.0 as usize
     }
 
-    /// What it gets of a disk beside others: 8 down to 1 within a class.
+    /// The relative share of a disk: 8 down to 1 within a class.
     pub const fn weight(self) -> u32 {
         match self.0 {
             0 => 8,
@@ -55,7 +54,7 @@ impl IoPriority {
         Self::CLASSES[self.class_index()]
     }
 
-    /// Its class's place among `CLASSES`.
+    /// The index into `CLASSES`.
     pub const fn class_index(self) -> usize {
         match self.0 {
             0 => 0,

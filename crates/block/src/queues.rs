@@ -1,4 +1,4 @@
-//! The queues of all disks, and the settings of people.
+//! The queues of all disks, and their settings.
 
 use crate::queue::BlockQueue;
 use crate::schedulers::{IoKind, IoPolicy};
@@ -17,19 +17,19 @@ use rayos_base::time::Instant;
 /// The default: the only one that considers both priorities and deadlines.
 const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
 
-/// Settings that people change.
+/// A change to the queue settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoSetting {
     Policy {
         disk: usize,
         policy: IoPolicy,
     },
-    /// Requests that the disk gets at a time, if it accepts so many.
+    /// Maximum number of requests in flight, if the disk accepts that many.
     Depth {
         disk: usize,
         depth: usize,
     },
-    /// Of a tenant on each disk; `None` removes it.
+    /// A tenant's bandwidth limit on each disk; `None` removes it.
     Limit {
         tenant: Tenant,
         bytes_per_s: Option<u64>,
@@ -37,14 +37,14 @@ pub enum IoSetting {
 }
 
 pub struct BlockQueues {
-    /// By the disk's place; made when there is a disk for the first time.
+    /// By disk index; created when a disk first appears.
     queues: [Option<Box<BlockQueue>>; DISKS_MAX],
-    /// Of the disks that are there now.
+    /// The features of the disks that are present.
     facts: [Option<DiskInfo>; DISKS_MAX],
     policies: [IoPolicy; DISKS_MAX],
-    /// Bytes a second that a tenant has of each disk.
+    /// Each tenant's limit per disk, in bytes per second.
     limits: Sparse<Option<u64>>,
-    /// Their usual requests are in the real-time class.
+    /// Tenants whose default-priority requests are promoted to real time.
     pub real_time_tenants: Vec<Tenant>,
 }
 
@@ -61,7 +61,7 @@ impl Default for BlockQueues {
 }
 
 impl BlockQueues {
-    /// Takes what the disks have answered, and notes which disks there are.
+    /// Collects completions and updates the set of present disks.
     pub fn receive(&mut self, now: Instant, disks: &mut dyn Disks) {
         for index in 0..DISKS_MAX {
             let Some(disk) = disks.disk(index) else {
@@ -77,12 +77,12 @@ impl BlockQueues {
             while let Some(done) = disk.completed() {
                 queue.on_done(now, done);
             }
-            // One that was unplugged is there until its last answers are taken.
+            // An unplugged disk stays listed until its last completions are collected.
             self.facts[index] = Some(disk.info()).filter(|facts| facts.requests_max > 0);
         }
     }
 
-    /// Gives to each disk what it takes.
+    /// Dispatches as many requests as each disk accepts.
     pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
         for (index, queue) in self.queues.iter_mut().enumerate() {
             if let Some(queue) = queue {
@@ -92,7 +92,7 @@ impl BlockQueues {
         }
     }
 
-    /// The next request that has ended, of any disk.
+    /// Returns the next completed request of any disk.
     pub fn take_done(&mut self) -> Option<IoDone> {
         let mut queues = self.queues.iter_mut().flatten();
         queues.find_map(|queue| queue.take_done())
@@ -125,7 +125,7 @@ impl BlockQueues {
         queue
     }
 
-    /// Which scheduler a disk has; `None` where there is no such place.
+    /// A disk's scheduler; `None` if the index is out of range.
     pub fn policy(&self, disk: usize) -> Option<IoPolicy> {
         self.policies.get(disk).copied()
     }
@@ -147,12 +147,12 @@ impl BlockQueues {
         Ok(())
     }
 
-    /// Bytes a second that a tenant may move on each disk; `None`: as many as it can.
+    /// A tenant's limit per disk in bytes per second; `None` if unlimited.
     pub fn limit(&self, tenant: Tenant) -> Option<u64> {
         self.limits[tenant.index()]
     }
 
-    /// The priority of a tenant's usual requests.
+    /// A tenant's default priority.
     pub fn priority_of(&self, tenant: Tenant) -> IoPriority {
         match self.real_time_tenants.contains(&tenant) {
             true => IoPriority::REAL_TIME,

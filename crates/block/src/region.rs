@@ -1,23 +1,23 @@
-//! A range of sectors that belongs to one storage machine.
+//! A range of sectors that belongs to one storage component.
 
 /// Contiguous sectors. Their owner accesses nothing outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskRegion {
     /// The index of the disk.
     pub disk: usize,
-    /// On the disk.
+    /// The absolute number of the first sector.
     pub first: u64,
     pub sectors: u64,
 }
 
 impl DiskRegion {
-    /// Where these sectors of the region are on the disk; `None` when they are not in it.
+    /// Translates a relative range to its absolute first sector; `None` if it is out of bounds.
     pub fn at(&self, sector: u64, sectors: u64) -> Option<u64> {
         let end = sector.checked_add(sectors)?;
         (end <= self.sectors).then(|| self.first + sector)
     }
 
-    /// A part of it; `None` when it is not in it.
+    /// Returns a subregion; `None` if it is out of bounds.
     pub fn part(&self, sector: u64, sectors: u64) -> Option<Self> {
         let first = self.at(sector, sectors)?;
         Some(Self {

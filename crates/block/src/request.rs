@@ -10,24 +10,23 @@ use rayos_base::time::Instant;
 
 #[derive(Debug)]
 pub struct IoRequest {
-    /// The disk's place among the machine's.
+    /// The disk's index.
     pub disk: usize,
-    /// Comes back with the answer.
+    /// Returned with the completion.
     pub tag: IoTag,
     pub operation: DiskOperation,
     pub sector: u64,
     /// 0 for a flush.
     pub sectors: u64,
-    /// What is written or filled; only for reads and writes. It may be longer than the
-    /// sectors are.
+    /// The buffer of a read or write. It may be longer than the transfer.
     pub data: Option<Buffer>,
     pub priority: IoPriority,
-    /// By when the asker wants it; schedulers that know of deadlines try.
+    /// The desired completion time; a hint for deadline schedulers.
     pub deadline: Option<Instant>,
     pub tenant: Tenant,
 }
 
-/// Whose request it is, and the owner's own number for it.
+/// The owner of a request, and a number that the owner chooses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IoTag {
     pub owner: IoOwner,
@@ -36,22 +35,22 @@ pub struct IoTag {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoOwner {
-    /// Finds out what is on a disk, and lays it out.
+    /// Probes and formats disks.
     Layout,
-    /// A person's command on sectors, with the permission that writing needs.
+    /// A raw disk command, with the permission that writing needs.
     Raw(Option<OverwritePermit>),
     Load,
     Log,
     Volume,
     File,
-    /// A measurement; the same.
+    /// A benchmark, with the permission that writing needs.
     Bench(Option<OverwritePermit>),
     /// Writes kernels to their slots, and the boot state.
     Update,
 }
 
 impl IoOwner {
-    /// A number of its own, whatever it may write to.
+    /// A unique number per variant, ignoring the permission.
     pub const fn index(self) -> u8 {
         match self {
             Self::Layout => 0,
@@ -65,10 +64,10 @@ impl IoOwner {
         }
     }
 
-    /// May it write to that disk at all?
+    /// Whether this owner may write to `disk` at all.
     pub const fn may_write(self, disk: usize) -> bool {
         match self {
-            // They keep to the partitions that were laid out for them, or lay them out.
+            // These stay within their own partitions, or create them.
             Self::Layout | Self::Log | Self::Volume | Self::File | Self::Update => true,
             Self::Load => false,
             Self::Raw(permission) | Self::Bench(permission) => match permission {
@@ -88,11 +87,11 @@ pub struct IoDone {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoError {
     Disk(DiskError),
-    /// The disk's queue is full; it was not taken.
+    /// The disk's queue is full; the request was not accepted.
     Full,
     /// There is no such disk.
     NoDisk,
-    /// The disk takes only so many bytes at once.
+    /// The request exceeds the disk's maximum transfer size.
     TooLong {
         bytes_max: usize,
     },

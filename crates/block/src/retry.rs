@@ -5,22 +5,22 @@ use rayos_base::time::{Duration, Instant};
 const DELAY_MIN: Duration = Duration::from_secs(1);
 /// The wait doubles up to this, so that a broken disk costs little.
 const DELAY_MAX: Duration = Duration::from_secs(64);
-/// After so long without an error the backoff starts over.
+/// The backoff resets after this long without an error.
 const RESET_AFTER: Duration = Duration::from_secs(120);
-/// After so many tries the disk is not expected to recover by itself.
+/// After this many attempts the disk is not expected to recover by itself.
 const TRANSIENT_TRIES: u32 = 7;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct DiskBackoff {
-    /// In a row.
+    /// Consecutive attempts.
     tries: u32,
-    /// When the next is due; `None` as long as nothing has failed.
+    /// The time of the next attempt; `None` if none is scheduled.
     due: Option<Instant>,
     last_at: Instant,
 }
 
 impl DiskBackoff {
-    /// It has failed; is another try due?
+    /// Whether a retry is due. The first call after a failure schedules it.
     pub fn is_due(&mut self, now: Instant) -> bool {
         if let Some(due) = self.due {
             return now >= due;
@@ -33,7 +33,7 @@ impl DiskBackoff {
         false
     }
 
-    /// It is tried now; answers whether the disk may still recover by itself.
+    /// Records an attempt; returns whether the disk may still recover by itself.
     pub const fn begin(&mut self, now: Instant) -> bool {
         self.due = None;
         self.last_at = now;

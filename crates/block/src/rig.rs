@@ -1,4 +1,4 @@
-//! Disks in memory, for tests; they answer on demand.
+//! In-memory disks for tests; requests complete on demand.
 
 use crate::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 use alloc::collections::VecDeque;
@@ -17,12 +17,12 @@ pub struct Rig {
     pub bad_sectors: Vec<u64>,
     /// Nothing needs a flush.
     pub has_no_cache: bool,
-    /// What was carried out, in order.
+    /// The executed requests, in order.
     pub done: Vec<(DiskOperation, u64, u64)>,
 }
 
 impl Rig {
-    /// Disks of so many sectors each.
+    /// Creates disks of the given sizes in sectors.
     pub fn new(sectors: &[u64]) -> Self {
         let disk = |sectors: &u64| vec![0; *sectors as usize * SECTOR_BYTES];
         Self {
@@ -31,7 +31,7 @@ impl Rig {
         }
     }
 
-    /// Carries out the oldest request.
+    /// Executes the oldest request.
     pub fn complete_next(&mut self) -> Option<IoDone> {
         let request = self.waiting.pop_front()?;
         Some(self.execute(request))

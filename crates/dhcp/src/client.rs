@@ -1,11 +1,10 @@
 //! The state machine of a DHCP client: timeouts and state changes.
 //!
-//! States move by value, so what handles one event is never inlined into another's
-//! frame: together they would take a third of a kernel stack.
+//! States are passed by value, so event handlers are never inlined: their combined frames would take a third of a
+//! kernel stack.
 //!
-//! Invariants: renew <= rebind <= expire; an address is in use only after its probe
-//! was silent, and no longer than its lease; one transaction number from the first
-//! DISCOVER to the ACK.
+//! Invariants: renew <= rebind <= expire; an address is used only after a probe found no conflict, and never beyond its
+//! lease; the transaction id stays the same from the first DISCOVER to the ACK.
 
 use super::timing::*;
 use crate::conflict::{Defence, ObservedArp, Probe, ProbeStep};
@@ -28,24 +27,24 @@ pub struct DhcpClient {
     pub(crate) state: State,
     pub(crate) is_started: bool,
     pub(crate) is_link_up: bool,
-    /// The address that is asked for again.
+    /// The address to request again.
     pub(crate) previous_address: Option<Ipv4Addr>,
     /// The lease from before the link went down.
     pub(crate) previous_lease: Option<Lease>,
-    /// The server that has offered last and then refused or kept silent.
+    /// The last server that made an offer and then sent a NAK or nothing.
     pub(crate) failed_server: Option<Ipv4Addr>,
-    /// Refusals and conflicts in a row.
+    /// Consecutive NAKs and address conflicts.
     pub(crate) failures: u32,
     pub(crate) inform: Option<Inform>,
     pub(crate) link_local: LinkLocal,
     pub(crate) history: DhcpHistory,
     pub(crate) errors: DhcpErrorCounts,
     pub(crate) messages: DhcpMessageCounts,
-    /// Inputs that meant nothing in the state they came in.
+    /// Number of inputs that did not apply to the current state.
     pub(crate) ignored: u64,
 }
 
-/// A question for parameters only; beside the lease, with a transaction of its own.
+/// A pending DHCPINFORM; its transaction is independent of the lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inform {
     pub exchange: Exchange,
@@ -53,7 +52,7 @@ pub(crate) struct Inform {
 }
 
 impl DhcpClient {
-    /// `seed` should not be guessable: transaction numbers come from it.
+    /// `seed` should be unpredictable, as transaction ids are derived from it.
     pub fn new(identity: DhcpIdentity, seed: u64) -> Self {
         Self {
             link_local: LinkLocal::new(identity.hardware_address),
@@ -75,7 +74,7 @@ impl DhcpClient {
     }
 
     pub fn step(&mut self, now: Instant, input: DhcpInput<'_>, out: &mut DhcpOutputs) {
-        // Whatever comes, it does not come to an address whose time is over.
+        // Expire the lease first, so that no input acts on an expired address.
         self.maybe_expire(now, out);
         match input {
             DhcpInput::Timer => self.on_timer(now, out),
@@ -114,7 +113,7 @@ impl DhcpClient {
         }
     }
 
-    /// When it wants `Input::Timer`.
+    /// When `DhcpInput::Timer` is next due.
     pub fn next_deadline(&self) -> Option<Instant> {
         let held = self.state.held();
         let defence = held.and_then(|held| held.defence.next_deadline());
@@ -143,7 +142,7 @@ impl DhcpClient {
         }
     }
 
-    /// Replaces the state by what the function makes of it.
+    /// Replaces the state with the result of `next`.
     pub(crate) fn transition(&mut self, next: impl FnOnce(&mut Self, State) -> State) {
         let state = core::mem::replace(&mut self.state, State::Init { wake_at: None });
         self.state = next(self, state);
@@ -207,7 +206,7 @@ impl DhcpClient {
         }
     }
 
-    /// Renews at T1, rebinds at T2, and repeats both.
+    /// Renews at T1, rebinds at T2, and retransmits those requests.
     #[inline(never)]
     fn maintain_lease(&mut self, state: State, now: Instant, out: &mut DhcpOutputs) -> State {
         let is_past = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -239,13 +238,13 @@ impl DhcpClient {
         self.discover(exchange, now, out)
     }
 
-    /// Nobody has offered anything: asks again, and helps itself meanwhile.
+    /// Repeats an unanswered DISCOVER, falling back to the previous lease or a link-local address.
     #[inline(never)]
     fn retry_discover(&mut self, exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         if exchange.sent >= FALL_BACK_DISCOVERS {
             let previous_lease = self.previous_lease.take();
             if let Some(lease) = previous_lease.filter(|lease| !lease.times.is_expired(now)) {
-                // RFC 2131 3.2: without an answer, the lease of before is good until it ends.
+                // RFC 2131 3.2: without a reply, the previous lease may be used until it expires.
                 return self.begin_probing(lease, now);
             }
             if self.link_local.is_off() {
@@ -360,7 +359,7 @@ impl DhcpClient {
             .filter(|_| times.renew.is_some_and(|at| at <= now))
         {
             Some(rebind) => exchange.on_sent_with_delay(now, renew_after(rebind - now)),
-            // On demand, before its time.
+            // An on-demand renewal before T1.
             None => exchange.on_sent(now, &mut self.prng),
         }
         let (address, server) = (Some(address), Some(server));
@@ -393,7 +392,7 @@ impl DhcpClient {
         State::Rebinding { held, exchange }
     }
 
-    /// Gives up what the lease no longer covers, and begins anew.
+    /// Drops an expired lease and restarts discovery.
     #[inline(never)]
     fn maybe_expire(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let lease = match &self.state {

@@ -16,7 +16,7 @@ pub type InterfaceName = Text<16>;
 
 pub type DhcpInterfaces = fixed::Vec<usize, DHCP_CLIENTS_MAX>;
 
-/// What a user wants of a client.
+/// A user command for a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DhcpCommand {
     Renew,
@@ -34,7 +34,7 @@ impl DhcpCommand {
     }
 }
 
-/// At most `DHCP_CLIENTS_MAX`, in memory that is taken once.
+/// Up to `DHCP_CLIENTS_MAX` clients, allocated up front.
 pub struct DhcpClients {
     entries: Vec<Entry>,
     refused: u64,
@@ -47,10 +47,10 @@ struct Entry {
     client: DhcpClient,
 }
 
-/// A client and whose it is.
+/// A client with its interface and tenant.
 #[derive(Clone, Copy, Debug)]
 pub struct DhcpInterfaceView<'a> {
-    /// The interface's place in the table of interfaces.
+    /// Index into the interface table.
     pub interface: usize,
     pub name: &'a str,
     pub tenant: Tenant,
@@ -65,8 +65,7 @@ impl DhcpClients {
         }
     }
 
-    /// Gives the interface a client, which does nothing until `Start` and `LinkUp`; one that it
-    /// had is replaced.
+    /// Adds or replaces the interface's client. It stays idle until `Start` and `LinkUp`.
     pub fn add(
         &mut self,
         interface: usize,
@@ -89,12 +88,12 @@ impl DhcpClients {
         Ok(())
     }
 
-    /// Forgets the client; what it had configured is the caller's to undo (`LinkDown` first).
+    /// Removes the client. The caller must undo its configuration by sending `LinkDown` first.
     pub fn remove(&mut self, interface: usize) {
         self.entries.retain(|entry| entry.interface != interface);
     }
 
-    /// Lets the interface's client take a step; says whether it has one.
+    /// Passes an input to the interface's client. Returns false if there is none.
     pub fn step(
         &mut self,
         interface: usize,
@@ -111,9 +110,9 @@ impl DhcpClients {
         false
     }
 
-    /// Does what a user wants of the interface's client; the reason when it cannot be done.
+    /// Runs a user command on the interface's client, or returns why it cannot.
     ///
-    /// `by_hand` is the address of an interface that has one without a lease.
+    /// `static_address` is the interface's address if it has one without a lease.
     pub fn command(
         &mut self,
         interface: usize,
@@ -130,20 +129,20 @@ impl DhcpClients {
         Ok(())
     }
 
-    /// Does the interface have a client that will go on by itself?
+    /// Whether the interface has a client with a pending timer.
     pub fn is_active(&self, interface: usize) -> bool {
         let mut entries = self.entries.iter();
         let entry = entries.find(|entry| entry.interface == interface);
         entry.is_some_and(|entry| entry.client.next_deadline().is_some())
     }
 
-    /// That interface, or all of those that have a client.
+    /// The interfaces that have a client, optionally restricted to `only`.
     pub fn interfaces(&self, only: Option<usize>) -> DhcpInterfaces {
         let all = self.entries.iter().map(|entry| entry.interface);
         collect(all.filter(|interface| only.is_none_or(|only| only == *interface)))
     }
 
-    /// The interfaces whose clients want `Input::Timer` now.
+    /// The interfaces whose clients are due for `DhcpInput::Timer`.
     pub fn due(&self, now: Instant) -> DhcpInterfaces {
         let is_due = |entry: &&Entry| entry.client.next_deadline().is_some_and(|at| at <= now);
         let due = self.entries.iter().filter(is_due);

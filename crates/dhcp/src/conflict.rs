@@ -1,18 +1,18 @@
-//! Address conflicts (RFC 5227): probe, announce, defend or give up.
+//! Address conflict detection (RFC 5227): probe, announce and defend.
 
 use crate::timing::{self, ANNOUNCE_INTERVAL, ANNOUNCEMENTS, DEFEND_INTERVAL, ProbeSchedule};
 use core::net::Ipv4Addr;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 
-/// An ARP packet of another station.
+/// The IP addresses in an ARP packet from another host.
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedArp {
     pub sender: Ipv4Addr,
     pub target: Ipv4Addr,
 }
 
-/// An address that is being tried: the station that has it is asked for three times.
+/// Checks with three ARP probes whether an address is in use.
 #[derive(Clone, Debug)]
 pub struct Probe {
     address: Ipv4Addr,
@@ -21,12 +21,12 @@ pub struct Probe {
     next_at: Instant,
 }
 
-/// What a probe wants when its time has come.
+/// The result of polling a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeStep {
     Wait,
     Send,
-    /// Nobody has answered.
+    /// No host replied.
     NoConflict,
 }
 
@@ -73,24 +73,24 @@ impl Probe {
         ProbeStep::Send
     }
 
-    /// Somebody has the address, or tries it at the same time.
+    /// Whether the packet shows another host using or probing the address.
     pub fn conflicts_with(&self, arp: ObservedArp) -> bool {
         let is_probing = arp.sender.is_unspecified() && arp.target == self.address;
         arp.sender == self.address || is_probing
     }
 }
 
-/// An address in use: announced twice, then watched.
+/// Announces an address in use twice, then watches for conflicts.
 #[derive(Clone, Debug)]
 pub struct Defence {
     announcements: u32,
     announce_at: Instant,
-    /// Nobody may have noticed us yet, nor we them: a conflict until then is the server's mistake.
+    /// An earlier conflict is blamed on the server: the hosts may not have noticed each other yet.
     defend_from: Instant,
     last_conflict: Option<Instant>,
 }
 
-/// What becomes of an address that another station uses.
+/// The response to another host using our address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConflictAction {
     Defend,
@@ -111,7 +111,7 @@ impl Defence {
         (self.announcements < ANNOUNCEMENTS).then_some(self.announce_at)
     }
 
-    /// Is the address to be announced now?
+    /// Returns whether to announce the address now.
     pub fn on_timer(&mut self, now: Instant) -> bool {
         let is_due = self.next_deadline().is_some_and(|at| at <= now);
         if is_due {
@@ -121,7 +121,7 @@ impl Defence {
         is_due
     }
 
-    /// Another station has sent from the address.
+    /// Handles another host sending from our address.
     pub fn on_conflict(&mut self, now: Instant) -> ConflictAction {
         let is_repeated = self
             .last_conflict

@@ -7,41 +7,41 @@ pub enum DhcpError {
     TooShort,
     /// Not from a server, not for Ethernet, or without the magic cookie.
     NotDhcp,
-    /// An option reaches over the end of its field.
+    /// An option extends past the end of its field.
     OptionTruncated,
-    /// An option's length is not one that it can have.
+    /// An option has an invalid length.
     OptionLength,
     /// An option is longer than `DHCP_OPTION_BYTES_MAX` when its parts are joined.
     OptionTooLong,
-    /// Option 52 has a value that means nothing, or stands in a field that it opens.
+    /// Option 52 has an invalid value or appears in an overloaded field.
     Overload,
-    /// A name or text that is none.
+    /// An invalid name or text.
     OptionText,
-    /// More addresses, routes or domains than are kept.
+    /// More addresses, routes or domains than can be stored.
     OptionCount,
     /// No message type, or one that no server sends.
     MessageType,
-    /// For another station.
+    /// Addressed to another client.
     OtherClient,
-    /// Our transaction, but another station's hardware address.
+    /// Our transaction id, but another client's hardware address.
     HardwareAddress,
-    /// For us, but not an answer to what was asked last.
+    /// Addressed to us, but not part of the current transaction.
     Transaction,
-    /// No server identifier, or that of a server that was not asked.
+    /// A missing or unexpected server identifier.
     Server,
-    /// The chosen server's identifier from another station than the offer.
+    /// The chosen server's identifier, but from a different hardware address than its offer.
     Forged,
-    /// Nothing that is waited for at the moment.
+    /// Not expected in the current state.
     Unexpected,
-    /// An address that no station can have.
+    /// Not a valid host address.
     Address,
-    /// A subnet mask with holes, or none at all.
+    /// A non-contiguous or all-zero subnet mask.
     Mask,
     /// No lease time, or one too short to be used.
     LeaseTime,
     /// T1 and T2 are not in order before the end of the lease.
     Timers,
-    /// A router, name server or time server that cannot be one.
+    /// An invalid router, name server or time server address.
     ServerAddress,
     /// An MTU that IP does not allow.
     Mtu,
@@ -100,7 +100,7 @@ impl DhcpError {
     }
 }
 
-/// How often each flaw was met.
+/// A counter for each kind of error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DhcpErrorCounts([u64; DhcpError::ALL.len()]);
 
@@ -113,7 +113,7 @@ impl DhcpErrorCounts {
         self.0[error as usize]
     }
 
-    /// Those that were met, in the order in which a message is read.
+    /// The errors that occurred and their counts, in parsing order.
     pub fn nonzero(&self) -> impl Iterator<Item = (DhcpError, u64)> {
         let counts = DhcpError::ALL.into_iter().zip(self.0);
         counts.filter(|(_, count)| *count > 0)

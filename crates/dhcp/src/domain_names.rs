@@ -3,14 +3,14 @@
 use crate::counters::DhcpError;
 use crate::parameters::LeaseName;
 
-/// Labels of one name; a name of 64 bytes has no more.
+/// The most labels that fit in a name of 64 bytes.
 const LABELS_MAX: usize = 32;
 
 pub(crate) const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
-/// The names one after the other; behind a mistake comes nothing.
+/// Parses a list of names, stopping after the first error.
 pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<LeaseName, DhcpError>> {
     let mut at = 0;
     core::iter::from_fn(move || {
@@ -30,7 +30,7 @@ pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<LeaseName, Dhcp
 fn parse_one(bytes: &[u8], mut at: usize) -> Result<(LeaseName, usize), DhcpError> {
     let mut name = LeaseName::new();
     let mut next = None;
-    // Pointers lead backwards only, so that they cannot lead in a circle.
+    // Pointers must point backwards, which rules out loops.
     let mut lowest = at;
     for _ in 0..LABELS_MAX {
         let length = *bytes.get(at).ok_or(DhcpError::OptionLength)?;

@@ -7,7 +7,7 @@ use core::net::Ipv4Addr;
 use rayos_base::fixed::Full;
 
 impl DhcpMessage {
-    /// Writes the message and says how long it is; `Full` when the bytes are too few.
+    /// Writes the message and returns its length, or `Full` if the buffer is too small.
     ///
     /// A client's message fits `CLIENT_MESSAGE_BYTES_MAX`.
     pub fn emit(&self, bytes: &mut [u8]) -> Result<usize, Full> {
@@ -124,7 +124,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The head of an option; one that is too long for its length byte is not written.
+    /// Writes the code and length of an option; fails if the length exceeds 255.
     fn begin(&mut self, code: u8, length: usize) -> Result<(), Full> {
         let length = u8::try_from(length).map_err(|_| Full)?;
         self.bytes(&[code, length])
@@ -135,7 +135,7 @@ impl Writer<'_> {
         self.bytes(value)
     }
 
-    /// Nothing when it is empty.
+    /// Omits the option if `value` is empty.
     fn text(&mut self, code: u8, value: &[u8]) -> Result<(), Full> {
         match value {
             [] => Ok(()),

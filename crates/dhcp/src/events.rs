@@ -13,7 +13,7 @@ use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 
 impl DhcpClient {
-    /// Would the command do anything now? If not, why?
+    /// Checks that the command applies in the current state, or returns why not.
     pub fn check_command(
         &self,
         command: DhcpCommand,
@@ -36,7 +36,7 @@ impl DhcpClient {
         }
     }
 
-    /// Another link may be behind the next one: nothing is in use until it has answered.
+    /// Drops the address, because the link may come back on a different network.
     #[inline(never)]
     pub(crate) fn on_link_down(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.is_link_up = false;
@@ -60,7 +60,7 @@ impl DhcpClient {
     pub(crate) fn on_renew(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.is_started = true;
         if !self.is_link_up {
-            // The link's return begins it.
+            // Discovery starts when the link comes up.
             self.state = State::Init { wake_at: None };
             return;
         }
@@ -71,7 +71,7 @@ impl DhcpClient {
             }
             State::Renewing { held, exchange } => client.renew(held, exchange, now, out),
             State::Rebinding { held, exchange } => client.rebind(held, exchange, now, out),
-            // The wait after a DECLINE is not ours to shorten, and a probe is over soon.
+            // The wait after a DECLINE must not be shortened, and probing ends soon.
             State::Declined { .. } | State::Probing { .. } => {
                 client.ignored += 1;
                 state
@@ -178,7 +178,7 @@ impl DhcpClient {
         }
     }
 
-    /// Tells the server that its address is taken, and waits before asking for another one.
+    /// Sends a DECLINE for an address in use, and waits before requesting another.
     #[inline(never)]
     fn decline(&mut self, lease: &Lease, now: Instant, out: &mut DhcpOutputs) -> State {
         let (address, server) = (lease.address, lease.server);

@@ -1,4 +1,4 @@
-//! The last transactions of a client.
+//! The recent events of a client.
 
 use core::net::Ipv4Addr;
 use rayos_base::fixed::Ring;
@@ -20,14 +20,14 @@ pub enum DhcpEventKind {
     Bound,
     Renewed,
     Expired,
-    /// Another station uses the address.
+    /// Another host uses the address.
     Conflict,
-    /// The address was announced again because another station claimed it.
+    /// The address was announced again because another host claimed it.
     Defended,
     LinkLocal,
     LinkUp,
     LinkDown,
-    /// Nobody answered as often as that may happen.
+    /// All retransmissions went unanswered.
     Unanswered,
     /// Too many failures in a row; the client waits.
     Failed,
@@ -66,11 +66,11 @@ pub struct DhcpEvent {
     pub transaction: Option<u32>,
     pub address: Option<Ipv4Addr>,
     pub server: Option<Ipv4Addr>,
-    /// How often the same thing happened, this time included.
+    /// Number of consecutive occurrences, including this one.
     pub times: u32,
 }
 
-/// The newest `DHCP_HISTORY_MAX` events; the same again is counted, not repeated.
+/// The latest `DHCP_HISTORY_MAX` events; consecutive duplicates are merged.
 #[derive(Clone, Debug, Default)]
 pub struct DhcpHistory {
     events: Ring<DhcpEvent, DHCP_HISTORY_MAX>,
@@ -85,7 +85,7 @@ impl DhcpHistory {
         usage!(DHCP_HISTORY_MAX, used: self.events.len()).ring()
     }
 
-    /// Keeps the event; says how it stands in the list.
+    /// Records the event and returns it with its repeat count.
     pub(crate) fn push(&mut self, event: DhcpEvent) -> DhcpEvent {
         let is_repeat = |newest: &&DhcpEvent| {
             let retimed = DhcpEvent {

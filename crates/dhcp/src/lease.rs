@@ -8,12 +8,12 @@ use rayos_base::limits::LEASE_ROUTES_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::is_host_address;
 
-/// Shorter leases end before they were probed, asked for again and answered.
+/// A shorter lease would expire before it could be probed and renewed.
 pub const LEASE_SECONDS_MIN: u32 = 5;
-/// A lease for ever (RFC 2131 3.3).
+/// An infinite lease (RFC 2131 3.3).
 pub const LEASE_INFINITE: u32 = u32::MAX;
 
-/// What an offer or an acknowledgement gives: complete, and possible.
+/// A complete, validated lease from an OFFER or ACK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub address: Ipv4Addr,
@@ -23,10 +23,10 @@ pub struct Lease {
     pub parameters: DhcpParameters,
 }
 
-/// Renew <= rebind <= expire; all `None` for a lease without end.
+/// Renew <= rebind <= expire; all `None` for an infinite lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTimes {
-    /// When the request was sent that was acknowledged: the lease runs from there.
+    /// The start of the lease: when the acknowledged request was sent.
     pub obtained: Instant,
     pub renew: Option<Instant>,
     pub rebind: Option<Instant>,
@@ -34,7 +34,7 @@ pub struct LeaseTimes {
 }
 
 impl Lease {
-    /// Judges what a server gives to a request of `asked_at`.
+    /// Validates the lease in the reply to a request sent at `requested_at`.
     pub(crate) fn accept(
         message: &DhcpMessage,
         requested_at: Instant,
@@ -54,7 +54,7 @@ impl Lease {
         )?;
         let hosts = !mask_of(prefix);
         let host = address.to_bits() & hosts;
-        // A network of two (RFC 3021) or one uses all its addresses.
+        // In a /31 (RFC 3021) or /32 every address is usable.
         if prefix <= 30 && (host == 0 || host == hosts) {
             return Err(DhcpError::Address);
         }
@@ -69,7 +69,7 @@ impl Lease {
         Ok(lease)
     }
 
-    /// We are not our own router.
+    /// Removes routers and routes that point at the leased address itself.
     fn drop_own_address(&mut self, errors: &mut DhcpErrorCounts) {
         let own = self.address;
         while let Some(index) = self
@@ -101,15 +101,15 @@ impl Lease {
         Ipv4Addr::from_bits(mask_of(self.prefix))
     }
 
-    /// Is it in the lease's own network?
+    /// Whether `address` is in the leased subnet.
     pub fn is_on_link(&self, address: Ipv4Addr) -> bool {
         (address.to_bits() ^ self.address.to_bits()) & mask_of(self.prefix) == 0
     }
 
-    /// Ways beyond the own network, in the order in which they are to be added.
+    /// The routes beyond the subnet, in the order in which to add them.
     ///
-    /// Classless routes replace the routers (RFC 3442). A router outside of the network
-    /// gets a route of its own on the link first, as Linux's clients do.
+    /// Classless routes replace the routers (RFC 3442). A router outside the subnet first gets an on-link host route,
+    /// as with Linux clients.
     pub fn routes(&self) -> impl Iterator<Item = LeasedRoute> {
         let classless = self.parameters.routes.iter().copied();
         let default = self.parameters.routers.first().map(|router| LeasedRoute {
@@ -135,7 +135,7 @@ impl Lease {
         Some(default.router)
     }
 
-    /// Would an interface be set up by the other one in the same way?
+    /// Whether both leases configure an interface identically.
     pub(crate) fn has_same_config(&self, other: &Self) -> bool {
         self.address == other.address
             && self.prefix == other.prefix
@@ -143,7 +143,7 @@ impl Lease {
     }
 }
 
-/// Routes of one lease: each may need one to its router.
+/// Maximum routes per lease: each may need an extra route to its router.
 pub const LEASE_ROUTES_TOTAL_MAX: usize = 2 * LEASE_ROUTES_MAX;
 
 impl LeaseTimes {
@@ -209,7 +209,7 @@ fn prefix_of(mask: Ipv4Addr) -> Result<u8, DhcpError> {
     Ok(prefix)
 }
 
-/// The mask of an address when a server does not say one.
+/// The classful mask, used if the server sends none.
 const fn class_mask(address: Ipv4Addr) -> Ipv4Addr {
     match address.octets()[0] {
         0..128 => Ipv4Addr::new(255, 0, 0, 0),

@@ -47,22 +47,22 @@ use core::net::Ipv4Addr;
 use rayos_base::fixed::{Outbox, Vec};
 use rayos_base::limits::DHCP_OUTPUTS_MAX;
 
-/// What a client does in one step.
+/// The outputs of one client step.
 pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;
 
-/// Who a client is; the same after every boot.
+/// The identity of a client; stable across reboots.
 #[derive(Clone, Debug)]
 pub struct DhcpIdentity {
     pub hardware_address: [u8; 6],
     /// Type 255, IAID, DUID (RFC 4361 6.1).
     pub client_id: Vec<u8, 32>,
-    /// What it would like to be called; may be empty.
+    /// The requested host name; may be empty.
     pub host_name: LeaseName,
 }
 
 impl DhcpIdentity {
-    /// `machine` is the hardware address by which the whole machine is known, `interface` the
-    /// number of the interface on it.
+    /// `machine` is the hardware address that identifies the whole machine (DUID); `interface` is the interface number
+    /// (IAID).
     pub fn new(
         hardware_address: [u8; 6],
         machine: [u8; 6],
@@ -72,7 +72,7 @@ impl DhcpIdentity {
         let mut client_id = Vec::new();
         let [a, b, c, d] = interface.to_be_bytes();
         let [m, a1, a2, a3, a4, a5] = machine;
-        // A DUID of type 3: by the address of an Ethernet (type 1) port.
+        // DUID-LL (type 3) with hardware type Ethernet (1).
         let bytes = [255, a, b, c, d, 0, 3, 0, 1, m, a1, a2, a3, a4, a5];
         let pushed = client_id.extend_from_slice(&bytes);
         invariant!(
@@ -87,7 +87,7 @@ impl DhcpIdentity {
     }
 }
 
-/// Where a datagram came from: the source of its frame and of its IP packet.
+/// The source MAC and IP addresses of a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DhcpSource {
     pub hardware_address: [u8; 6],
@@ -96,40 +96,38 @@ pub struct DhcpSource {
 
 #[derive(Clone, Copy, Debug)]
 pub enum DhcpInput<'a> {
-    /// The interface is to have an address; one that it had before is asked for again.
+    /// Starts acquiring an address, requesting the previous one if there is one.
     Start {
         previous_address: Option<Ipv4Addr>,
     },
     LinkUp,
     LinkDown,
-    /// The payload of a UDP datagram for port 68, to the interface's hardware address or to all.
+    /// The payload of a UDP datagram for port 68, sent to the interface's MAC address or broadcast.
     Datagram {
         bytes: &'a [u8],
         sender: DhcpSource,
     },
-    /// An ARP packet on the link, request or reply, whomever it is for.
+    /// Any ARP request or reply seen on the link.
     ArpSeen {
         sender_mac: [u8; 6],
         sender_ip: Ipv4Addr,
         target_ip: Ipv4Addr,
     },
-    /// Asks for a new lease time now, or for a lease.
+    /// Renews the lease now, or requests one.
     Renew,
-    /// Gives the address back; `Renew` or `Start` begin anew.
+    /// Releases the address; `Renew` restarts the client.
     Release,
-    /// Asks for the parameters of the network only; `address` is the one set by hand where
-    /// none is leased.
+    /// Requests only the network parameters. `address` is the static address, used if none is leased.
     Inform {
         address: Option<Ipv4Addr>,
     },
-    /// A deadline has come.
+    /// A deadline has passed.
     Timer,
 }
 
 #[derive(Clone, Debug)]
 pub enum DhcpOutput {
-    /// A datagram from port 68 to port 67. `source` is to be used as it is, even if the
-    /// interface does not have it (any more).
+    /// Send a datagram from port 68 to port 67. `source` must be used even if the interface does not have that address.
     SendDatagram {
         source: Ipv4Addr,
         destination: Ipv4Addr,
@@ -137,21 +135,21 @@ pub enum DhcpOutput {
     },
     /// An ARP request for the address, from 0.0.0.0.
     ArpProbe { address: Ipv4Addr },
-    /// An ARP request for the address from itself, to all.
+    /// A broadcast ARP request with the address as both sender and target.
     ArpAnnounce { address: Ipv4Addr },
-    /// The interface has this address and these parameters, instead of what it had.
+    /// Replace the interface's address and parameters with those of the lease.
     Configure(Lease),
-    /// The interface has this address in 169.254.0.0/16, with no router.
+    /// Assign this address in 169.254.0.0/16, with no router.
     ConfigureLinkLocal { address: Ipv4Addr },
-    /// The interface no longer has this address.
+    /// Remove this address from the interface.
     Deconfigure { address: Ipv4Addr },
-    /// An answer to `Inform` on an interface whose address was set by hand.
+    /// The reply to `Inform` on an interface with a static address.
     Informed(DhcpParameters),
-    /// Something that `history` shows and the log may want.
+    /// An event that was added to the history and may be logged.
     History(DhcpEvent),
 }
 
-/// Puts it into the outbox; no step has more to say than fits, and what does not is counted there.
+/// Queues an output. The outbox is large enough for any step and counts overflows.
 fn put(out: &mut DhcpOutputs, output: DhcpOutput) {
     let _ = out.push(output);
 }

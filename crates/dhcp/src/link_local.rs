@@ -8,7 +8,7 @@ use rayos_base::time::Instant;
 
 #[derive(Clone, Debug)]
 pub struct LinkLocal {
-    /// Seeded by the hardware address: the same station tries the same addresses.
+    /// Seeded with the hardware address, so that a host always tries the same addresses.
     prng: Prng,
     conflicts: u32,
     state: State,
@@ -17,7 +17,7 @@ pub struct LinkLocal {
 #[derive(Clone, Debug)]
 enum State {
     Off,
-    /// Too many conflicts; tries again then.
+    /// Backing off after too many conflicts.
     Waiting {
         until: Instant,
     },
@@ -30,7 +30,7 @@ enum State {
     },
 }
 
-/// What is to be done on the link.
+/// An action for the client to carry out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkLocalAction {
     Probe(Ipv4Addr),
@@ -76,7 +76,7 @@ impl LinkLocal {
         };
     }
 
-    /// Stops; says which address it had.
+    /// Stops and returns the address that was in use.
     pub fn end(&mut self) -> Option<Ipv4Addr> {
         let address = self.address();
         self.state = State::Off;

@@ -7,7 +7,7 @@ use crate::wire::{DhcpMessage, DhcpMessageType};
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};
 
-/// What is asked for; classless routes before routers (RFC 3442).
+/// The parameter request list; classless routes come before routers (RFC 3442).
 const PARAMETERS: [u8; 12] = [
     code::SUBNET_MASK,
     code::ROUTES,
@@ -24,7 +24,7 @@ const PARAMETERS: [u8; 12] = [
 ];
 
 const VENDOR_CLASS: &str = "RayOS";
-/// An IP packet as long as every Ethernet carries.
+/// The largest IP packet that every Ethernet carries.
 const MESSAGE_BYTES_MAX: u16 = 1500;
 
 impl DhcpIdentity {
@@ -50,7 +50,7 @@ impl DhcpIdentity {
         }
     }
 
-    /// To renew and to rebind: who has an address says so in `ciaddr`.
+    /// A request to renew or rebind, with the current address in `ciaddr`.
     pub(crate) fn request_extension(&self, exchange: &Exchange, address: Ipv4Addr) -> DhcpMessage {
         DhcpMessage {
             client_address: address,
@@ -94,12 +94,12 @@ impl DhcpIdentity {
         }
     }
 
-    /// A message that is answered.
+    /// The common fields of messages that expect a reply.
     fn base_request(&self, kind: DhcpMessageType, exchange: &Exchange) -> DhcpMessage {
         let mut message = self.base_message(kind, exchange.transaction);
         message.seconds = exchange.seconds;
-        // Answers come to the hardware address. Where something on the way cannot do that,
-        // every second question asks for a broadcast.
+        // Replies are normally unicast to the hardware address. In case a server or relay cannot do that, every second
+        // attempt asks for a broadcast.
         message.is_broadcast = exchange.sent % 2 == 1;
         message.message_bytes_max = Some(MESSAGE_BYTES_MAX);
         message.vendor_class = Text::truncated(VENDOR_CLASS);
@@ -113,7 +113,7 @@ impl DhcpIdentity {
         message
     }
 
-    /// A message that is not.
+    /// The fields common to all client messages.
     fn base_message(&self, kind: DhcpMessageType, transaction: u32) -> DhcpMessage {
         DhcpMessage {
             client_id: self.client_id.clone(),

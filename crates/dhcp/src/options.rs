@@ -1,13 +1,13 @@
 //! Parses the options of a message, which may be in up to three fields.
 //!
-//! Options stand in the options field and, where option 52 says so, in `file` and
-//! `sname` (RFC 2132 9.3). Parts of one option are joined in that order (RFC 3396).
+//! Options are in the options field and, if option 52 says so, in `file` and `sname` (RFC 2132 9.3). The parts of a
+//! split option are joined in that order (RFC 3396).
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::DHCP_OPTION_BYTES_MAX;
 
-/// The numbers of RFC 2132 and its successors that are read or written here.
+/// The option codes used here, from RFC 2132 and later RFCs.
 pub mod code {
     pub const PAD: u8 = 0;
     pub const SUBNET_MASK: u8 = 1;
@@ -39,14 +39,14 @@ pub mod code {
 /// The bytes of one option, its parts joined.
 pub type Value = Vec<u8, DHCP_OPTION_BYTES_MAX>;
 
-/// Fields whose every option lies inside of its field.
+/// The option fields of a message, with all lengths validated.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
     fields: [&'a [u8]; 3],
 }
 
 impl<'a> Options<'a> {
-    /// Checks the lengths of all options; a message with a wrong one is not to be trusted.
+    /// Validates the lengths of all options; a bad one rejects the whole message.
     pub fn new_checked(
         options: &'a [u8],
         file: &'a [u8],
@@ -65,7 +65,7 @@ impl<'a> Options<'a> {
         }
         for field in &fields[1..] {
             check(field)?;
-            // It opens nothing there: each field is walked once, whatever it says.
+            // A nested overload option has no effect: each field is read only once.
             if values(field, code::OVERLOAD).next().is_some() {
                 errors.count(DhcpError::Overload);
             }
@@ -88,7 +88,7 @@ impl<'a> Options<'a> {
         joined
     }
 
-    /// The value of an option that always has `N` bytes; any other length is counted.
+    /// The value of an option of exactly `N` bytes; any other length counts as an error.
     pub fn array<const N: usize>(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<[u8; N]> {
         let value = self.value(code, errors)?;
         let array = value[..].try_into();
@@ -120,7 +120,7 @@ struct OptionReader<'a> {
 }
 
 impl<'a> OptionReader<'a> {
-    /// The end of the field is as good as the option that marks the end: servers forget it.
+    /// The end of the field counts as an END option, which some servers omit.
     fn next_option(&mut self) -> Option<Result<(u8, &'a [u8]), DhcpError>> {
         loop {
             let (code, rest) = self.rest.split_first()?;
@@ -133,7 +133,7 @@ impl<'a> OptionReader<'a> {
     }
 
     fn take(&mut self, code: u8, rest: &'a [u8]) -> Result<(u8, &'a [u8]), DhcpError> {
-        // Nothing comes behind a mistake.
+        // Stop iterating after an error.
         self.rest = &[];
         let (length, rest) = rest.split_first().ok_or(DhcpError::OptionTruncated)?;
         let parts = rest.split_at_checked(usize::from(*length));

@@ -9,7 +9,7 @@ use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 
 impl DhcpClient {
-    /// To all, from a station without an address.
+    /// Broadcasts a message from 0.0.0.0.
     pub(crate) fn broadcast(&mut self, message: DhcpMessage, out: &mut DhcpOutputs) {
         self.send(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST, message, out);
     }
@@ -58,7 +58,7 @@ impl DhcpClient {
         self.record_exchange(at, DhcpEventKind::Unanswered, exchange, None, None, out);
     }
 
-    /// Notes what belongs to no exchange.
+    /// Records an event that belongs to no exchange.
     pub(crate) fn record(
         &mut self,
         at: Instant,

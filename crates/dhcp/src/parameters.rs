@@ -14,10 +14,10 @@ use rayos_socket::address::is_host_address;
 pub type LeaseAddresses = Vec<Ipv4Addr, LEASE_ADDRESSES_MAX>;
 pub type LeaseName = Text<LEASE_NAME_MAX>;
 
-/// The least MTU that a host may have (RFC 791), and what smaller offers are taken for: a mistake.
+/// The minimum MTU of a host (RFC 791); smaller values are treated as errors.
 const MTU_MIN: u16 = 576;
 
-/// A way to a part of the world (RFC 3442); through 0.0.0.0 it is on the link itself.
+/// A classless static route (RFC 3442); router 0.0.0.0 means on-link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeasedRoute {
     pub destination: Ipv4Addr,
@@ -74,20 +74,20 @@ impl DhcpParameters {
     }
 }
 
-/// `N` bytes at a place that the caller knows to be inside.
+/// The `N` bytes at offset `at`, which must be in bounds.
 pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut array = [0; N];
     array.copy_from_slice(&bytes[at..at + N]);
     array
 }
 
-/// Bytes as people may read them: what is not printable becomes a question mark.
+/// Converts bytes to text, replacing unprintable ones with `?`.
 pub(crate) fn printable<const N: usize>(bytes: &[u8]) -> Text<N> {
     let mut text = Text::new();
     for byte in bytes.trim_ascii_end() {
         match *byte {
             b' '..=b'~' => text.push_truncated(char::from(*byte).encode_utf8(&mut [0; 4])),
-            // Some servers end texts as C does.
+            // Some servers NUL-terminate strings.
             0 => break,
             _ => text.push_truncated("?"),
         }
@@ -116,7 +116,7 @@ fn addresses(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> L
     list
 }
 
-/// A host or domain name; nothing of it when a character has no place in one.
+/// A host or domain name; empty if it is invalid.
 fn name(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> LeaseName {
     let Some(value) = options.value(code, errors) else {
         return LeaseName::new();
@@ -150,7 +150,7 @@ fn search_domains(
     list
 }
 
-/// Each route: the bits of its prefix, as many bytes of it as these need, the router.
+/// Each route is a prefix length, the significant bytes of the prefix, and the router.
 fn routes(
     options: &Options<'_>,
     errors: &mut DhcpErrorCounts,
@@ -183,7 +183,7 @@ fn routes(
     list
 }
 
-/// The mask with that many ones.
+/// The netmask for a prefix length.
 pub(crate) const fn mask_of(prefix: u8) -> u32 {
     match u32::MAX.checked_shl(32 - prefix as u32) {
         Some(mask) => mask,

@@ -10,7 +10,7 @@ use crate::wire::{DhcpMessage, DhcpMessageType};
 use crate::{DhcpOutput, DhcpOutputs, DhcpSource, put};
 use rayos_base::time::Instant;
 
-/// A message for us, and the frame that brought it.
+/// A server message, with its source and arrival time.
 struct Reply<'a> {
     message: &'a DhcpMessage,
     sender: DhcpSource,
@@ -57,7 +57,7 @@ impl DhcpClient {
         });
     }
 
-    /// Drops the message and stays.
+    /// Counts the error and leaves the state unchanged.
     fn reject(&mut self, error: DhcpError, state: State) -> State {
         self.errors.count(error);
         state
@@ -87,7 +87,7 @@ impl DhcpClient {
         self.request_offer(exchange.next_message(), offer, now, out)
     }
 
-    /// May this server speak in this state? Only one that was asked.
+    /// Checks that the reply comes from a server that the request was addressed to.
     fn check_server(state: &State, reply: &Reply<'_>) -> Result<(), DhcpError> {
         let server = reply.message.server.ok_or(DhcpError::Server)?;
         let expected = match state {
@@ -122,7 +122,7 @@ impl DhcpClient {
         };
         let now = reply.now;
         if lease.times.is_expired(now) {
-            // It was given for less time than its acknowledgement took.
+            // The lease expired before its ACK arrived.
             return self.reject(DhcpError::LeaseTime, state);
         }
         let (address, server) = (Some(lease.address), Some(lease.server));
@@ -138,7 +138,7 @@ impl DhcpClient {
             State::Renewing { held, .. } | State::Rebinding { held, .. } => {
                 self.extend(held, lease, now, out)
             }
-            // An address other than the one that was asked for is the server's right.
+            // The server may assign a different address from the one requested.
             _ => self.begin_probing(lease, now),
         }
     }
@@ -167,7 +167,7 @@ impl DhcpClient {
         }
     }
 
-    /// The address is not or no longer ours. Refusals in a row are answered more and more slowly.
+    /// Drops the address after a NAK, with growing backoff for consecutive ones.
     #[inline(never)]
     fn on_nak(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
         if let Err(error) = Self::check_server(&state, reply) {
@@ -205,7 +205,7 @@ impl DhcpClient {
         }
     }
 
-    /// Parameters without a lease: `yiaddr` and times mean nothing in them.
+    /// Handles the reply to an INFORM, in which `yiaddr` and the lease times are ignored.
     #[inline(never)]
     fn on_inform_reply(&mut self, reply: &Reply<'_>, out: &mut DhcpOutputs) {
         let now = reply.now;

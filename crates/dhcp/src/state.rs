@@ -9,11 +9,11 @@ use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Debug)]
 pub(crate) enum State {
-    /// Begins at that time; `None` when it waits for a link or to be started.
+    /// Starts discovery at `wake_at`; `None` while waiting for the link or for `Start`.
     Init {
         wake_at: Option<Instant>,
     },
-    /// Asks who has an address. An offer of a server that has let us down waits for a better one.
+    /// Waits for offers. One from a server that failed before is held as a fallback.
     Selecting {
         exchange: Exchange,
         fallback: Option<Offer>,
@@ -22,12 +22,12 @@ pub(crate) enum State {
         exchange: Exchange,
         offer: Offer,
     },
-    /// Asks for the address it had before.
+    /// Requests the previous address.
     InitReboot {
         exchange: Exchange,
         address: Ipv4Addr,
     },
-    /// Asks the link whether the address is free.
+    /// Checks by ARP that the address is free.
     Probing {
         lease: Lease,
         probe: Probe,
@@ -60,7 +60,7 @@ pub(crate) struct ActiveLease {
     pub defence: Defence,
 }
 
-/// What a server offered, and who it was.
+/// An offered address and the server that offered it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offer {
     pub address: Ipv4Addr,
@@ -68,13 +68,13 @@ pub(crate) struct Offer {
     pub hardware_address: [u8; 6],
 }
 
-/// A message that waits for an answer, with one transaction number from its first sending to its end.
+/// A transaction that awaits a reply; its id stays the same throughout.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exchange {
     pub transaction: u32,
     pub began_at: Instant,
     pub sent_at: Instant,
-    /// What stands in the header: the time from the beginning to the newest DISCOVER or renewal.
+    /// The `secs` header field: time from the start to the latest DISCOVER or renewal.
     pub seconds: u16,
     pub sent: u32,
     pub next_at: Instant,
@@ -92,20 +92,20 @@ impl Exchange {
         }
     }
 
-    /// Counts a sending that is repeated by the usual back-off.
+    /// Records a transmission and schedules a retry with the standard backoff.
     pub fn on_sent(&mut self, now: Instant, prng: &mut Prng) {
         self.on_sent_with_delay(now, Duration::ZERO);
         self.next_at = now + timing::retransmit_after(self.sent, prng);
     }
 
-    /// Counts a sending that is repeated after `wait`.
+    /// Records a transmission and schedules a retry after `wait`.
     pub fn on_sent_with_delay(&mut self, now: Instant, wait: Duration) {
         self.sent = self.sent.saturating_add(1);
         self.sent_at = now;
         self.next_at = now + wait;
     }
 
-    /// The same transaction, for the next message in it: its count of sendings begins anew.
+    /// The same transaction with its transmission count reset for the next message.
     pub const fn next_message(self) -> Self {
         Self { sent: 0, ..self }
     }

@@ -5,41 +5,41 @@ use rayos_base::time::Duration;
 
 const RETRANSMIT_MIN: Duration = Duration::from_secs(4);
 const RETRANSMIT_MAX: Duration = Duration::from_secs(64);
-/// Each wait is longer or shorter by up to this, so that stations do not ask in step.
+/// Maximum random deviation of each delay, so that hosts do not retransmit in step.
 const RETRANSMIT_JITTER: Duration = Duration::from_secs(1);
 
-/// Requests for an offered address before the search begins anew: 4, 8, 16, 32 s, a minute.
+/// Requests for an offered address before discovery restarts: 4 + 8 + 16 + 32 s, one minute.
 pub const REQUESTS_MAX: u32 = 4;
-/// Requests for the address of before: 4 and 8 s, then a server is searched for.
+/// Requests for the previous address before discovery starts: 4 + 8 s.
 pub const REBOOT_REQUESTS_MAX: u32 = 2;
 pub const INFORMS_MAX: u32 = 4;
-/// Discovers without an answer before the client helps itself: after 4, 8 and 16 s.
+/// Unanswered DISCOVERs before the client uses a fallback address: 4 + 8 + 16 s.
 pub const FALL_BACK_DISCOVERS: u32 = 3;
 
-/// Between requests to extend a lease (RFC 2131 4.4.5).
+/// Minimum interval between requests to extend a lease (RFC 2131 4.4.5).
 pub const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
-/// After a DECLINE (RFC 2131 3.1).
+/// Delay after a DECLINE (RFC 2131 3.1).
 pub const DECLINE_WAIT: Duration = Duration::from_secs(10);
-/// Refusals and conflicts in a row that are borne before the client slows down (RFC 5227 2.1.1).
+/// Consecutive NAKs and conflicts before the client slows down (RFC 5227 2.1.1).
 pub const FAILURES_MAX: u32 = 10;
-/// And how long it then waits between tries.
+/// Delay between attempts after `FAILURES_MAX` failures.
 pub const FAILURE_WAIT: Duration = Duration::from_secs(60);
 
-/// An address under attack twice in this time is given up (RFC 5227 2.4).
+/// An address with two conflicts within this time is abandoned (RFC 5227 2.4).
 pub const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
 pub const ANNOUNCEMENTS: u32 = 2;
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How an address is tried before it is used.
+/// The number and timing of ARP probes.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeSchedule {
     pub probes: u32,
-    /// Before the first probe, at most.
+    /// Maximum delay before the first probe.
     pub wait_max: Duration,
     pub interval_min: Duration,
     pub interval_max: Duration,
-    /// After the last probe.
+    /// Delay after the last probe.
     pub announce_wait: Duration,
 }
 
@@ -52,10 +52,10 @@ pub const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
     announce_wait: Duration::from_secs(2),
 };
 
-/// For an address that a server vouches for: the same three probes in under a second.
+/// For a server-assigned address: the same three probes in under a second.
 ///
-/// A station on an Ethernet answers ARP within milliseconds. One that comes later is met
-/// while the address is in use: then it is given back, see `conflict`.
+/// An Ethernet host answers ARP within milliseconds. A later conflict is detected while the address is in use, which is
+/// then declined; see `conflict`.
 pub const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
     wait_max: Duration::from_millis(50),
@@ -64,7 +64,7 @@ pub const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     announce_wait: Duration::from_millis(300),
 };
 
-/// 4, 8, 16, 32, 64, 64... seconds, each a second more or less.
+/// 4, 8, 16, 32, 64, 64... seconds, each with up to one second of jitter.
 pub fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     let doublings = sent.saturating_sub(1).min(16);
     let nanos = RETRANSMIT_MIN.as_nanos() << doublings;
@@ -73,12 +73,12 @@ pub fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     Duration::from_nanos(nanos - RETRANSMIT_JITTER.as_nanos() + jitter)
 }
 
-/// Half of what is left, and not more often than once a minute.
+/// Half of the remaining time, but at least a minute.
 pub fn renew_after(left: Duration) -> Duration {
     Duration::from_nanos(left.as_nanos() / 2).max(RENEW_INTERVAL_MIN)
 }
 
-/// At once after the first refusal in a row, then 1, 2, 4... seconds.
+/// No delay after the first NAK, then 1, 2, 4... seconds.
 pub fn nak_backoff(failures: u32) -> Duration {
     match failures {
         0 | 1 => Duration::ZERO,
@@ -87,7 +87,7 @@ pub fn nak_backoff(failures: u32) -> Duration {
     }
 }
 
-/// A time between the two, each equally likely.
+/// A uniformly random duration in `min..=max`.
 pub fn between(min: Duration, max: Duration, prng: &mut Prng) -> Duration {
     let (min, max) = (min.as_nanos(), max.as_nanos());
     Duration::from_nanos(min + prng.below(max.saturating_sub(min) + 1))

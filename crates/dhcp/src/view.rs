@@ -8,7 +8,7 @@ use crate::wire::DhcpMessageType;
 use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 
-/// How many messages of each kind were sent, or received and found to be for us.
+/// Messages sent by or addressed to this client, counted by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DhcpMessageCounts([u64; DhcpMessageType::ALL.len()]);
 
@@ -26,17 +26,17 @@ impl DhcpMessageCounts {
 pub struct DhcpClientView<'a> {
     pub identity: &'a DhcpIdentity,
     pub state: &'static str,
-    /// Why the state is error.
+    /// The reason for the error state.
     pub error: Option<&'static str>,
     /// The lease whose address is in use.
     pub lease: Option<&'a Lease>,
     pub link_local: Option<Ipv4Addr>,
     pub transaction: Option<u32>,
-    /// When the client acts though nothing comes.
+    /// The client's next timer deadline.
     pub next_at: Option<Instant>,
     pub messages: &'a DhcpMessageCounts,
     pub errors: &'a DhcpErrorCounts,
-    /// Inputs that meant nothing in the state they came in.
+    /// Number of inputs that did not apply to the current state.
     pub ignored: u64,
     pub history: &'a DhcpHistory,
 }

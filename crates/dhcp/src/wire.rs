@@ -12,11 +12,11 @@ pub const CLIENT_PORT: u16 = 68;
 
 /// The fixed part with the magic cookie; options follow.
 pub const HEADER_BYTES: usize = 240;
-/// What older relays want a message to have at least (RFC 951).
+/// The minimum message size that older relays require (RFC 951).
 pub const MESSAGE_BYTES_MIN: usize = 300;
-/// Every client message fits: the least that a server must take (RFC 2131 2) without its headers.
+/// The size that every server must accept (RFC 2131 2), without IP and UDP headers. All client messages fit.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 548;
-/// Says that it is DHCP and not BOOTP.
+/// The magic cookie that distinguishes DHCP from BOOTP.
 pub const COOKIE: [u8; 4] = [99, 130, 83, 99];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,12 +65,12 @@ impl DhcpMessageType {
     }
 }
 
-/// What the names of its fields say; `None` and empty where the option is absent.
+/// A DHCP message. Absent options are `None` or empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DhcpMessage {
     pub kind: DhcpMessageType,
     pub transaction: u32,
-    /// Since the client began.
+    /// Seconds since the client began the exchange.
     pub seconds: u16,
     /// The client cannot be reached by its hardware address before it has an IP address.
     pub is_broadcast: bool,
@@ -94,7 +94,7 @@ pub struct DhcpMessage {
 }
 
 impl DhcpMessage {
-    /// A message of that kind with nothing in it.
+    /// An empty message of the given kind.
     pub fn new(kind: DhcpMessageType, transaction: u32, hardware_address: [u8; 6]) -> Self {
         Self {
             kind,
@@ -121,7 +121,7 @@ impl DhcpMessage {
         }
     }
 
-    /// Reads a message; options that mean nothing are counted and left out.
+    /// Parses a message; invalid options are counted and skipped.
     pub fn parse(bytes: &[u8], errors: &mut DhcpErrorCounts) -> Result<Self, DhcpError> {
         let (header, options) = bytes
             .split_at_checked(HEADER_BYTES)
@@ -168,7 +168,7 @@ impl DhcpMessage {
     }
 }
 
-/// The bytes of an option that has room for `N`; longer ones are counted and left out.
+/// The value of an option of at most `N` bytes; a longer one is counted and skipped.
 fn bounded<const N: usize>(
     options: &Options<'_>,
     code: u8,
@@ -183,7 +183,7 @@ fn bounded<const N: usize>(
     bytes
 }
 
-/// The part of a message that BOOTP has, too.
+/// The fixed fields shared with BOOTP.
 struct BootpHeader {
     is_reply: bool,
     transaction: u32,
@@ -194,7 +194,7 @@ struct BootpHeader {
 }
 
 impl BootpHeader {
-    /// `header` has `HEADER_BYTES`.
+    /// `header` must be `HEADER_BYTES` long.
     fn parse(header: &[u8]) -> Result<Self, DhcpError> {
         let [operation, hardware_type, hardware_length] = array(header, 0);
         let is_ethernet = (hardware_type, hardware_length) == (1, 6);

@@ -7,7 +7,7 @@ use rayos_base::limits::DNS_CACHE_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// Whatever a server says, longer than this nothing is believed.
+/// Upper bound on the TTL given by a server.
 const TTL_MAX: Duration = Duration::from_secs(86_400);
 const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(300);
 

@@ -15,19 +15,19 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
-/// How long one server has for one datagram.
+/// Timeout for one UDP query to one server.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(4);
-/// Rounds over all servers, and at least so many tries.
+/// Number of rounds over all servers, and the minimum number of attempts.
 const ROUNDS: usize = 2;
 const TRIES_MIN: usize = 3;
-/// Forged replies that are looked at in one step.
+/// Maximum datagrams examined per step, in case of forged replies.
 const REPLIES_PER_STEP: usize = 16;
-/// In front of a message that goes by TCP stands its length (RFC 7766, 8).
+/// Messages over TCP have a length prefix (RFC 7766, 8).
 const LENGTH_BYTES: usize = 2;
 
 enum Transport {
-    /// The next server is to be asked.
+    /// No query is outstanding; the next step tries the next server.
     Idle,
     Datagram(SocketId),
     Stream {
@@ -36,7 +36,7 @@ enum Transport {
     },
 }
 
-/// What an exchange needs from around it.
+/// The resolver state and I/O that an exchange uses.
 pub struct DnsContext<'a> {
     pub now: Instant,
     pub servers: &'a [IpAddr],
@@ -44,7 +44,7 @@ pub struct DnsContext<'a> {
     pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
     pub counters: &'a mut DnsCounters,
-    /// Seeded with what nobody can guess: ids of questions are made of it.
+    /// Generates query ids, so it must have an unpredictable seed.
     pub prng: &'a mut Prng,
 }
 
@@ -57,7 +57,7 @@ pub struct Exchange {
     server: Option<IpAddr>,
     deadline: Instant,
     has_refused: bool,
-    /// What has come by TCP, its length included.
+    /// Bytes received over TCP, including the length prefix.
     message: Vec<u8, { LENGTH_BYTES + DNS_MESSAGE_MAX }>,
 }
 
@@ -84,7 +84,7 @@ impl Exchange {
         self.has_refused = false;
     }
 
-    /// Who was asked last.
+    /// The server queried last.
     pub const fn server(&self) -> Option<IpAddr> {
         self.server
     }
@@ -93,7 +93,7 @@ impl Exchange {
         self.deadline
     }
 
-    /// Goes on as far as it goes without waiting.
+    /// Advances as far as possible without blocking.
     pub fn step(&mut self, cx: &mut DnsContext<'_>) -> Option<Result<DnsReply, DnsError>> {
         loop {
             let reply = match self.transport {
@@ -121,7 +121,7 @@ impl Exchange {
         }
     }
 
-    /// Gives back what it holds; the next step asks the next server.
+    /// Closes the socket or stream; the next step queries the next server.
     pub fn close(&mut self, cx: &mut DnsContext<'_>) {
         match core::mem::replace(&mut self.transport, Transport::Idle) {
             Transport::Idle => {}
@@ -158,7 +158,7 @@ impl Exchange {
         let socket = cx.datagrams.open().ok_or(DnsError::Full)?;
         let query = message::query(self.id, &self.name, self.kind);
         let to = endpoint(server);
-        // One that is not sent, for its neighbour is being looked for, is one that was lost.
+        // A query dropped during neighbour resolution is treated as lost.
         cx.datagrams.send(socket, to, &query);
         cx.counters.queries_sent += 1;
         self.transport = Transport::Datagram(socket);
@@ -182,7 +182,7 @@ impl Exchange {
             }
             match reply {
                 Ok(reply) => return Some(reply),
-                // Perhaps somebody else's work: the right one may still come.
+                // Possibly forged; the real reply may still arrive.
                 Err(bad) => count(bad, cx.counters),
             }
         }
@@ -219,14 +219,14 @@ impl Exchange {
             if cx.streams.write_space(id) < LENGTH_BYTES + query.len() {
                 return None;
             }
-            // A question is shorter than 64 KiB.
+            // A query is shorter than 64 KiB.
             cx.streams.write(id, &(query.len() as u16).to_be_bytes());
             cx.streams.write(id, &query);
             self.transport = Transport::Stream { id, is_sent: true };
         }
         let free = self.message.capacity() - self.message.len();
         let mut taken = 0;
-        // TLS shows one record at a time.
+        // TLS yields one record at a time.
         while let count @ 1.. = cx.streams.readable(id).len().min(free - taken) {
             let pushed = self
                 .message

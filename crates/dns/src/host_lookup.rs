@@ -23,8 +23,8 @@ impl HostLookup {
         Ok(Self { kind, id })
     }
 
-    /// `None` while it is being looked for. Lookups that are over go to `released`, and
-    /// so must `id` when nobody waits any more.
+    /// Returns `None` while pending. Finished lookups are passed to `released`; a caller that stops waiting must
+    /// release `id` itself.
     pub fn step(
         &mut self,
         now: Instant,

@@ -1,7 +1,7 @@
 //! DNS messages: writes and parses queries and replies (RFC 1035, section 4).
 //!
-//! Nothing in a reply is believed: names may only point backwards, so they end; a record
-//! must lie inside of the message; counts are only an upper bound for what is looked at.
+//! Replies are untrusted: name pointers must point backwards, so parsing terminates; records must lie within the
+//! message; counts are only upper bounds.
 
 use crate::name::{DomainName, LABEL_MAX};
 use crate::view::DnsRecordType;
@@ -10,9 +10,9 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 
 const HEADER: usize = 12;
-/// A header, the longest name with its lengths, type and class.
+/// Size of a header, the longest encoded name, type and class.
 pub const QUERY_MAX: usize = HEADER + DNS_NAME_MAX + 2 + 4;
-/// Aliases that one reply may string together.
+/// Maximum length of a CNAME chain within one reply.
 const ALIASES_MAX: usize = 8;
 const CLASS_IN: u16 = 1;
 const TYPE_CNAME: u16 = 5;
@@ -57,11 +57,11 @@ pub struct DnsQuestion<'a> {
     id: u16,
     flags: u16,
     record_type: u16,
-    /// The question as it came, because clients compare the case of its letters.
+    /// The question section as received, because clients compare its letter case.
     echo: &'a [u8],
 }
 
-/// What this node knows of a name.
+/// This node's answer for a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DnsVerdict {
     Address {
@@ -131,7 +131,7 @@ impl<'a> DnsQuestion<'a> {
     }
 }
 
-/// What a reply to our question says.
+/// A parsed reply to our query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DnsReply {
     Addresses {
@@ -140,25 +140,25 @@ pub enum DnsReply {
         omitted: usize,
         ttl_secs: u32,
     },
-    /// The name is another's alias, and that one must be asked about.
+    /// A CNAME whose target needs another query.
     Alias {
         name: DomainName,
         ttl_secs: u32,
     },
-    /// For so many seconds, where the server said how long.
+    /// NXDOMAIN, with the negative TTL if the server gave one.
     NoSuchName {
         ttl_secs: Option<u32>,
     },
     NoAddress {
         ttl_secs: Option<u32>,
     },
-    /// It did not fit into a datagram.
+    /// The reply did not fit into a datagram.
     Truncated,
-    /// The server cannot or does not want to say.
+    /// The server failed or refused to answer.
     Refused,
 }
 
-/// Why bytes are no reply to our question.
+/// Why a message is not a valid reply to our query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DnsReplyError {
     WrongId,
@@ -166,7 +166,7 @@ pub enum DnsReplyError {
     Malformed,
 }
 
-/// Reads a reply to the question with that id.
+/// Parses the reply to the query with this `id`.
 pub fn parse(
     bytes: &[u8],
     id: u16,
@@ -189,7 +189,7 @@ pub fn parse(
     }
     let is_refused = !matches!(flags & 0xf, NO_ERROR | NO_SUCH_NAME);
     if questions == 0 && is_refused {
-        // Some servers do not repeat what they do not want to hear.
+        // Some servers omit the question from an error reply.
         return Ok(DnsReply::Refused);
     }
     let question = (reader.name()?, reader.word()?, reader.word()?);
@@ -217,14 +217,14 @@ pub fn parse(
     })
 }
 
-/// The records of the answer, read again for every alias.
+/// The answer section, which is rescanned for each alias.
 struct Section {
     start: usize,
     count: u16,
 }
 
 impl Section {
-    /// Goes from alias to alias to the addresses, in whatever order the records stand.
+    /// Follows the CNAME chain to the addresses, whatever the order of the records.
     fn follow(
         &self,
         bytes: &[u8],
@@ -274,11 +274,11 @@ impl Section {
                 }
             }
         }
-        // A circle inside of one message.
+        // A CNAME loop, or too long a chain.
         Err(DnsReplyError::Malformed)
     }
 
-    /// How long it holds that there is nothing (RFC 2308, 5).
+    /// The TTL of a negative answer (RFC 2308, 5).
     fn negative_ttl(&self, bytes: &[u8], authorities: u16) -> Result<Option<u32>, DnsReplyError> {
         let mut reader = Reader {
             bytes,
@@ -329,7 +329,7 @@ impl Record<'_> {
     }
 }
 
-/// Walks through a message; every step may find its end.
+/// A bounds-checked cursor over a message.
 pub struct Reader<'a> {
     pub bytes: &'a [u8],
     pub at: usize,
@@ -362,7 +362,7 @@ impl<'a> Reader<'a> {
         Ok(u32::from(self.word()?) << 16 | u32::from(self.word()?))
     }
 
-    /// A name, which may go on elsewhere; each jump must lead further back than the last.
+    /// Reads a possibly compressed name; each pointer must lead further back than the last.
     pub fn name(&mut self) -> Result<DomainName, DnsReplyError> {
         let mut name = DomainName::root();
         let mut limit = self.at;
@@ -401,7 +401,7 @@ impl<'a> Reader<'a> {
             owner,
             record_type,
             class,
-            // A negative number of seconds is none (RFC 2181, 8).
+            // A TTL with the top bit set counts as 0 (RFC 2181, 8).
             ttl_secs: if ttl_secs >> 31 == 0 { ttl_secs } else { 0 },
             data: self.take(length)?,
             data_at,

@@ -4,15 +4,15 @@ use core::fmt;
 use rayos_base::fixed::Text;
 use rayos_base::limits::DNS_NAME_MAX;
 
-/// Bytes of one label (RFC 1035, 2.3.4).
+/// Maximum length of a label in bytes (RFC 1035, 2.3.4).
 pub const LABEL_MAX: usize = 63;
 
-/// Labels with dots between them and none at the end; empty for the root.
+/// Dot-separated labels without a trailing dot; empty for the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DomainName(Text<DNS_NAME_MAX>);
 
 impl DomainName {
-    /// Letters, digits, hyphens and underscores, as names of machines and services have them.
+    /// Parses a host or service name of letters, digits, hyphens and underscores.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('.').unwrap_or(text);
         let mut name = Self::root();
@@ -29,9 +29,9 @@ impl DomainName {
         Self(Text::new())
     }
 
-    /// Adds a label at the end; says whether that made a name.
+    /// Appends a label. Returns whether the result is a valid name.
     ///
-    /// Bytes that are no visible signs are refused: nothing that is asked for has them.
+    /// Only graphic ASCII is accepted, as no queried name contains anything else.
     pub fn push_label(&mut self, label: &[u8]) -> bool {
         let is_valid = |byte: &u8| byte.is_ascii_graphic() && *byte != b'.';
         if label.is_empty() || label.len() > LABEL_MAX || !label.iter().all(is_valid) {

@@ -1,6 +1,6 @@
 //! The resolver: runs lookups in parallel and follows aliases.
 //!
-//! Limits: `DNS_LOOKUPS_MAX` at a time, `DNS_CACHE_MAX` remembered answers.
+//! Limits: `DNS_LOOKUPS_MAX` at a time, `DNS_CACHE_MAX` cached answers.
 
 use crate::cache::Cache;
 use crate::exchange::{DnsContext, Exchange};
@@ -18,7 +18,7 @@ use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
 
-/// Questions about aliases behind the first one.
+/// Maximum follow-up queries for aliases.
 const ALIAS_QUERIES_MAX: usize = 8;
 
 pub type LookupId = Handle;
@@ -40,13 +40,13 @@ struct Lookup {
     kind: DnsRecordType,
     started_at: Instant,
     aliases: usize,
-    /// The shortest life of an alias on the way.
+    /// The lowest TTL of the aliases followed so far.
     ttl: Duration,
     exchange: Exchange,
 }
 
 pub struct Resolver {
-    /// With TLS, nothing is ever asked without it.
+    /// If TLS is configured, there is no fallback to plain DNS.
     pub tls_mode: Protection,
     lookups: Vec<Lookup>,
     high_water: usize,
@@ -57,7 +57,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// `seed` is something that nobody can guess. Takes all the memory that it will use.
+    /// `seed` must be unpredictable. Allocates all memory up front.
     pub fn new(seed: u64) -> Self {
         let mut lookups = Vec::with_capacity(DNS_LOOKUPS_MAX);
         lookups.resize_with(DNS_LOOKUPS_MAX, Lookup::free);
@@ -72,7 +72,7 @@ impl Resolver {
         }
     }
 
-    /// Begins a lookup; `answer` has what comes of it, perhaps at once.
+    /// Starts a lookup. `answer` returns its result, possibly at once.
     pub fn resolve(
         &mut self,
         now: Instant,
@@ -104,7 +104,7 @@ impl Resolver {
         Ok(id)
     }
 
-    /// `None` while it is being looked for.
+    /// `None` while the lookup is pending.
     pub fn answer(&self, id: LookupId) -> Option<&Result<DnsAnswer, DnsError>> {
         match &self.lookup(id)?.state {
             State::Done(result) => Some(result),
@@ -112,7 +112,7 @@ impl Resolver {
         }
     }
 
-    /// Nobody waits for it any more, whether it has an answer or not.
+    /// Frees a lookup, cancelling it if it is still pending.
     pub fn release(
         &mut self,
         id: LookupId,
@@ -136,7 +136,7 @@ impl Resolver {
         lookup.generation = lookup.generation.wrapping_add(1);
     }
 
-    /// Goes on with every lookup; `servers` in the order in which they are to be asked.
+    /// Advances all lookups. `servers` is in order of preference.
     pub fn step(
         &mut self,
         now: Instant,
@@ -267,14 +267,14 @@ impl Lookup {
                 let ttl = ttl_secs.map(|seconds| Duration::from_secs(seconds.into()));
                 self.finish(Err(DnsError::NoAddress), ttl, cx, cache);
             }
-            // The exchange has dealt with them.
+            // Already handled by the exchange.
             DnsReply::Truncated | DnsReply::Refused => {
                 self.finish(Err(DnsError::ServersFailed), None, cx, cache);
             }
         }
     }
 
-    /// Remembers for `ttl` what came of it.
+    /// Completes the lookup and caches the result for `ttl`.
     fn finish(
         &mut self,
         result: Result<DnsAnswer, DnsError>,
@@ -293,7 +293,8 @@ impl Lookup {
     }
 }
 
-/// Names that no server is asked about (RFC 6761, 6.3); every node is an entrance to the mesh.
+/// Names that resolve to loopback without a query: `localhost` (RFC 6761, 6.3) and `mesh`, as every node is a mesh
+/// gateway.
 fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
     let last = name.labels().last()?;
     if !matches!(last, "localhost" | "mesh") {

@@ -1,4 +1,4 @@
-//! A resolver and name servers that answer as a test tells them.
+//! A resolver with scripted name servers.
 
 use crate::{DnsAnswer, DnsError, DnsRecordType, DomainName, LookupId, Resolver};
 use core::net::{IpAddr, Ipv4Addr};
@@ -16,7 +16,7 @@ pub const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 4));
 #[derive(Default)]
 pub struct Wire {
     sockets: Pool<VecDeque<(Endpoint, Vec<u8>)>, 16>,
-    /// What was sent: from which socket, to whom, what.
+    /// Sent datagrams: socket, destination and payload.
     pub sent: VecDeque<(SocketId, Endpoint, Vec<u8>)>,
 }
 
@@ -102,14 +102,14 @@ impl Rig {
         self.step();
     }
 
-    /// The next question that went out: the socket, the server, its bytes.
+    /// Takes the next query sent: its socket, server and bytes.
     pub fn next_query(&mut self) -> (SocketId, IpAddr, Vec<u8>) {
         let (socket, to, bytes) = self.wire.sent.pop_front().expect("no question was sent");
         assert_eq!(to.port, 53);
         (socket, to.address, bytes)
     }
 
-    /// Answers the next question with records.
+    /// Answers the next query with `records`.
     pub fn answer_next(&mut self, flags: u16, records: &[Record<'_>]) {
         let (socket, server, next_query) = self.next_query();
         let reply = reply(&next_query, flags, records, &[]);
@@ -126,7 +126,7 @@ impl Rig {
     }
 }
 
-/// Owner, type, seconds to live, data.
+/// Owner, type, TTL in seconds and data.
 pub type Record<'a> = (&'a str, u16, u32, Vec<u8>);
 
 pub const OK: u16 = 0x8180;
@@ -150,7 +150,7 @@ pub fn cname<'a>(owner: &'a str, ttl: u32, target: &str) -> Record<'a> {
     (owner, 5, ttl, name(target))
 }
 
-/// A server's reply to a question.
+/// Builds a server's reply to a query.
 pub fn reply(
     question: &[u8],
     flags: u16,

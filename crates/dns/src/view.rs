@@ -1,4 +1,4 @@
-//! Types that the users of the resolver see.
+//! Public types of the resolver.
 
 use crate::name::DomainName;
 use core::fmt;
@@ -32,20 +32,20 @@ impl DnsRecordType {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DnsAnswer {
-    /// The name that the addresses belong to, behind all aliases.
+    /// The canonical name, after following all aliases.
     pub name: DomainName,
     pub addresses: Vec<IpAddr, DNS_ADDRESSES_MAX>,
-    /// Addresses beyond those that are kept.
+    /// Number of addresses that did not fit in `addresses`.
     pub omitted: usize,
     pub ttl: Duration,
-    /// Who said so; `None` for names that nobody is asked about.
+    /// The server that answered; `None` for locally resolved names.
     pub server: Option<IpAddr>,
-    /// From the question to the answer; zero out of the cache.
+    /// Duration of the lookup; zero for a cached answer.
     pub took: Duration,
     pub is_cached: bool,
 }
 
-/// Why there is no answer.
+/// Why a lookup failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DnsError {
     NoServer,
@@ -56,9 +56,9 @@ pub enum DnsError {
     /// Every server refused or failed.
     ServersFailed,
     TimedOut,
-    /// A chain of aliases without end, or a loop.
+    /// The alias chain is too long or loops.
     TooManyAliases,
-    /// As many names are being looked up as there can be.
+    /// The limit on concurrent lookups is reached.
     Full,
 }
 
@@ -120,12 +120,12 @@ pub struct DnsView {
     pub cached: usize,
 }
 
-/// One remembered answer.
+/// One cached answer.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheEntryView<'a> {
     pub name: &'a DomainName,
     pub kind: DnsRecordType,
-    /// `None` when it is remembered that there is no address.
+    /// `None` for a negative answer.
     pub address: Option<IpAddr>,
     pub ttl: Duration,
 }

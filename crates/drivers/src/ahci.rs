@@ -39,7 +39,7 @@ const PORTS: usize = 0x0c;
 const EXTENDED_CAPABILITIES: usize = 0x24;
 const OWNERSHIP: usize = 0x28;
 
-// Of a port.
+// Port registers.
 const COMMAND_LIST: usize = 0x00;
 const FIS_BASE: usize = 0x08;
 const INTERRUPT_STATUS: usize = 0x10;
@@ -50,7 +50,7 @@ const BUS_ERRORS: u32 = 1 << 24 | 7 << 27;
 const DISK_ERROR: u32 = 1 << 30;
 const COMMAND: usize = 0x18;
 const START: u32 = 1;
-/// Spun up, powered, and receiving the disk's answers.
+/// PxCMD: spin up, power on, and enable FIS reception.
 const LISTEN: u32 = 1 << 1 | 1 << 2 | 1 << 4;
 const RUNNING: u32 = 1 << 15;
 const DISK_STATUS: usize = 0x20;
@@ -68,7 +68,7 @@ const IDENTIFY: u8 = 0xec;
 const FLUSH: u8 = 0xea;
 const STANDBY: u8 = 0xe0;
 
-// A port's page: the command list, received answers, and a sector of data.
+// Layout of a port's page: the command list, received FISes, and a sector of data.
 const FIS_AT: usize = 1024;
 const DATA_AT: usize = 2048;
 const TABLE_BYTES: usize = 128 + 16 * IO_PIECES_MAX;
@@ -105,7 +105,7 @@ fn set_bits(mut bits: u32) -> impl Iterator<Item = usize> {
 async fn run(host: &Host) -> Result {
     if host.read(EXTENDED_CAPABILITIES) & 1 != 0 {
         host.write(OWNERSHIP, host.read(OWNERSHIP) | 2);
-        // A firmware that does not let go loses the controller in the reset (10.6.3).
+        // If the firmware does not release the controller, the reset takes it over (10.6.3).
         let _ = host.wait_for_zero("hand-over", 2000, (OWNERSHIP, 1)).await;
     }
     host.write(CONTROL, ENABLED);
@@ -119,7 +119,7 @@ async fn run(host: &Host) -> Result {
     host.write(CONTROL, ENABLED | RESET);
     host.wait_for_zero("reset", 1000, (CONTROL, RESET)).await?;
     host.write(CONTROL, ENABLED);
-    // Some controllers forget what the firmware has set.
+    // On some controllers the reset clears the firmware's port map.
     host.write(PORTS, ports);
     host.enable_dma().await;
     host.write(CONTROL, ENABLED | INTERRUPTS);
@@ -149,7 +149,7 @@ async fn run(host: &Host) -> Result {
     with_events(collect, try_join_all(tasks)).await
 }
 
-/// 10.7.2.1.
+/// Reads and acknowledges the interrupt status of each port (10.7.2.1).
 fn collect_events(host: &Host, ports: u32, events: &[Cell<u32>; 32]) {
     let interrupted = host.read(INTERRUPTED_PORTS);
     for port in set_bits(interrupted & ports) {
@@ -197,7 +197,7 @@ impl Port<'_> {
         Ok(())
     }
 
-    /// Ends all commands and resets the disk (10.4.2).
+    /// Aborts all commands and resets the disk (10.4.2).
     async fn stop(&self) -> Result {
         self.write(COMMAND, self.read(COMMAND) & !START | LISTEN);
         let running = (register(self.number, COMMAND), RUNNING);
@@ -205,7 +205,7 @@ impl Port<'_> {
         self.write(LINK_CONTROL, NO_POWER_SAVING | 1);
         self.host.sleep(2).await;
         self.write(LINK_CONTROL, NO_POWER_SAVING);
-        // A disk shows itself within 10 ms. The link's return is no reason to start anew.
+        // A disk is detected within 10 ms. The resulting link change must not cause another restart.
         let link = || self.read(LINK_STATUS) & 15;
         if self
             .host
@@ -262,7 +262,7 @@ impl Port<'_> {
         self.execute(tables, IDENTIFY, &[self.data()]).await?;
         let disk = self.host.register_disk(unit, self.identity(unit)?)?;
         self.serve(&disk, tables).await?;
-        // A disk that loses its power while it spins parks its heads the hard way.
+        // Losing power while spinning would force an emergency head retract.
         self.execute(tables, FLUSH, &[]).await?;
         self.execute(tables, STANDBY, &[]).await
     }
@@ -274,7 +274,7 @@ impl Port<'_> {
         )
     }
 
-    /// ACS-3, 7.12.7.
+    /// Parses the IDENTIFY DEVICE data (ACS-3, 7.12.7).
     fn identity(&self, unit: &Unit) -> Result<Geometry> {
         let word = |index: usize| self.page.read_u16(DATA_AT + 2 * index);
         let text =
@@ -296,7 +296,7 @@ impl Port<'_> {
                 0x5000 => 2 * (u64::from(word(118)) << 16 | u64::from(word(117))),
                 _ => SECTOR_BYTES as u64,
             },
-            // Even if it is off now: a reset may switch it on.
+            // A disabled cache counts too: a reset may enable it.
             has_write_cache: (word(82) | word(85)) & 1 << 5 != 0,
             can_discard: word(169) & 1 != 0,
             slots: if can_queue { last_slot + 1 } else { 1 },
@@ -305,7 +305,7 @@ impl Port<'_> {
         })
     }
 
-    /// Runs a command of the driver's own on an idle port.
+    /// Runs an internal command on an idle port.
     async fn execute(&self, tables: &SharedMemory, code: u8, segments: &[(u64, u32)]) -> Result {
         self.prepare(
             tables,
@@ -327,7 +327,7 @@ impl Port<'_> {
         }
     }
 
-    /// Until the power is to go.
+    /// Serves requests until power-off.
     async fn serve(&self, disk: &DiskRequests, tables: &SharedMemory) -> Result {
         let can_queue =
             |it: DiskOperation| disk.geometry.slots > 1 && !matches!(it, Flush | Discard);
@@ -335,7 +335,7 @@ impl Port<'_> {
         let (mut active, mut is_queued, mut suspects) = (0_u32, false, 0_u32);
         loop {
             if self.take_completions(disk, &mut active, is_queued)? {
-                // An error ends all queued commands. Repeated one by one, only the bad one fails.
+                // An error aborts all queued commands. Retry them one by one, so that only the bad one fails.
                 self.restart().await?;
                 match active.count_ones() {
                     0 => return invalid("error without a command", self.read(DISK_STATUS)),
@@ -368,7 +368,7 @@ impl Port<'_> {
         }
     }
 
-    /// Says whether the disk has failed one of the active commands.
+    /// Completes finished commands. Returns whether an active command has failed.
     fn take_completions(
         &self,
         disk: &DiskRequests,

@@ -35,16 +35,16 @@ const RESET: u32 = 1 << 26;
 const STATUS: usize = 0x0008;
 const LINK_UP: u32 = 1 << 1;
 const PHY: usize = 0x0020;
-/// Writes the PHY's control register: powered, and negotiating anew.
+/// Writes the PHY's control register: power up and restart autonegotiation.
 const PHY_NEGOTIATE: u32 = 1 << 26 | 1 << 21 | 0x1340;
 const CAUSES: usize = 0x00c0;
 const THROTTLE: usize = 0x00c4;
 const UNMASK: usize = 0x00d0;
 const MASK: usize = 0x00d8;
-/// The link has changed, or a frame has come.
+/// Link status change, and frame received.
 const ENABLED_CAUSES: u32 = 1 << 2 | 1 << 7;
 const RECEIVE_CONTROL: usize = 0x0100;
-/// Enabled, for all addresses because tenants have their own, without the CRC.
+/// Enabled, promiscuous (tenants have their own addresses), and stripping the CRC.
 const RECEIVE_ALL: u32 = 1 << 1 | 3 << 3 | 1 << 15 | 1 << 26;
 const SEND_CONTROL: usize = 0x0400;
 /// Enabled, padding short frames, with the collision settings and gaps of 4.6.6.
@@ -56,7 +56,7 @@ const SEND_RING: usize = 0x3800;
 const RING_BYTES: usize = 0x08;
 const RING_HEAD: usize = 0x10;
 const RING_TAIL: usize = 0x18;
-/// Of an igb: advanced descriptors with one buffer of 2 KiB, and both queues switched on.
+/// igb only: advanced descriptors with one 2 KiB buffer, and both queues enabled.
 const IGB_QUEUES: [(usize, u32); 3] = [
     (0x280c, 1 << 25 | 2),
     (0x2828, QUEUE_ON),
@@ -71,7 +71,7 @@ const DONE: u16 = 1;
 const END_OF_FRAME: u16 = 1 << 1;
 const FRAME_ERRORS: u16 = 0x97 << 8;
 const DATA: u32 = 1 << 20 | 1 << 25 | EXTENDED;
-/// The end of a frame, whose status is to be reported.
+/// End of packet, and report status.
 const LAST: u32 = 1 << 24 | 1 << 27;
 const SEGMENT: u32 = 1 << 26;
 const EXTENDED: u32 = 1 << 29;
@@ -82,9 +82,9 @@ struct Descriptors {
     is_advanced: bool,
     receive: SharedMemory,
     send: SharedMemory,
-    /// The offloads that the card remembers.
+    /// The offload context last written to the card.
     context: Option<TcpOffload>,
-    /// The buffer that continues a frame which was too long for the one before.
+    /// Position of the buffer that continues an oversized frame.
     continued_at: Option<usize>,
 }
 
@@ -98,7 +98,7 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
     halt(host);
     host.sleep(10).await;
     host.write(CONTROL, host.read(CONTROL) | RESET);
-    // It reads its EEPROM meanwhile.
+    // Wait for the card to reload its EEPROM.
     host.sleep(25).await;
     host.wait_for_zero("reset", 1000, (CONTROL, RESET)).await?;
     halt(host);
@@ -133,7 +133,7 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
     for (register, value) in specific.iter().chain(&common) {
         host.write(*register, *value);
     }
-    // A queue ignores its tail until it is on.
+    // A queue ignores its tail register until it is enabled.
     let is_on = || !is_advanced || host.read(IGB_QUEUES[1].0) & QUEUE_ON != 0;
     host.wait_for("receive queue", 100, is_on).await?;
     if host.read(STATUS) & LINK_UP == 0 {
@@ -161,7 +161,7 @@ impl Descriptors {
         *at += 1;
     }
 
-    /// 7.2.10.
+    /// Writes a context descriptor (7.2.10).
     fn write_context(&self, at: &mut usize, it: TcpOffload, bytes: usize) {
         if self.is_advanced {
             let kind = EXTENDED | 2 << 20 | 1 << 11 | u32::from(!it.is_ipv6) << 10;
@@ -234,7 +234,7 @@ impl NicRings for Descriptors {
             if is_segmented {
                 (command, payload) = (command | segment, payload - tcp.payload);
             }
-            // The checksums of TCP and of IPv4.
+            // Insert the TCP and IPv4 checksums.
             options = 1 << 9 | u32::from(is_segmented && !tcp.is_ipv6) << 8;
         }
         options |= if self.is_advanced { payload << 14 } else { 0 };

@@ -18,10 +18,10 @@ pub struct InputQueue {
 }
 
 impl InputQueue {
-    /// Counts an event, and keeps it if it is meaningful.
+    /// Counts and queues a key, pointer or touch event; ignores others.
     pub fn push(&mut self, event: InputEvent) {
         match event.class() {
-            // A key without a console to type it at.
+            // Keys arrive here only if there is no console for them.
             InputClass::Keyboard => self.keys += 1,
             InputClass::Pointer => self.pointer += 1,
             InputClass::Touch => self.touch += 1,

@@ -1,7 +1,7 @@
 //! NVMe controllers (NVM Express 1.4); each namespace is a disk.
 //!
-//! There is one pair of I/O queues, because one core, that of the control loop, submits all
-//! requests. Invariant: the disks' slots together are fewer than its entries, so it is never full.
+//! There is one I/O queue pair, because the control loop's core submits all requests. Invariant: the queue has more
+//! entries than all disks have slots, so it is never full.
 
 use crate::controller::disk::{
     COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
@@ -26,7 +26,7 @@ pub const KIND: ControllerKind = ControllerKind {
 
 const CAPABILITIES: usize = 0x00;
 const CONFIGURATION: usize = 0x14;
-/// With pages of 4 KiB, and entries of 64 and 16 bytes.
+/// Enable, with 4 KiB pages, 64-byte submission entries and 16-byte completion entries.
 const ENABLED: u32 = 1 | 6 << 16 | 4 << 20;
 const SHUT_DOWN: u32 = 1 << 14;
 const STATUS: usize = 0x1c;
@@ -45,7 +45,7 @@ const SET_FEATURES: u8 = 0x09;
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 const ADMIN_ENTRIES: usize = 32;
 const ENTRIES_MAX: usize = 256;
-/// The addresses of the pages of the largest command.
+/// Size of the PRP list of the largest command.
 const PRP_LIST_BYTES: usize = BLOCK_REQUEST_BYTES_MAX / PAGE_BYTES * 8;
 const _: () = assert!(PAGE_BYTES.is_multiple_of(PRP_LIST_BYTES));
 
@@ -55,7 +55,7 @@ struct Submission {
     id: u16,
     namespace: u32,
     data: [u64; 2],
-    /// Words 10 and 11, and word 12.
+    /// Command dwords 10 and 11; `count` is dword 12.
     argument: u64,
     count: u32,
 }
@@ -67,7 +67,7 @@ struct NvmeQueuePair<'a> {
     completions: SharedMemory,
     entries: usize,
     doorbells: [usize; 2],
-    /// Submitted and completed commands, and how many of them the device was told about.
+    /// Numbers of submitted and completed commands; `rung` has their values at the last doorbell write.
     counts: [usize; 2],
     rung: [usize; 2],
 }
@@ -78,10 +78,10 @@ struct Namespace {
     prp_lists: SharedMemory,
 }
 
-/// Reads the SMART / Health Information log (5.14.1.2) now and then, without holding up requests.
+/// Periodically reads the SMART / Health Information log (5.14.1.2), without blocking requests.
 struct HealthLog {
     page: SharedMemory,
-    /// `None` while the controller has the command, and for ever if it has refused it.
+    /// `None` while the command is in flight, and permanently once it has failed.
     due: Option<Instant>,
 }
 
@@ -93,7 +93,7 @@ impl HealthLog {
                 opcode: GET_LOG_PAGE,
                 namespace: u32::MAX,
                 data: [self.page.device_address(), 0],
-                // Log 2, 128 words.
+                // Log page 2, 128 dwords.
                 argument: 127 << 16 | 2,
                 ..Submission::default()
             });
@@ -172,7 +172,7 @@ async fn run(host: &Host) -> Result {
         .await
 }
 
-/// 5.15.2.
+/// Identifies the controller and its namespaces (5.15.2).
 async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<Vec<Namespace>> {
     let host = admin.host;
     let page = host.allocate(PAGE_BYTES)?;
@@ -333,7 +333,7 @@ impl<'a> NvmeQueuePair<'a> {
 }
 
 impl Namespace {
-    /// 4.3 and 6.
+    /// Builds an I/O command and its PRP list (4.3 and 6).
     fn encode(&self, command: Command, segments: &ScatterList) -> Submission {
         let at = command.slot * PRP_LIST_BYTES;
         let list = self.prp_lists.device_address() + at as u64;

@@ -27,20 +27,20 @@ pub const RTL8168: ControllerKind = ControllerKind {
     ..RTL8169
 };
 
-/// Only QEMU's: real ones have no rings, or shorter ones.
+/// Only QEMU's emulation: real cards have shorter rings or none.
 pub const RTL8139: ControllerKind = ControllerKind {
     matches: |it| (it.vendor, it.device, it.subsystem) == (VENDOR, 0x8139, 0x1100),
     run: |host| Box::pin(run(host, &C_PLUS)),
     ..RTL8169
 };
 
-/// Where the families differ.
+/// Parameters that differ between chip families.
 struct Family {
     poll: usize,
     send_entries: usize,
-    /// A register, a bit, and what that is while the link is up.
+    /// Link status: the register, the mask, and the value while the link is up.
     link: (usize, u8, u8),
-    /// Writes of 16 bits, before anything is enabled.
+    /// 16-bit register writes to do before anything is enabled.
     setup: &'static [(usize, u16)],
 }
 
@@ -66,11 +66,11 @@ const SEND_AND_RECEIVE: u8 = 0b11 << 2;
 const POLL_NORMAL: u8 = 1 << 6;
 const MASK: usize = 0x3c;
 const CAUSES: usize = 0x3e;
-/// A frame has come, no buffer was there for one, or the link has changed.
+/// Frame received, no receive buffer available, and link change.
 const ENABLED_CAUSES: u16 = 0b111_0011;
-/// The usual gap between frames, and long bursts.
+/// Standard inter-frame gap, and long DMA bursts.
 const SEND_SETTINGS: (usize, u32) = (0x40, 3 << 24 | 7 << 8);
-/// All addresses, because tenants have their own; whole frames in long bursts.
+/// Promiscuous (tenants have their own addresses); whole frames in long DMA bursts.
 const RECEIVE_SETTINGS: (usize, u32) = (0x44, 0xf | 7 << 8 | 7 << 13);
 const RECEIVE_MAX_SIZE: usize = 0xda;
 const PLUS_COMMAND: usize = 0xe0;
@@ -107,7 +107,7 @@ async fn run(host: &Host, family: &'static Family) -> Result {
     }
     let ring = |register, entries: usize| -> Result<_> {
         let memory = host.allocate(entries * DESCRIPTOR_BYTES)?;
-        // Some chips take the address when its lower half is written.
+        // Some chips latch the address when its lower half is written.
         host.write(register + 4, (memory.device_address() >> 32) as u32);
         host.write(register, memory.device_address() as u32);
         Ok(memory)
@@ -153,7 +153,7 @@ fn post_descriptor(ring: &SharedMemory, (at, entries): (usize, usize), address: 
     ring.write_u64(offset, (command | end | OWNED).into());
 }
 
-/// The first word of a descriptor that the card has given back.
+/// The status word of a descriptor; `None` while the card owns it.
 fn descriptor_status(ring: &SharedMemory, (at, entries): (usize, usize)) -> Option<u32> {
     let offset = at % entries * DESCRIPTOR_BYTES;
     let upper = u32::from(ring.acquire_u16(offset + 2)) << 16;
@@ -165,7 +165,7 @@ impl NicRings for Descriptors {
         false
     }
 
-    /// Its buffers must be aligned to 8 bytes.
+    /// Receive buffers must be aligned to 8 bytes.
     fn frame_start(&self) -> usize {
         FRAME_START / 8 * 8
     }
@@ -183,7 +183,7 @@ impl NicRings for Descriptors {
         );
     }
 
-    /// The card looks for buffers by itself.
+    /// The card polls the receive ring itself.
     fn publish_buffers(&self, _: &Host, _: usize) {}
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {

@@ -1,6 +1,6 @@
 //! The real-time clock of a PC (MC146818), read once at boot.
 //!
-//! It is taken to show UTC, as QEMU and Linux set it.
+//! The clock is assumed to be in UTC, as QEMU and Linux set it.
 
 use rayos_base::wall_time::{CalendarTime, WallTime};
 #[cfg(target_os = "none")]
@@ -18,10 +18,10 @@ const IS_PM: u8 = 1 << 7;
 /// An update takes 2 ms, and a read of a register a microsecond or more.
 const UPDATE_READS_MAX: usize = 10_000;
 const ATTEMPTS_MAX: usize = 4;
-/// For a machine whose tables name no register for the century.
+/// The default if the ACPI tables name no century register.
 const CENTURY: u16 = 20;
 
-/// The time that this machine's clock shows.
+/// Reads this machine's clock through the CMOS ports.
 #[cfg(target_os = "none")]
 pub fn read_cmos(century: Option<u8>) -> Option<WallTime> {
     const REGISTER: u16 = 0x70;
@@ -32,9 +32,9 @@ pub fn read_cmos(century: Option<u8>) -> Option<WallTime> {
     })
 }
 
-/// The time that the clock shows; `None` when there is no clock, or one that was never set.
+/// Reads the time; `None` if the clock is absent or was never set.
 ///
-/// `century` is the register that the ACPI tables name for it.
+/// `century` is the century register from the ACPI tables.
 pub fn read(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<WallTime> {
     let mut before = None;
     for _ in 0..ATTEMPTS_MAX {
@@ -48,7 +48,7 @@ pub fn read(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<W
     None
 }
 
-/// The fields of `TIME`, and the century behind them.
+/// Reads the `TIME` registers, followed by the century.
 fn read_fields(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<[u8; 7]> {
     (0..UPDATE_READS_MAX).find(|_| register(STATUS_A) & UPDATING == 0)?;
     let mut fields = [0; 7];
@@ -89,7 +89,7 @@ fn decode(fields: &[u8; 7], format: u8) -> Option<WallTime> {
 mod tests {
     use super::*;
 
-    /// Registers of a clock: what `TIME` names, the format, the century at 0x32.
+    /// Reads a fake clock with these `TIME` registers, format and century (at 0x32).
     fn read_from(time: [u8; 6], format: u8, century: u8) -> Option<std::string::String> {
         let read = read(Some(0x32), &mut |register| match register {
             STATUS_A => 0x26,
@@ -108,7 +108,7 @@ mod tests {
             (0, [0x30, 0x27, 0x84, 0x18, 0x12, 0x26], 0x20),
             (IS_24_HOURS | IS_BINARY, [30, 27, 16, 18, 12, 26], 20),
             (IS_BINARY, [30, 27, 0x84, 18, 12, 26], 20),
-            // Nobody keeps the century.
+            // The century register is not maintained.
             (IS_24_HOURS, [0x30, 0x27, 0x16, 0x18, 0x12, 0x26], 0),
         ];
         for (format, time, century) in cases {
@@ -137,7 +137,7 @@ mod tests {
         let time = read(None, &mut |register| {
             reads += 1;
             match register {
-                // An update has begun at the first look.
+                // An update is in progress at the first read.
                 STATUS_A => {
                     if reads == 1 {
                         UPDATING
@@ -146,7 +146,7 @@ mod tests {
                     }
                 }
                 STATUS_B => IS_24_HOURS | IS_BINARY,
-                // It is done between the seconds and the minutes: 16:59:59 becomes 17:00:00.
+                // It ends between reading the seconds and the minutes: 16:59:59 becomes 17:00:00.
                 0x00 => {
                     if reads < 4 {
                         59

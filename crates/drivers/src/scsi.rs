@@ -11,10 +11,10 @@ pub type Cdb = [u8; 16];
 pub const SENSE_BYTES: usize = 18;
 pub const REQUEST_SENSE: Cdb = cdb6(0x03, 0, SENSE_BYTES as u8);
 const SYNCHRONIZE_CACHE: Cdb = cdb6(0x35, 0, 0);
-/// A disk that spins up is asked so often, ten times a second.
+/// TEST UNIT READY attempts, ten per second, while a disk spins up.
 const READY_TRIES: usize = 300;
 
-/// How a command has ended.
+/// The outcome of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ScsiStatus {
     Good,
@@ -26,7 +26,7 @@ pub enum ScsiStatus {
 }
 
 impl ScsiStatus {
-    /// Of a command that has failed with this sense data (SPC-4, 4.5).
+    /// Decodes the sense data of a failed command (SPC-4, 4.5).
     pub const fn from_sense(sense: &[u8; SENSE_BYTES]) -> Self {
         let (key, code) = match sense[0] & 0x7e {
             0x72 => (sense[1], sense[2]),
@@ -41,14 +41,14 @@ impl ScsiStatus {
     }
 }
 
-/// A command with the layout of those that have six bytes.
+/// Builds a CDB with the 6-byte layout.
 pub const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
     let mut cdb = [0; 16];
     (cdb[0], cdb[2], cdb[4]) = (code, page, bytes);
     cdb
 }
 
-/// The bytes of a command without the padding.
+/// The length of a CDB without its padding.
 pub const fn length(cdb: &Cdb) -> u8 {
     match cdb[0] >> 5 {
         0 => 6,
@@ -57,7 +57,7 @@ pub const fn length(cdb: &Cdb) -> u8 {
     }
 }
 
-/// A read, a write or a flush. Many sticks know only the short forms.
+/// Encodes a read, write or flush. Many USB sticks support only the 10-byte forms.
 pub fn encode(command: Command) -> Cdb {
     let mut cdb = match command.operation {
         DiskOperation::Flush => return SYNCHRONIZE_CACHE,
@@ -75,7 +75,7 @@ pub fn encode(command: Command) -> Cdb {
     cdb
 }
 
-/// Finds out what a unit is; `None` leaves it idle with a reason. `ask` runs a command that reads.
+/// Identifies a unit; `None` leaves it idle with a reason. `execute` runs a data-in command.
 pub async fn identify(
     host: &Host,
     (unit, description): (&Unit, &'static str),
@@ -131,7 +131,7 @@ pub async fn identify(
         expect_good("capacity status", execute(long, &mut data[..32]).await?)?;
         (last, block_bytes) = (number(&data[..8]), number(&data[8..12]));
     }
-    // All mode pages in 192 bytes is what Windows asks for, so every stick survives it.
+    // Request all mode pages in 192 bytes as Windows does, which every USB stick tolerates.
     let has_modes = execute(cdb6(0x1a, 0x3f, 192), &mut data).await? == ScsiStatus::Good;
     Ok(Some(Geometry {
         blocks: last.saturating_add(1),

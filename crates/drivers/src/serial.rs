@@ -1,9 +1,8 @@
-//! The serial line COM1: bytes both ways, moved by its interrupt.
+//! Interrupt-driven driver for the serial port COM1.
 //!
-//! Limits: `SERIAL_RECEIVE_BYTES` and `SERIAL_TRANSMIT_BYTES` wait on this side.
-//! Invariants: a full queue leaves received bytes in the device and the other end is told to
-//! stop, so nothing is lost on a line with flow control; where something is, the reader finds
-//! `LOST`. What is written beyond the space is refused: nothing here waits for the other end.
+//! Limits: the queues hold `SERIAL_RECEIVE_BYTES` and `SERIAL_TRANSMIT_BYTES`.
+//! Invariants: a full queue leaves received bytes in the UART and the peer is throttled, so a line with flow control
+//! loses nothing; any loss is marked with `LOST`. Writes beyond the free space are refused: nothing blocks on the peer.
 
 use crate::serial_flow::SerialFlow;
 use rayos_base::console::{Console, ConsoleView, LOST};
@@ -17,7 +16,7 @@ use rayos_platform::arch::{clock, port, uart};
 use uart_16550::spec::registers::{IER, LSR};
 use uart_16550::{BaudRate, Config};
 
-/// Rounds of one interrupt; a device that wants more is left to the next.
+/// Iterations per interrupt; remaining work is left to the next one.
 const ROUNDS_MAX: usize = 64;
 
 const DATA: u16 = 0x3f8;
@@ -34,18 +33,18 @@ pub const IRQ: u8 = 4;
 struct Line {
     uart: uart::Uart,
     received: Queue<u8, SERIAL_RECEIVE_BYTES>,
-    /// When the oldest of them came, and the first of those that were read.
+    /// Arrival time of the oldest queued byte; `read` has that of the first byte read.
     arrived: Option<Instant>,
     read: Option<Instant>,
     to_send: Queue<u8, SERIAL_TRANSMIT_BYTES>,
     flow: SerialFlow,
-    /// XON or XOFF, which goes out before everything that waits.
+    /// XON or XOFF, sent ahead of all queued bytes.
     urgent: Option<u8>,
-    /// No room is left: received bytes stay in the device, and it is silent about them.
+    /// The receive queue is full: bytes stay in the UART, and its receive interrupts are off.
     is_full: bool,
-    /// Bytes were lost behind those that the device still holds.
+    /// Bytes were lost after those still in the UART.
     has_overrun: bool,
-    /// The device tells when it can take more.
+    /// Whether the transmitter-empty interrupt is enabled.
     has_tx_interrupt: bool,
     view: ConsoleView,
 }
@@ -96,7 +95,7 @@ pub fn start() -> Result<(), SerialError> {
     Ok(())
 }
 
-/// Lets the device interrupt when bytes have come, and sends what has waited.
+/// Enables receive interrupts, and sends queued bytes.
 pub fn enable_interrupts() {
     with(|line| {
         line.uart.enable_interrupts(RECEIVE_INTERRUPTS);
@@ -114,8 +113,8 @@ fn with<R>(body: impl FnOnce(&mut Line) -> R) -> Option<R> {
 }
 
 impl Line {
-    /// Until the device has no more to say: its interrupt is an edge, which does not
-    /// come again for what has come while the handler ran.
+    /// Services the UART until no interrupt is pending. The interrupt is edge-triggered, so it is not raised again for
+    /// events during the handler.
     fn service(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.receive();
@@ -128,7 +127,7 @@ impl Line {
 
     fn receive(&mut self) {
         while self.received.space() > 0 {
-            // Read before the byte that these flags are about.
+            // Read the status before the byte that it describes.
             let status = self.uart.lsr();
             self.has_overrun |= status.contains(LSR::OVERRUN_ERROR);
             let Ok(byte) = self.uart.try_receive_byte() else {
@@ -146,7 +145,7 @@ impl Line {
         self.control_flow();
     }
 
-    /// The device is empty: what it had no room for came here.
+    /// Queues `LOST` after an overrun. Called once the UART is empty, which is where the loss occurred.
     fn maybe_mark_overrun(&mut self) {
         if core::mem::take(&mut self.has_overrun) {
             self.view.receive_dropped_bytes += 1;
@@ -210,7 +209,7 @@ pub fn visit_usages(visit: &mut dyn FnMut(&Usage)) {
     usages.iter().flatten().for_each(visit);
 }
 
-/// The line as a console; any number of these mean the same line.
+/// A console handle; all instances refer to the same port.
 pub struct SerialConsole;
 
 impl Console for SerialConsole {
@@ -221,7 +220,7 @@ impl Console for SerialConsole {
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         with(|line| {
             let mut count = 0;
-            // A byte is taken out only when there is a place for it.
+            // Pop a byte only if the buffer has space for it.
             while let Some(slot) = buffer.get_mut(count)
                 && let Some(byte) = line.received.pop()
             {
@@ -233,7 +232,7 @@ impl Console for SerialConsole {
                 line.read = line.read.or(arrived);
             }
             if count > 0 && line.flow.is_stopped() {
-                // What waited in the device moves up, and the other end may go on.
+                // Drain the UART, and let the peer resume.
                 line.service();
             }
             count
@@ -271,8 +270,7 @@ impl Console for SerialConsole {
     }
 }
 
-/// Sends what has waited, without interrupts and no longer than the line takes for
-/// a full queue: for a machine that is about to go off.
+/// Sends the queued bytes by polling, before power-off. Bounded by the time needed to send a full queue.
 pub fn flush() {
     for _ in 0..SERIAL_TRANSMIT_BYTES * 100 {
         let is_empty = with(|line| {
@@ -287,17 +285,17 @@ pub fn flush() {
     wait_until_sent();
 }
 
-/// Waits a bounded time until the last byte has left the device: a reset loses what has not.
+/// Waits a bounded time until the transmitter is empty; a reset would lose unsent bytes.
 pub fn wait_until_sent() {
     const ALL_SENT: u8 = 1 << 6;
     let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & ALL_SENT != 0);
 }
 
-/// Writes past queue and lock, waiting for the device: for a kernel that fails.
+/// Writes by polling, bypassing the queue and the lock. For kernel panics.
 pub fn write_in_emergency(bytes: &[u8]) {
     const THR_EMPTY: u8 = 1 << 5;
     for &byte in bytes {
-        // A dead line does not keep the kernel from failing.
+        // Bounded, so that a dead line cannot block the panic.
         let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & THR_EMPTY != 0);
         port::write_u8(DATA, byte);
     }

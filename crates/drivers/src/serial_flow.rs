@@ -1,22 +1,22 @@
 //! Flow control of a serial line: stops and restarts the other end.
 //!
-//! RTS is always used. A line that overruns all the same has no wire for it, so from then on
-//! XOFF and XON are sent as well; other lines never see these bytes.
+//! RTS is always used. An overrun shows that RTS is not wired, so from then on XOFF and XON are sent as well; other
+//! lines never see these bytes.
 
 use rayos_base::limits::SERIAL_RECEIVE_BYTES;
 
-/// What is free above this takes what a sender has under way: USB adapters buffer hundreds of bytes.
+/// High-water mark. The space above it absorbs bytes in flight: USB adapters buffer hundreds.
 const STOP_AT: usize = SERIAL_RECEIVE_BYTES / 2;
 const RESUME_AT: usize = SERIAL_RECEIVE_BYTES / 4;
 
 const XON: u8 = 0x11;
 const XOFF: u8 = 0x13;
 
-/// What to tell the other end.
+/// A flow control signal for the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FlowSignal {
     pub is_ready: bool,
-    /// The same as a byte, for a line without RTS.
+    /// XON or XOFF, for a line without RTS.
     pub byte: Option<u8>,
 }
 
@@ -35,7 +35,7 @@ impl SerialFlow {
         self.has_overrun = true;
     }
 
-    /// Something is to be said when the number of waiting bytes has crossed a mark.
+    /// Returns the signal to send if the number of queued bytes has crossed a water mark.
     pub fn on_queue_level(&mut self, bytes: usize) -> Option<FlowSignal> {
         let is_stopped = match self.is_stopped {
             true => bytes > RESUME_AT,

@@ -1,6 +1,6 @@
 //! VMware's network card, revision 1, with one queue in each direction.
 //!
-//! It has no specification but the header `vmxnet3_defs.h`, whose names the comments use.
+//! The only specification is the header `vmxnet3_defs.h`, whose names the comments use.
 
 use crate::controller::card::{
     FRAGMENT_BYTES, MTU, NicRings, RECEIVE_BYTES, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload,
@@ -18,11 +18,11 @@ pub const KIND: ControllerKind = ControllerKind {
     halt,
 };
 
-// In the first BAR.
+// Registers in the first BAR.
 const MASK: usize = 0x000;
 const SEND_TAIL: usize = 0x600;
 const RECEIVE_TAIL: usize = 0x800;
-// In the second.
+// Registers in the second BAR.
 const REVISIONS: [usize; 2] = [0x00, 0x08];
 const SHARED: usize = 0x10;
 const COMMAND: usize = 0x20;
@@ -35,13 +35,13 @@ const RESET: u32 = 0xcafe_0002;
 const GET_LINK: u32 = 0xf00d_0002;
 const QUEUE_ERRORS: u32 = 3;
 
-// In the shared page.
+// Offsets in the shared page.
 const EVENTS_AT: usize = 696;
 const QUEUES_AT: usize = 1024;
 const QUEUE_BYTES: usize = 256;
 
 const DESCRIPTOR_BYTES: usize = 16;
-/// Of the second receive ring, which must exist and stays empty.
+/// Size of the second receive ring, which must exist and stays empty.
 const SPARE_ENTRIES: usize = 32;
 const RECEIVED_ENTRIES: usize = RECEIVE_ENTRIES + SPARE_ENTRIES;
 
@@ -52,7 +52,7 @@ struct Descriptors {
     sent: SharedMemory,
     /// The next completion in `sent`.
     sent_at: usize,
-    /// The positions in `send` that the card has.
+    /// The positions in `send` that the card owns.
     sending: core::ops::Range<usize>,
 }
 
@@ -142,12 +142,12 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     })
 }
 
-/// Where a position is in its ring, and the generation bit that makes it valid.
+/// The byte offset of a ring position, and the generation bit that marks it as valid.
 const fn locate(at: usize, entries: usize) -> (usize, u16) {
     (at % entries * DESCRIPTOR_BYTES, !(at / entries) as u16 & 1)
 }
 
-/// Where the completion at this position is, once the card has written it.
+/// The byte offset of the completion at this position, once the card has written it.
 fn completion(ring: &SharedMemory, at: usize, entries: usize) -> Option<usize> {
     let (offset, generation) = locate(at, entries);
     (ring.acquire_u16(offset + 14) >> 15 == generation).then_some(offset)
@@ -198,7 +198,7 @@ impl NicRings for Descriptors {
             Some(it) => (it.segment_bytes, it.payload | 3 << 10),
         };
         let count = bytes.div_ceil(FRAGMENT_BYTES);
-        // The card may begin as soon as the first descriptor is valid.
+        // Write backwards: the card may start as soon as the first descriptor is valid.
         for index in (0..count).rev() {
             let (offset, generation) = locate(at + index, SEND_ENTRIES);
             let start = index * FRAGMENT_BYTES;

@@ -1,4 +1,4 @@
-//! What may stand behind a bar: `where`, `sort`, `limit` and the others.
+//! Filters that follow a `|`: `where`, `sort`, `limit` and others.
 
 use crate::parse_error::{ParseError, excerpt};
 use core::cmp::Ordering;
@@ -6,7 +6,7 @@ use core::cmp::Ordering;
 /// The names of all filters, for completion, help and corrections.
 pub const FILTER_NAMES: [&str; 6] = ["where", "sort", "limit", "match", "json", "text"];
 
-/// One line each, for `help` and for what is wrong with a filter.
+/// One usage line per filter, for `help` and error messages.
 pub const FILTER_USAGE: [(&str, &str); 6] = [
     ("where", "where COLUMN=VALUE (or != < > <= >=)"),
     ("sort", "sort COLUMN [desc]"),
@@ -16,7 +16,7 @@ pub const FILTER_USAGE: [(&str, &str); 6] = [
     ("text", "text"),
 ];
 
-/// One step that the rows of a report go through.
+/// An operation on the rows of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Filter<'a> {
     Where {
@@ -43,7 +43,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// Two characters before one, so that `<=` is not taken for `<`.
+    /// Two-character operators come first, so that `<=` is not parsed as `<`.
     const OPERATORS: [(&'static str, Self); 6] = [
         ("!=", Self::NotEqual),
         ("<=", Self::LessOrEqual),
@@ -53,7 +53,7 @@ impl Relation {
         (">", Self::Greater),
     ];
 
-    /// Whether a cell that compares so with the value stays.
+    /// Whether the ordering satisfies this relation.
     pub fn matches(self, cell_to_value: Ordering) -> bool {
         match self {
             Self::Equal => cell_to_value.is_eq(),
@@ -66,14 +66,14 @@ impl Relation {
     }
 }
 
-/// How an answer is to look, whatever is usual where it was asked for.
+/// An explicit output format, overriding the session's default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OutputFormat {
     Json,
     Text,
 }
 
-/// What a filter asks for: a step for the rows, or a form.
+/// A pipeline stage: a row filter or an output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PipelineStage<'a> {
     Filter(Filter<'a>),
@@ -81,7 +81,7 @@ pub enum PipelineStage<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// `words` begin with the filter's name; `arguments` is the rest of them as one text.
+    /// `words` starts with the filter's name; `arguments` is the remaining words as one string.
     pub fn parse(words: &[&'a str], arguments: &'a str) -> Result<PipelineStage<'a>, ParseError> {
         let Some((name, operands)) = words.split_first() else {
             return Err(ParseError::unknown_filter(""));

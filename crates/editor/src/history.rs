@@ -1,6 +1,6 @@
-//! The lines that a session remembers, newest last, in one fixed text.
+//! A session's command history, in one fixed-size buffer.
 //!
-//! Limits: `HISTORY_MAX` lines, `HISTORY_BYTES` bytes; the oldest make room.
+//! Limits: `HISTORY_MAX` lines, `HISTORY_BYTES` bytes; the oldest are evicted.
 
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{HISTORY_BYTES, HISTORY_MAX, LINE_MAX};
@@ -8,7 +8,7 @@ use rayos_base::token;
 
 #[derive(Debug, Default)]
 pub struct History {
-    /// The lines one behind the other, oldest first.
+    /// The concatenated lines, oldest first.
     text: Text<HISTORY_BYTES>,
     lengths: Vec<u16, HISTORY_MAX>,
     evicted: u64,
@@ -23,8 +23,8 @@ impl History {
         }
     }
 
-    /// Remembers a line unless it is empty, begins with a blank, or repeats the newest. The
-    /// secrets of settings that it names are left out, for others may read it later.
+    /// Adds a line unless it is empty, begins with whitespace, or repeats the newest. Secret settings are redacted,
+    /// because others may read the history later.
     pub fn add(&mut self, line: &str) {
         let redacted: Text<{ 2 * LINE_MAX }>;
         let line = match token::contains_secret(line) {
@@ -73,7 +73,7 @@ impl History {
         })
     }
 
-    /// As a user reads it, and as `history` numbers it.
+    /// The lines in the order that `history` lists them.
     pub fn oldest_first(&self) -> impl Iterator<Item = &str> {
         let mut start = 0;
         self.lengths.iter().map(move |length| {
@@ -91,7 +91,7 @@ impl History {
         self.lengths.is_empty()
     }
 
-    /// How many lines made room for newer ones.
+    /// Number of lines dropped for lack of space.
     pub const fn evicted(&self) -> u64 {
         self.evicted
     }

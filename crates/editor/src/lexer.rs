@@ -1,7 +1,7 @@
-//! A command line cut into words, bars and semicolons, its quotes undone.
+//! Tokenises a command line into unquoted words, bars and semicolons.
 //!
-//! `'..'` keeps everything; `".."` keeps everything but `\"` and `\\`; outside of quotes a
-//! backslash keeps the character behind it. Blanks, `|` and `;` separate only outside of quotes.
+//! `'..'` is literal; `".."` is literal except for `\"` and `\\`; outside quotes a backslash escapes the next
+//! character. Whitespace, `|` and `;` separate only outside quotes.
 
 use crate::parse_error::{ParseError, position};
 use core::ops::Range;
@@ -11,9 +11,9 @@ use rayos_base::limits::{LINE_MAX, LINE_TOKENS_MAX};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Token {
     Word {
-        /// Where the word without its quotes lies in `Scratch::text`.
+        /// Range of the unquoted word in `TokenBuffer::text`.
         text: Range<usize>,
-        /// Where it was typed.
+        /// Range in the original line.
         raw: Range<usize>,
     },
     /// The word `--json` without quotes, which belongs to no command.
@@ -29,7 +29,7 @@ pub enum Token {
 }
 
 impl Token {
-    /// Where it was typed.
+    /// The token's range in the original line.
     pub fn raw(&self) -> Range<usize> {
         match self {
             Self::Word { raw, .. } | Self::JsonFlag { raw } => raw.clone(),
@@ -38,7 +38,7 @@ impl Token {
     }
 }
 
-/// What the line ended in the middle of.
+/// The lexer's state at the end of the line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LexerState {
     Normal,
@@ -46,11 +46,10 @@ pub enum LexerState {
     InBackslash { at: usize },
 }
 
-/// Room for the words of one line; used again for the next.
+/// Reusable storage for the tokens of one line.
 #[derive(Default)]
 pub struct TokenBuffer {
-    /// The words one after the other, each followed by a blank, so that words
-    /// that stand together can be read as one text.
+    /// The words, each followed by a space, so that adjacent words can be read as one string.
     text: Text<{ LINE_MAX + 1 }>,
     tokens: Vec<Token, LINE_TOKENS_MAX>,
 }
@@ -71,7 +70,7 @@ impl TokenBuffer {
         &self.tokens
     }
 
-    /// Cuts `line`; a line that ends inside a quote is cut as if it were closed there.
+    /// Tokenises `line`, treating an unclosed quote as closed at the end.
     pub fn tokenize(&mut self, line: &str) -> Result<LexerState, ParseError> {
         self.text.clear();
         self.tokens.clear();
@@ -107,7 +106,7 @@ impl TokenBuffer {
         Ok(at + 1)
     }
 
-    /// Takes the word that begins at `at` and moves `at` behind it.
+    /// Adds the word that starts at `at` and advances `at` past it.
     fn add_word(&mut self, line: &str, at: &mut usize) -> Result<LexerState, ParseError> {
         let raw_start = *at;
         let text_start = self.text.len();
@@ -160,7 +159,7 @@ impl TokenBuffer {
     }
 
     fn push_char(&mut self, character: char) -> Result<(), ParseError> {
-        // Undoing quotes only shortens and one blank a word fits, as the line itself does.
+        // Unquoting only shortens the line, so the words always fit with one space each.
         self.text
             .push_str(character.encode_utf8(&mut [0; 4]))
             .map_err(|_| ParseError::TooLong {

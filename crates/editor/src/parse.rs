@@ -1,7 +1,6 @@
-//! From a line to commands with their filters.
+//! Parses a line into commands and their filters.
 //!
-//! A line is `watch SECONDS CMD WORD... | FILTER | FILTER ; CMD ...`; `--json` may stand
-//! anywhere as a word of its own.
+//! A line is `watch SECONDS CMD WORD... | FILTER | FILTER ; CMD ...`; `--json` may appear anywhere as a separate word.
 
 use crate::filter::{Filter, OutputFormat, PipelineStage};
 pub use crate::lexer::TokenBuffer;
@@ -21,14 +20,14 @@ const WATCH_MILLIS_MAX: u64 = 86_400_000;
 /// One command of a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParsedCommand<'l> {
-    /// How often it is to run again until the user stops it.
+    /// Interval at which to repeat the command until the user stops it.
     pub watch: Option<Duration>,
-    /// At least one; quotes undone, `watch SECONDS` and `--json` taken away.
+    /// Never empty; unquoted, without `watch SECONDS` and `--json`.
     pub words: &'l [&'l str],
     pub filters: &'l [Filter<'l>],
-    /// Asked for by `--json`, `| json` or `| text`.
+    /// Set by `--json`, `| json` or `| text`.
     pub format: Option<OutputFormat>,
-    /// As it was typed, filters included.
+    /// The command as typed, including filters.
     pub source: &'l str,
 }
 
@@ -80,7 +79,7 @@ impl<'a> ParsedLine<'a> {
         };
         let tokens = scratch.tokens();
         for tokens in tokens.split(|token| matches!(token, Token::Semicolon { .. })) {
-            // Nothing between two semicolons asks for nothing.
+            // Skip empty commands.
             if !tokens.is_empty() {
                 line.add_command(&source, tokens)?;
             }
@@ -158,8 +157,7 @@ impl<'a> ParsedLine<'a> {
         Ok(())
     }
 
-    /// Keeps a filter; says whether it asked for JSON instead.
-    /// The form that the filter asks for, if it does.
+    /// Adds a row filter, or returns the output format that the stage selects.
     fn add_filter(
         &mut self,
         source: &Source<'a>,
@@ -212,7 +210,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The period of `watch SECONDS ...` and how many words say it; none in front of other commands.
+/// Parses an optional `watch SECONDS` prefix into its period and its length in words.
 fn watch_prefix(words: &[&str]) -> Result<(Option<Duration>, usize), ParseError> {
     match words {
         ["watch"] | ["watch", _] => Err(ParseError::WatchUsage),
@@ -227,7 +225,7 @@ fn watch_prefix(words: &[&str]) -> Result<(Option<Duration>, usize), ParseError>
     }
 }
 
-/// Seconds with at most three decimals, within what `watch` takes.
+/// Parses seconds with at most three decimals, within the range that `watch` accepts.
 fn period(seconds: &str) -> Option<Duration> {
     let (whole, decimals) = seconds.split_once('.').unwrap_or((seconds, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());

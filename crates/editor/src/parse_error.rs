@@ -6,10 +6,10 @@ use rayos_base::closest::closest;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_MAX, WORDS_MAX};
 
-/// As much of what was typed as an error repeats.
+/// Input quoted in an error message, truncated.
 pub type InputExcerpt = Text<32>;
 
-/// Positions are those of characters, from 1.
+/// A syntax error. Positions are one-based and count characters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ParseError {
     TooLong {
@@ -142,12 +142,12 @@ fn write_filter_names(f: &mut fmt::Formatter<'_>) -> fmt::Result {
     Ok(())
 }
 
-/// The number of the character at byte `at`, from 1, as a person counts.
+/// Converts the byte offset `at` to a one-based character position.
 pub(crate) fn position(line: &str, at: usize) -> usize {
     line[..at].chars().count() + 1
 }
 
-/// What was typed, as far as an error repeats it.
+/// Truncates input for quoting in an error message.
 pub(crate) fn excerpt(typed: &str) -> InputExcerpt {
     InputExcerpt::truncated(typed)
 }

@@ -1,4 +1,4 @@
-//! Runs filters over a report: which rows stay, and in which order.
+//! Applies filters to a report, selecting and ordering its rows.
 
 use crate::filter::{Filter, Relation};
 use crate::parse::{ParsedLine, TokenBuffer};
@@ -13,11 +13,11 @@ use rayos_base::quantity::Quantity;
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 use rayos_base::unit::Unit;
 
-/// As much of a value as `match` looks at; only numbers are put in here.
+/// A non-text value, formatted for `match`.
 type Formatted = Text<64>;
 type Reason = Text<REPORT_ERROR_MAX>;
 
-/// Runs the filters one after the other; the report says what was wrong with one.
+/// Applies the filters in order; an invalid one fails the report.
 pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
     for filter in filters {
         match *filter {
@@ -39,15 +39,15 @@ pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
     }
 }
 
-/// A report whose rows the filters of its command see even when they do not all fit.
+/// Creates a report that filters rows early, so that filters see even rows that would not fit.
 pub fn report() -> Box<Report> {
     let mut report = Box::new(Report::new());
     report.set_filter(prefilter);
     report
 }
 
-/// Drops rows that `apply` would drop in the end, while more are to come: those of the
-/// report's own command, up to a limit, for what stands behind one must not see more rows.
+/// Frees space in an unfinished report by dropping rows that `apply` would drop anyway. Runs the filters of the
+/// report's command only up to the first `limit`, because later ones must not see additional rows.
 pub fn prefilter(report: &mut Report) {
     let command = Text::<LINE_MAX>::truncated(report.command());
     let mut scratch = Box::<TokenBuffer>::default();
@@ -76,7 +76,7 @@ fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut R
     for index in 0..report.block_count() {
         let block = report.block(index);
         let Some(position) = block.and_then(|block| column_index(&block, column)) else {
-            // The whole block goes in the end.
+            // `apply` will drop the whole block.
             report.limit_rows(index, 0);
             continue;
         };
@@ -89,7 +89,7 @@ fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut R
     }
 }
 
-/// Keeps the blocks that have the column, and of their rows those that compare so.
+/// Keeps the blocks that have the column, and in them the rows that satisfy the relation.
 fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
     if !has_column(column, report) {
         return;
@@ -143,7 +143,7 @@ fn limit(count: usize, report: &mut Report) {
     }
 }
 
-/// Keeps the rows in which the text is to be read, and the blocks with such rows.
+/// Keeps the rows that contain `text`, and the blocks with such rows.
 fn keep_matching(text: &str, report: &mut Report) {
     drop_unmatched(text, report);
     report.retain_blocks(|block| block.row_count() > 0);
@@ -167,7 +167,7 @@ fn cell_contains(text: &str, block: &BlockView<'_>, row: usize, column: usize) -
     }
 }
 
-/// How a cell compares with what was typed; `None` when it does not at all.
+/// Compares a cell with a typed value; `None` if they are not comparable.
 fn compare(cell: Value<'_>, unit: Unit, typed: &str) -> Option<Ordering> {
     match cell {
         Value::Unknown => (typed == "unknown").then_some(Ordering::Equal),
@@ -184,7 +184,7 @@ fn compare(cell: Value<'_>, unit: Unit, typed: &str) -> Option<Ordering> {
     }
 }
 
-/// Where the block has that column, written as its key or as its heading.
+/// Finds a column by key or heading.
 fn column_index(block: &BlockView<'_>, column: &str) -> Option<usize> {
     let is_same = |key: &str| {
         let letters = column.chars().map(|letter| match letter {
@@ -199,7 +199,7 @@ fn column_index(block: &BlockView<'_>, column: &str) -> Option<usize> {
     exact.or_else(|| keys.position(|key| is_same(name_of_key(key))))
 }
 
-/// Is there a block with the column? Else the report becomes an error that helps.
+/// Whether any block has the column. If not, fails the report with a hint.
 fn has_column(column: &str, report: &mut Report) -> bool {
     let mut blocks = report.blocks();
     if blocks.any(|block| column_index(&block, column).is_some()) {
@@ -212,7 +212,7 @@ fn has_column(column: &str, report: &mut Report) -> bool {
     };
     let mut reason = Reason::format(format_args!("unknown column \"{column}\"; "));
     if let Some(suggestion) = closest(column, columns()) {
-        // Writing to a text cuts and never fails.
+        // Writing to a `Text` truncates and never fails.
         let _ = write!(reason, "did you mean \"{suggestion}\"?");
         report.fail(format_args!("{reason}"));
         return false;
@@ -238,7 +238,7 @@ fn is_comparable(block: &BlockView<'_>, position: usize, typed: &str) -> bool {
     block.row_count() == 0 || !is_numbers || is_number
 }
 
-/// Can the column be compared so? Else the report becomes an error.
+/// Whether the column can be compared with `typed`. If not, fails the report.
 fn check_comparable(index: usize, position: usize, typed: &str, report: &mut Report) -> bool {
     let Some(block) = report.block(index) else {
         return true;
@@ -281,7 +281,7 @@ mod tests {
         report
     }
 
-    /// What the filters of the report's own command leave.
+    /// The names left after applying the filters of the report's command.
     fn names(report: &mut Report) -> Vec<String> {
         let command = report.command().to_string();
         let mut scratch = TokenBuffer::new();

@@ -4,18 +4,17 @@ use crate::geometry::FatGeometry;
 use crate::table::{FatLink, is_usable, link};
 use crate::{CommitStage, FatAbort, FatError, Sectors, put, u32_at};
 
-/// Clusters that one change looks at: what stands in 16 sectors of the widest table. So
-/// all that it has to see of the table is at hand at the same time.
+/// Clusters that one transaction scans: 16 sectors of a FAT32 table, so that all the table sectors it needs fit in the
+/// cache together.
 const SCAN_BUDGET: u32 = 2048;
 
-/// Where free clusters are looked for next. It goes round and round, so that nothing is
-/// looked at again for each cluster that is wanted.
+/// Next-fit cursor for free clusters. It wraps around, so that allocations do not rescan the same clusters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSearch {
     next: u32,
-    /// Since the last one that was free.
+    /// Clusters scanned since the last free one.
     scanned: u32,
-    /// That this change may still look at.
+    /// Clusters that this transaction may still scan.
     left: u32,
 }
 
@@ -30,7 +29,7 @@ impl Default for ClusterSearch {
 }
 
 impl ClusterSearch {
-    /// A new round from here on.
+    /// Starts a new pass at the current position.
     pub const fn restarted(self) -> Self {
         Self {
             next: self.next,
@@ -39,7 +38,7 @@ impl ClusterSearch {
         }
     }
 
-    /// For another change.
+    /// Renews the scan budget for another transaction.
     pub const fn with_new_budget(self) -> Self {
         Self {
             left: SCAN_BUDGET,
@@ -47,8 +46,8 @@ impl ClusterSearch {
         }
     }
 
-    /// Behind a place where less is free than is wanted at once. Who finds nothing but such
-    /// places finds out that there is no room.
+    /// Skips the range in which `probe` found too few free clusters. A whole pass of such ranges means that the volume
+    /// is full.
     pub const fn past(self, probe: Self) -> Self {
         Self {
             next: probe.next,
@@ -57,7 +56,7 @@ impl ClusterSearch {
         }
     }
 
-    /// A free cluster, or `None` when there is none among those that a change looks at.
+    /// Returns a free cluster, or `None` when the transaction's scan budget is used up.
     pub fn find(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -84,8 +83,8 @@ impl ClusterSearch {
     }
 }
 
-/// Tells the sector that FAT32 keeps about free clusters. It is a hint for others, and
-/// left alone where it is no such sector or does not know.
+/// Updates the free cluster count in the FAT32 FSInfo sector, a hint for other systems. Does nothing if the sector is
+/// invalid or the count unknown.
 pub fn adjust_free_hint(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -116,7 +115,7 @@ fn free_hint(sectors: &mut dyn Sectors, geometry: &FatGeometry) -> Result<Option
     Ok(is_valid.then(|| u32_at(bytes, FREE_AT)))
 }
 
-/// Notes the number of free clusters where FAT32 keeps it, unless it is there already.
+/// Writes the free cluster count to the FSInfo sector if it differs.
 pub fn set_free_hint(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

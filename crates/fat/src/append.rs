@@ -9,18 +9,18 @@ use crate::table::{FatLink, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// What a call has done.
+/// The result of `append`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Appended {
     pub search: ClusterSearch,
-    /// False when free clusters have to be looked for elsewhere; then nothing was done.
+    /// False if the search for free clusters must continue; nothing was changed in that case.
     pub is_done: bool,
     pub clusters: u32,
     pub size: u32,
 }
 
-/// `last` is the cluster with the file's last byte, 0 when it has none. The bytes behind
-/// the file's end come first, then the clusters behind its last one, then the new size.
+/// `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written first, then the link to
+/// the new clusters, then the new size.
 pub fn append(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -44,7 +44,7 @@ pub fn append(
         clusters: 0,
         size,
     };
-    // All or nothing: is there room for all of it where one change can look?
+    // All or nothing: check that this transaction can find enough free clusters.
     let mut probe = search.with_new_budget();
     for _ in 0..rest.len().div_ceil(geometry.cluster_bytes() as usize) {
         if probe.find(sectors, geometry)?.is_none() {
@@ -79,7 +79,7 @@ pub fn append(
     Ok(appended)
 }
 
-/// Writes into a cluster from that byte on.
+/// Writes `data` into a cluster at offset `at`.
 fn fill(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

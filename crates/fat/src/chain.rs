@@ -1,4 +1,4 @@
-//! Follows a chain of clusters, and reads a file that way.
+//! Cluster chain traversal and sequential file reads.
 
 use crate::directory::FatEntry;
 use crate::geometry::FatGeometry;
@@ -6,8 +6,8 @@ use crate::table::{FatLink, link};
 use crate::{FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// A place in a chain. One that leads back into itself is known by a mark, which is
-/// moved up after twice as many steps each time: soon the chain comes by it again.
+/// A cursor in a cluster chain. Detects cycles with Brent's algorithm: `mark` moves to the current cluster whenever the
+/// step count doubles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterChain {
     pub cluster: u32,
@@ -27,7 +27,7 @@ impl ClusterChain {
         }
     }
 
-    /// Goes to the next cluster; false at the end, where it stays.
+    /// Moves to the next cluster. At the end it stays in place and returns false.
     pub fn advance(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -55,8 +55,8 @@ impl ClusterChain {
     }
 }
 
-/// A file that is read from its start, and its chain to the end, which may be behind
-/// the file's: before that nobody knows that it does not lead back into itself.
+/// Reads a file from its start. The chain is followed to its end, even past the end of the file, because only that
+/// rules out a cycle.
 #[derive(Clone, Copy, Debug)]
 pub struct FatReader {
     first: u32,
@@ -77,23 +77,23 @@ impl FatReader {
         }
     }
 
-    /// Is it this file that is read?
+    /// Whether `item` is the file being read.
     pub const fn is_reading(&self, item: &FatEntry) -> bool {
         self.first == item.first && self.size == item.size
     }
 
-    /// Was all of it given, and its chain followed to the end?
+    /// Whether all bytes were read and the chain was followed to its end.
     pub const fn is_done(&self) -> bool {
         self.is_checked
     }
 
-    /// Has it given all bytes?
+    /// Whether all bytes were read.
     pub const fn is_at_end(&self) -> bool {
         self.at >= self.size
     }
 
-    /// Gives the next piece, which lies in one sector, or looks at what the chain has behind
-    /// the last; false when there is no more to do.
+    /// Passes the next chunk, at most one sector, to `consume`, or follows the chain past the end of the file. Returns
+    /// false when done.
     pub fn next(
         &mut self,
         sectors: &mut dyn Sectors,

@@ -1,4 +1,4 @@
-//! Directories: walks through their entries, and finds room for a new one.
+//! Directory traversal, name lookup and the search for free slots.
 
 use crate::chain::ClusterChain;
 use crate::entry::{DirectorySlot, FatTimestamp, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
@@ -9,17 +9,17 @@ use crate::{FatAbort, FatError, LongName, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
-/// What FAT allows in one directory.
+/// FAT's limit on slots per directory.
 const SLOTS_MAX: u32 = 65_536;
 
-/// A slot: its sector and its place in there.
+/// The location of a slot: its sector and its index in that sector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlotLocation {
     pub sector: u64,
     pub index: usize,
 }
 
-/// Slot by slot through a directory; 0 is the root of FAT12 and FAT16.
+/// A cursor over a directory's slots. Cluster 0 is the root of FAT12 and FAT16.
 #[derive(Clone, Debug)]
 pub struct SlotCursor {
     first: u32,
@@ -88,18 +88,18 @@ pub struct FatEntry {
     pub name: LongName,
     pub is_directory: bool,
     pub is_read_only: bool,
-    /// Its first cluster; 0 when it has none.
+    /// First cluster, or 0 if there is none.
     pub first: u32,
     pub size: u32,
     pub timestamp: FatTimestamp,
-    /// Its move was interrupted, and its old twin may still be there.
+    /// Whether a move was interrupted, so that the source entry may still exist.
     pub is_moving: bool,
     pub at: SlotLocation,
-    /// The parts of its long name.
+    /// The slots of the long name.
     pub parts: Vec<SlotLocation, PARTS_MAX>,
 }
 
-/// Entry by entry through a directory.
+/// A cursor over a directory's entries.
 #[derive(Clone, Debug)]
 pub struct DirectoryWalk {
     slots: SlotCursor,
@@ -108,12 +108,12 @@ pub struct DirectoryWalk {
 }
 
 impl DirectoryWalk {
-    /// Through the directory that begins at that cluster.
+    /// Walks the directory that starts at cluster `first`.
     pub fn new(first: u32) -> Self {
         Self::at(SlotCursor::new(first))
     }
 
-    /// From a place between two entries on.
+    /// Resumes at a position between two entries.
     pub fn at(slots: SlotCursor) -> Self {
         Self {
             slots,
@@ -122,12 +122,12 @@ impl DirectoryWalk {
         }
     }
 
-    /// Where it is in the directory.
+    /// The current position.
     pub const fn slots(&self) -> &SlotCursor {
         &self.slots
     }
 
-    /// The next entry but `.` and `..`; `None` behind the last.
+    /// Returns the next entry, skipping `.` and `..`; `None` at the end.
     pub fn next(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -189,23 +189,23 @@ impl DirectoryWalk {
     }
 }
 
-/// Room for an entry that is not there yet. All its slots lie in one sector.
+/// Free slots for a new entry, all in one sector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VacantSlots {
-    /// The first of its slots; `None` where the directory has to grow.
+    /// The first slot; `None` if the directory has to grow.
     pub at: Option<SlotLocation>,
-    /// Slots from here to the end of their sector are passed over.
+    /// Slots from here to the end of their sector are skipped.
     pub skipped: Option<SlotLocation>,
-    /// It is behind the last entry: what follows is not to be seen.
+    /// Whether the slots are past the last entry, so that later slots must stay hidden.
     pub is_last: bool,
-    /// The sector behind that of the gap, when the gap is the last and there is one.
+    /// The directory's next sector, if there is one and `is_last` is set.
     pub next: Option<u64>,
     /// The last cluster of the directory; `None` for one that cannot grow.
     pub tail: Option<u32>,
     pub short: ShortName,
 }
 
-/// What became of looking for a name.
+/// The result of a name lookup.
 #[derive(Clone, Debug)]
 pub enum FatLookupResult {
     Present(Box<FatEntry>),
@@ -220,14 +220,14 @@ pub struct FatLookup {
     needed: usize,
     exact: Option<ShortName>,
     candidates: [ShortName; CANDIDATES],
-    /// A bit for each candidate that somebody has.
+    /// Bitmap of the candidates that are already in use.
     taken: u32,
-    /// Free slots without a break in the sector where the walk is.
+    /// The current run of consecutive free slots within one sector.
     run: Option<(SlotLocation, usize)>,
     vacancy: Option<SlotLocation>,
-    /// Does it reach behind the last entry?
+    /// Whether `vacancy` extends past the last entry.
     is_vacancy_last: bool,
-    /// Where the entries end.
+    /// The end-of-directory marker.
     end: Option<SlotLocation>,
 }
 
@@ -317,7 +317,7 @@ impl FatLookup {
         }
     }
 
-    /// The name is not there; `next` is the sector behind that of the gap.
+    /// Builds the result for a missing name. `next` is the sector after that of the vacancy.
     fn absent(
         &self,
         geometry: &FatGeometry,

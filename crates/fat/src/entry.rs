@@ -15,18 +15,18 @@ const READ_ONLY: u8 = 0x01;
 const LABEL: u8 = 0x08;
 const DIRECTORY: u8 = 0x10;
 pub const ARCHIVE: u8 = 0x20;
-/// An entry whose old twin may still be there (`moving`): impossible values in the fields for
-/// fractions of a second at its creation and for the day of the last access.
+/// The `MOVING` mark flags an entry whose source may still exist. It consists of invalid values in the creation time's
+/// fraction and in the last access date.
 const CREATION_FRACTION_AT: usize = 13;
 const ACCESSED_AT: usize = 18;
 const MODIFIED_AT: usize = 24;
 const MOVING: (u8, u16) = (0xff, 0xffff);
 const LONG: u8 = 0x0f;
 const LAST_PART: u8 = 0x40;
-/// Where the units of a part stand.
+/// Offsets of the UTF-16 code units in a long name slot.
 const UNITS_AT: [usize; PART_UNITS] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
 
-/// When something was changed, as FAT writes it: to two seconds, in UTC here.
+/// A FAT modification time, with a resolution of two seconds. RayOS uses UTC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FatTimestamp {
     pub date: u16,
@@ -34,7 +34,7 @@ pub struct FatTimestamp {
 }
 
 impl FatTimestamp {
-    /// 1980-01-01 00:00, for a kernel that does not know the time.
+    /// 1980-01-01 00:00; used when the time is unknown.
     pub const EPOCH: Self = Self {
         date: 0x0021,
         time: 0,
@@ -51,7 +51,7 @@ impl FatTimestamp {
         }
     }
 
-    /// `None` for a date that no calendar has.
+    /// Returns `None` for an invalid date.
     pub fn time(self) -> Option<WallTime> {
         WallTime::from_calendar(&CalendarTime {
             year: 1980 + (self.date >> 9),
@@ -75,10 +75,10 @@ impl core::fmt::Display for FatTimestamp {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DirectorySlot {
-    /// Neither this one nor any behind it is in use.
+    /// This slot and all later ones are unused.
     End,
     Free,
-    /// A label, or something that nobody knows.
+    /// A volume label, or an unknown type.
     Other,
     Long(LongEntry),
     Short(ShortEntry),
@@ -96,14 +96,14 @@ pub struct LongEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShortEntry {
     pub name: ShortName,
-    /// Are base and extension meant in small letters?
+    /// Whether the base name and the extension are shown in lower case.
     pub lower: (bool, bool),
     pub is_directory: bool,
     pub is_read_only: bool,
     pub first: u32,
     pub size: u32,
     pub timestamp: FatTimestamp,
-    /// Was its move interrupted, so that its old twin may still be there?
+    /// Whether a move was interrupted, so that the source entry may still exist.
     pub is_moving: bool,
 }
 
@@ -120,7 +120,7 @@ impl DirectorySlot {
     }
 }
 
-/// Marks an entry as one whose old twin may still be there, or takes the mark away.
+/// Sets or clears the `MOVING` mark.
 pub fn set_moving(bytes: &mut [u8; SLOT_BYTES], is_moving: bool) {
     let is_marked = (bytes[CREATION_FRACTION_AT], u16_at(bytes, ACCESSED_AT)) == MOVING;
     let (fraction, accessed) = match (is_moving, is_marked) {
@@ -176,14 +176,14 @@ impl ShortEntry {
     }
 
     fn parse(bytes: &[u8; SLOT_BYTES], kind: FatType) -> Self {
-        // Without need of so large numbers some systems keep something else there.
+        // On FAT12 and FAT16, some systems store other data in the high word.
         let upper = match kind {
             FatType::Fat32 => u16_at(bytes, 20),
             FatType::Fat12 | FatType::Fat16 => 0,
         };
         let mut name = [0; 11];
         name.copy_from_slice(&bytes[..11]);
-        // The first letter of some languages would look like a free slot.
+        // 0x05 escapes a first byte of 0xe5, which would mark the slot as free.
         if name[0] == 0x05 {
             name[0] = DELETED;
         }
@@ -202,7 +202,7 @@ impl ShortEntry {
         }
     }
 
-    /// An entry that is made here.
+    /// Encodes a new entry.
     pub fn emit(&self) -> [u8; SLOT_BYTES] {
         let mut bytes = [0; SLOT_BYTES];
         put(&mut bytes, 0, &self.name);
@@ -217,7 +217,7 @@ impl ShortEntry {
         bytes
     }
 
-    /// Changes what an entry says of its contents, and nothing else.
+    /// Updates only the first cluster, size and modification time of an entry.
     pub fn emit_contents(&self, bytes: &mut [u8]) {
         put(bytes, 20, &((self.first >> 16) as u16).to_le_bytes());
         put(bytes, 22, &self.timestamp.time.to_le_bytes());

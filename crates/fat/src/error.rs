@@ -3,7 +3,7 @@
 use crate::name::FileNameError;
 use core::fmt;
 
-/// Why a call ended before its work.
+/// The reason why a call did not complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FatAbort {
     /// This sector has to be fetched first.
@@ -25,13 +25,13 @@ impl From<FatError> for FatAbort {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FatError {
-    /// The first sector does not describe a FAT volume; what is wrong.
+    /// The boot sector does not describe a FAT volume, for the given reason.
     NotFat(&'static str),
     SectorSize {
         bytes: u16,
     },
     NotFound,
-    /// A name on the way is one of a file.
+    /// An intermediate path component is a file.
     NotADirectory,
     IsADirectory,
     Exists,
@@ -41,22 +41,22 @@ pub enum FatError {
     /// The directory can have no more entries.
     DirectoryFull,
     FileTooLong,
-    /// All short names that could stand for the long one are taken.
+    /// All candidate short names are taken.
     NoShortName,
-    /// No file or directory of this name is created.
+    /// The name is not allowed for a new file or directory.
     Name(FileNameError),
     SameFile,
     /// A directory cannot move below itself.
     IntoItself,
     /// The source of a copy was replaced or removed meanwhile.
     Changed,
-    /// A chain leads back into itself, out of the volume or into what is free.
+    /// A chain has a cycle, or links to a cluster that is free or out of range.
     BrokenChain {
         cluster: u32,
     },
-    /// Its last cluster's entry cannot be changed in one piece.
+    /// The FAT entry of the file's last cluster cannot be updated atomically.
     NotExtensible,
-    /// A change touches more sectors than there is room for.
+    /// A transaction touches more sectors than the overlay can hold.
     ChangeTooLarge,
 }
 

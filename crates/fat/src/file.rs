@@ -1,4 +1,4 @@
-//! New chains of clusters with their contents; no entry refers to them yet.
+//! Writes new cluster chains that no entry refers to yet.
 
 use crate::allocation::{ClusterSearch, adjust_free_hint};
 use crate::geometry::FatGeometry;
@@ -6,10 +6,10 @@ use crate::table::{FatLink, set_link};
 use crate::{CommitStage, FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// A chain that grows.
+/// A cluster chain under construction.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct NewChain {
-    /// 0 while it has no cluster.
+    /// 0 while the chain is empty.
     pub first: u32,
     pub(crate) last: u32,
     /// Bytes of the last cluster that are in use.
@@ -29,17 +29,17 @@ impl NewChain {
     }
 }
 
-/// What a call has done.
+/// The result of `extend`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extended {
     pub new_chain: NewChain,
     pub search: ClusterSearch,
-    /// Bytes of what was given; none when free clusters have to be looked for elsewhere.
+    /// Bytes consumed; 0 if the search for free clusters must continue first.
     pub bytes: usize,
     pub clusters: u32,
 }
 
-/// Puts bytes behind what a chain has: whole sectors, but for the last piece of a file.
+/// Appends `data` to a chain. It must be whole sectors, except at the end of the file.
 pub fn extend(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

@@ -1,4 +1,4 @@
-//! A new, empty volume: the contents of every sector that is not data.
+//! Generates the metadata sectors of a new, empty volume.
 
 use crate::entry::{FatTimestamp, SLOT_BYTES};
 use crate::geometry::FatType;
@@ -9,7 +9,7 @@ const TABLES: u64 = 2;
 const ROOT_ENTRIES: u64 = 512;
 const MEDIA: u8 = 0xf8;
 const LABEL_ATTRIBUTE: u8 = 0x08;
-/// What is usual for less than so many sectors, with the sectors of a cluster.
+/// Defaults by volume size: exclusive sector limit, FAT type, sectors per cluster.
 const DEFAULTS: [(u64, FatType, u64); 9] = [
     (16_000, FatType::Fat12, 4),
     (32_768, FatType::Fat16, 2),
@@ -23,13 +23,13 @@ const DEFAULTS: [(u64, FatType, u64); 9] = [
 ];
 const INFO_SECTOR: u64 = 1;
 const BACKUP_SECTOR: u64 = 6;
-/// Less has hardly room for the tables.
+/// A smaller volume would barely hold the tables.
 const SECTORS_MIN: u64 = 128;
 
-/// Who has made a file system, as its boot sector says.
+/// The OEM name in the boot sector.
 pub const OEM_NAME: &[u8] = b"RAYOS   ";
 
-/// What a volume of some size looks like when it is new.
+/// The parameters of a new volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FatFormat {
     kind: FatType,
@@ -46,8 +46,7 @@ pub struct FatFormat {
 }
 
 impl FatFormat {
-    /// The kind and the clusters that are usual for so many sectors; `None` for too few or
-    /// too many. `serial` tells this volume from others.
+    /// Chooses the default FAT type and cluster size; `None` if `sectors` is out of range. `serial` is the volume ID.
     pub fn new(sectors: u64, hidden: u64, serial: u32, label: &[u8; 11]) -> Option<Self> {
         if !(SECTORS_MIN..=u64::from(u32::MAX)).contains(&sectors) {
             return None;
@@ -61,7 +60,7 @@ impl FatFormat {
         ))
     }
 
-    /// A volume of some kind, which must suit its size.
+    /// Uses the given FAT type, which must suit the size.
     pub(crate) fn of(
         kind: FatType,
         sectors_per_cluster: u64,
@@ -99,7 +98,7 @@ impl FatFormat {
         self.sectors_per_cluster * SECTOR_BYTES as u64
     }
 
-    /// Larger tables leave fewer clusters, so this comes to an end.
+    /// Grows the tables until they cover all clusters. Terminates because larger tables leave fewer clusters.
     fn fit_tables(&mut self) {
         loop {
             let data = self.sectors.saturating_sub(self.data_first());
@@ -117,8 +116,7 @@ impl FatFormat {
         self.reserved + TABLES * self.table_sectors + self.root_sectors
     }
 
-    /// How many sectors have to be written, from the first on. The first one last: before
-    /// it is there, there is no volume.
+    /// The number of sectors to write, starting at sector 0.
     pub const fn metadata_sectors(&self) -> u64 {
         match self.kind {
             FatType::Fat32 => self.data_first() + self.sectors_per_cluster,
@@ -126,7 +124,7 @@ impl FatFormat {
         }
     }
 
-    /// What one of these sectors holds.
+    /// Fills `bytes` with the contents of a metadata sector.
     pub fn fill(&self, sector: u64, bytes: &mut Sector) {
         bytes.fill(0);
         let is_fat32 = self.kind == FatType::Fat32;
@@ -149,7 +147,7 @@ impl FatFormat {
 
     fn fill_boot(&self, bytes: &mut Sector) {
         let is_fat32 = self.kind == FatType::Fat32;
-        // A jump over the fields, to code that waits.
+        // Jump over the parameter block to a halt loop.
         let code_at = if is_fat32 { 90 } else { 62 };
         put(bytes, 0, &[0xeb, code_at as u8 - 2, 0x90]);
         put(bytes, 3, OEM_NAME);
@@ -158,7 +156,7 @@ impl FatFormat {
         put(bytes, 14, &(self.reserved as u16).to_le_bytes());
         bytes[16] = TABLES as u8;
         bytes[21] = MEDIA;
-        // A geometry that nobody has any more and some want to see.
+        // Obsolete CHS geometry, which some systems still expect.
         put(bytes, 24, &[63, 0, 255, 0]);
         put(bytes, 28, &self.hidden.to_le_bytes());
         match u16::try_from(self.sectors) {
@@ -188,7 +186,7 @@ impl FatFormat {
     fn fill_info(&self, bytes: &mut Sector) {
         put(bytes, 0, b"RRaA");
         put(bytes, 484, b"rrAa");
-        // The root directory has one.
+        // The root directory takes one cluster.
         put(bytes, 488, &(self.clusters as u32 - 1).to_le_bytes());
         put(bytes, 492, &2_u32.to_le_bytes());
         put(bytes, 510, &[0x55, 0xaa]);

@@ -3,7 +3,7 @@
 use crate::{FatError, Sector, u16_at, u32_at};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// The most clusters that a table of 12 and of 16 bits is read for.
+/// Maximum cluster count of each FAT type.
 const FAT12_CLUSTERS_MAX: u64 = 4084;
 const FAT16_CLUSTERS_MAX: u64 = 65_524;
 const FAT32_CLUSTERS_MAX: u64 = 0x0fff_fff5;
@@ -35,7 +35,7 @@ pub enum RootDirectory {
     Cluster(u32),
 }
 
-/// Everything lies in the volume, and no sum of what is here overflows.
+/// A validated volume layout: every region is inside the volume, and no sum of the fields overflows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FatGeometry {
     pub kind: FatType,
@@ -43,19 +43,19 @@ pub struct FatGeometry {
     /// The first table that is in use.
     pub table_first: u64,
     pub table_sectors: u64,
-    /// Copies that are written.
+    /// The number of table copies to write.
     pub tables: u8,
     pub root: RootDirectory,
     pub data_first: u64,
-    /// Numbered from 2 on.
+    /// The number of clusters; numbering starts at 2.
     pub clusters: u32,
-    /// Where FAT32 keeps what it believes about free clusters.
+    /// The FAT32 FSInfo sector, which holds the free cluster hint.
     pub info_sector: Option<u64>,
     pub label: [u8; 11],
 }
 
 impl FatGeometry {
-    /// Reads the first sector of a volume that has this much room.
+    /// Parses the boot sector of a volume in a partition of `partition_sectors`.
     pub fn parse(sector: &Sector, partition_sectors: u64) -> Result<Self, FatError> {
         let invalid = |reason| Err(FatError::NotFat(reason));
         if sector[510..] != [0x55, 0xaa] {
@@ -105,7 +105,7 @@ impl FatGeometry {
         if clusters == 0 {
             return invalid("it has no clusters");
         }
-        // Without the short field for the table's size the rest is laid out as FAT32.
+        // A 16-bit table size of zero means the FAT32 layout.
         let kind = match is_fat32 {
             true => FatType::Fat32,
             false if clusters <= FAT12_CLUSTERS_MAX => FatType::Fat12,
@@ -143,7 +143,7 @@ impl FatGeometry {
         Ok(geometry)
     }
 
-    /// What only FAT32 has.
+    /// Parses the FAT32-only fields.
     fn parse_fat32(&mut self, sector: &Sector, reserved: u64) -> Result<(), FatError> {
         let invalid = |reason| Err(FatError::NotFat(reason));
         if u16_at(sector, 17) != 0 || u16_at(sector, 42) != 0 {
@@ -168,12 +168,12 @@ impl FatGeometry {
         Ok(())
     }
 
-    /// Is it the number of a cluster?
+    /// Whether `cluster` is a valid cluster number.
     pub fn has_cluster(&self, cluster: u32) -> bool {
         cluster >= 2 && cluster - 2 < self.clusters
     }
 
-    /// The first sector of a cluster that it has.
+    /// The first sector of a valid cluster.
     pub fn sector_of(&self, cluster: u32) -> u64 {
         let index = u64::from(cluster.saturating_sub(2));
         self.data_first + index * u64::from(self.sectors_per_cluster)
@@ -183,7 +183,7 @@ impl FatGeometry {
         self.sectors_per_cluster * SECTOR_BYTES as u32
     }
 
-    /// The root directory's cluster, as other directories name it: 0.
+    /// The root directory's first cluster; 0 on FAT12 and FAT16.
     pub const fn root_cluster(&self) -> u32 {
         match self.root {
             RootDirectory::Cluster(cluster) => cluster,
@@ -191,7 +191,7 @@ impl FatGeometry {
         }
     }
 
-    /// The label without the blanks behind it; empty when it is no plain text.
+    /// The label without trailing spaces; empty if it is not valid text.
     pub fn label(&self) -> &str {
         core::str::from_utf8(&self.label)
             .unwrap_or_default()

@@ -1,13 +1,13 @@
-//! FAT12, FAT16 and FAT32: the meaning of a volume's sectors.
+//! The FAT12, FAT16 and FAT32 on-disk formats.
 //!
 //! Nothing here does I/O. Code asks for sectors through `Sectors`; one that is not cached
 //! ends the call with `Stop::Miss`, and the caller reads it and calls again. So code that
 //! only reads keeps its position in a cursor, and code that changes something is a short
 //! transaction that may be repeated from its start: its changes count only when it succeeds.
 //!
-//! Limits: each call handles a bounded number of sectors and says when it has more to do.
-//! Invariants: nothing on a volume is trusted before it was checked; each change says
-//! when it may become visible (`Stage`), so that a power cut leaves whole files.
+//! Limits: each call handles a bounded number of sectors and reports whether work remains.
+//! Invariants: on-disk data is validated before use; each change has a `CommitStage` that orders its write, so that a
+//! power cut leaves files intact.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -58,34 +58,34 @@ use rayos_base::disk::SECTOR_BYTES;
 
 pub type Sector = [u8; SECTOR_BYTES];
 
-/// When a change may reach the disk. Between two stages everything is made safe.
+/// The order in which changes may reach the disk. The disk is flushed between stages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CommitStage {
-    /// At any time: nothing refers to it yet.
+    /// Data that nothing refers to yet; may be written at any time.
     Unreferenced,
-    /// Behind what it refers to: it makes that visible, or ends that it is.
+    /// Adds or removes a reference; written after the data it refers to.
     Visible,
-    /// Behind that: what is not needed any more, or only completes it.
+    /// Follows `Visible`: completes the change, or frees data that is no longer needed.
     After,
-    /// Behind all of that: an entry that a complete one replaces.
+    /// Removes an entry whose replacement is complete.
     Last,
 }
 
-/// The sectors of a volume, counted from its first.
+/// Access to a volume's sectors, numbered from its start.
 pub trait Sectors {
-    /// What entries that are made or changed now bear as their time.
+    /// The timestamp for entries that are created or modified now.
     fn timestamp(&self) -> FatTimestamp;
 
     fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort>;
 
-    /// To change a part of it.
+    /// Returns the sector for a partial update.
     fn modify(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort>;
 
-    /// To write all of it; what comes is zeroes.
+    /// Returns a zeroed buffer that replaces the whole sector.
     fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort>;
 }
 
-/// Numbers in sectors: little-endian, at places that exist.
+/// Reads a little-endian number; 0 if `at` is out of range.
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
     match bytes.get(at..at + 2) {
         Some(&[low, high]) => u16::from_le_bytes([low, high]),

@@ -1,4 +1,4 @@
-//! Long names, put together from the slots before their entry.
+//! Long names, assembled from the slots before their entry.
 
 use crate::LongName;
 use crate::entry::{LongEntry, ShortEntry};
@@ -8,7 +8,7 @@ use crate::short_name::{checksum, display_name};
 /// Parts of the longest name.
 pub const PARTS_MAX: usize = 20;
 
-/// Puts together what comes in the order of the disk: the last part first.
+/// Assembles a long name from its parts in disk order, last part first.
 #[derive(Clone, Debug)]
 pub struct LongNameBuilder {
     units: [u16; PARTS_MAX * PART_UNITS],
@@ -30,7 +30,7 @@ impl Default for LongNameBuilder {
 }
 
 impl LongNameBuilder {
-    /// Takes a part; says whether it belongs to those before it.
+    /// Adds a part; returns whether it continues the sequence.
     pub fn push(&mut self, part: &LongEntry) -> bool {
         let is_first = part.is_last;
         if is_first {
@@ -53,12 +53,12 @@ impl LongNameBuilder {
         (self.parts, self.next) = (0, 0);
     }
 
-    /// Does an entry that comes now have this long name?
+    /// Whether the long name is complete and belongs to `short`.
     pub fn belongs_to(&self, short: &ShortEntry) -> bool {
         self.parts > 0 && self.next == 0 && self.checksum == checksum(&short.name)
     }
 
-    /// The name of the entry that has come.
+    /// Returns the entry's long name if it has one, otherwise its short name.
     pub fn name_of(&self, short: &ShortEntry) -> LongName {
         if !self.belongs_to(short) {
             return display_name(&short.name, short.lower);
@@ -69,14 +69,14 @@ impl LongNameBuilder {
     }
 }
 
-/// The part of a name with that number, from 1 on.
+/// Returns part `number` of a name, counting from 1.
 pub fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
     let units = name.units();
     let parts = name.parts();
     let first = (number - 1) * PART_UNITS;
     let unit = |at: usize| match units.get(first + at) {
         Some(unit) => *unit,
-        // One zero ends the name, and the rest is filled.
+        // The name ends with one zero, followed by padding.
         None if first + at == units.len() => 0,
         None => 0xffff,
     };

@@ -1,8 +1,8 @@
 //! Moves and renames entries.
 //!
-//! Within one sector that is one write. Else the new entry is written first, and the old
-//! one is removed when it is complete; a power cut in between leaves both, the new one with
-//! a mark by which `Reclaim` finds and finishes the move.
+//! A move within one sector is a single write. Otherwise the new entry is written first and the old one is removed
+//! afterwards. A power cut in between leaves both; the new one carries a mark by which `ClusterReclaimer` finds and
+//! finishes the move.
 
 use crate::allocation::ClusterSearch;
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
@@ -12,12 +12,12 @@ use crate::publish::{EntryTarget, Published, publish};
 use crate::removal::remove;
 use crate::{CommitStage, FatAbort, LongName, Sectors, put, u16_at, u32_at};
 
-/// The case flags of the short name stand before them; all the rest describes the contents.
+/// Offset after the short name's case flags; the rest of the slot describes the contents.
 const CONTENTS_AT: usize = 13;
 const PARENT_NAME: &[u8] = b"..         ";
 
-/// Makes the name stand for what `item` does, and removes the old entry. `parent` is the
-/// directory of the new one. The answer's `at` is still marked when its sector is another.
+/// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the new entry is in
+/// another sector, it stays marked until `end_move`.
 pub fn rename(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -36,7 +36,7 @@ pub fn rename(
     };
     let old = slot_of(sectors, item.at)?;
     let is_one_write = at.sector == item.at.sector;
-    // Its sector keeps the stage that it has: that of a new cluster comes before its link.
+    // Keep the sector's current stage: a new cluster must be written before its link.
     change_slot(sectors, at, CommitStage::Unreferenced, |slot| {
         slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
         slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
@@ -54,14 +54,14 @@ pub fn rename(
     Ok(published)
 }
 
-/// The old entry is gone: the new one is like any other.
+/// Clears the mark on the new entry once the old one is gone.
 pub fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<(), FatAbort> {
     change_slot(sectors, at, CommitStage::Visible, |slot| {
         set_moving(slot, false)
     })
 }
 
-/// Lets a directory's `..` lead to that directory; 0 for the root.
+/// Points a directory's `..` entry at `parent`, which is 0 for the root.
 pub fn set_parent(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

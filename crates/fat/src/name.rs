@@ -3,12 +3,12 @@
 use core::fmt::{self, Write};
 use rayos_base::fixed::Vec;
 
-/// Units of UTF-16 that a name can have.
+/// Maximum name length in UTF-16 code units.
 pub const NAME_UNITS_MAX: usize = 255;
-/// Units of one slot, and slots that stand before the short name in one sector.
+/// Code units per slot, and the long name slots that fit in one sector with the short entry.
 pub const PART_UNITS: usize = 13;
 const PARTS_WRITTEN_MAX: usize = 15;
-/// Of a name that is created here: all of its slots lie in one sector, which is written whole.
+/// Maximum length of a new name. All its slots must be in one sector, which is written atomically.
 const WRITTEN_UNITS_MAX: usize = PART_UNITS * PARTS_WRITTEN_MAX;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,19 +16,19 @@ pub struct LongName {
     units: Vec<u16, NAME_UNITS_MAX>,
 }
 
-/// Why no file or directory of this name is created. Other systems may have created one.
+/// The reason why a name cannot be created. Other systems may have created such names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileNameError {
     Character(char),
-    /// It begins with a space, or ends with a space or a dot.
+    /// The name begins with a space, or ends with a space or a dot.
     BadStartOrEnd,
     TooLong,
-    /// Windows reserves it for a device.
+    /// Windows reserves the name for a device.
     Device,
 }
 
 impl LongName {
-    /// A name that a file may have, whoever created it.
+    /// Accepts any name that an existing file may have.
     pub fn parse(text: &str) -> Result<Self, FileNameError> {
         let mut units = Vec::new();
         for unit in text.encode_utf16() {
@@ -37,7 +37,7 @@ impl LongName {
         Ok(Self { units })
     }
 
-    /// May a new file or directory get this name?
+    /// Checks that the name is allowed for a new file or directory.
     pub fn check_new(&self) -> Result<(), FileNameError> {
         let is_forbidden = |character: &char| {
             *character == char::REPLACEMENT_CHARACTER || "\"*/:<>?\\|".contains(*character)
@@ -59,7 +59,7 @@ impl LongName {
         }
     }
 
-    /// As it is shown: what is no letter is replaced.
+    /// The characters for display, with control characters and invalid units replaced.
     fn chars(&self) -> impl Iterator<Item = char> + '_ {
         let chars = char::decode_utf16(self.units.iter().copied());
         chars.map(|character| match character {
@@ -68,11 +68,11 @@ impl LongName {
         })
     }
 
-    /// What stands in a directory, cut where it is longer than it can be.
+    /// Builds a name from on-disk code units, truncated to the maximum length.
     pub fn from_units(from: impl Iterator<Item = u16>) -> Self {
         let mut units = Vec::new();
         for unit in from.take(NAME_UNITS_MAX) {
-            // There is room for as many as are taken.
+            // Cannot fail: `take` limits the count.
             let _ = units.push(unit);
         }
         Self { units }
@@ -82,7 +82,7 @@ impl LongName {
         &self.units
     }
 
-    /// Slots in front of the short name.
+    /// The number of long name slots.
     pub fn parts(&self) -> usize {
         self.units.len().div_ceil(PART_UNITS)
     }
@@ -103,20 +103,20 @@ impl LongName {
                 if NUMBERED_DEVICES.iter().any(|numbered| device == numbered.as_bytes()))
     }
 
-    /// Is it the same name but for its case? What is shown of a name is enough to find it.
+    /// Compares the displayed forms, ignoring case, so that any listed name can be looked up.
     pub fn eq_ignore_case(&self, other: &Self) -> bool {
         self.units.len() == other.units.len()
             && self.chars().map(upper).eq(other.chars().map(upper))
     }
 }
 
-/// What Windows reserves for devices, whatever follows the first dot: nobody could open such
-/// a file there. The numbered ones are followed by 1 to 9.
+/// Names that Windows reserves for devices, with any extension; it cannot open such files. The numbered ones are
+/// followed by 1 to 9.
 const DEVICES: [&str; 4] = ["CON", "PRN", "AUX", "NUL"];
 const NUMBERED_DEVICES: [&str; 2] = ["COM", "LPT"];
 
-/// The capital of a letter that has one of the same length and of its own: `ı` is not
-/// `i` to Windows, so a host may have made a file of either name.
+/// Converts to upper case if the mapping is reversible and gives one code unit. Windows distinguishes `ı` from `i`, so
+/// files with both names may exist.
 fn upper(character: char) -> char {
     let mut capitals = character.to_uppercase();
     let (Some(capital), None) = (capitals.next(), capitals.next()) else {

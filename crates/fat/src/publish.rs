@@ -1,4 +1,4 @@
-//! Creates and changes directory entries: that makes new contents visible.
+//! Creates and updates directory entries, making new contents visible.
 
 use crate::allocation::{ClusterSearch, adjust_free_hint};
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
@@ -9,25 +9,25 @@ use crate::short_name::{checksum, exact};
 use crate::table::{FatLink, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, LongName, Sector, Sectors, put};
 
-/// What an entry is to say.
+/// The contents that a directory entry points to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryTarget {
     File { first: u32, size: u32 },
     Directory { first: u32 },
 }
 
-/// What a call has done.
+/// The result of `publish`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Published {
     pub search: ClusterSearch,
-    /// Clusters that the directory took.
+    /// Clusters allocated to grow the directory.
     pub clusters: u32,
     /// The entry; `None` when nothing was done.
     pub at: Option<SlotLocation>,
 }
 
-/// Makes a name stand for new contents. `found` is what looking for the name has shown,
-/// and nothing has changed in the directory since.
+/// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
+/// since.
 pub fn publish(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -87,7 +87,7 @@ pub fn publish(
     Ok(published)
 }
 
-/// Lets an entry that is there say something else, in one sector.
+/// Updates an existing entry with a single sector write.
 fn replace(sectors: &mut dyn Sectors, item: &FatEntry, entry: EntryTarget) -> Result<(), FatAbort> {
     let (first, size) = match entry {
         EntryTarget::File { .. } if item.is_directory => return Err(FatError::IsADirectory.into()),
@@ -98,8 +98,7 @@ fn replace(sectors: &mut dyn Sectors, item: &FatEntry, entry: EntryTarget) -> Re
     set_contents(sectors, item.at, first, size, CommitStage::Visible)
 }
 
-/// Changes first cluster and size of a file's entry, and notes for who makes backups that
-/// it is another file now.
+/// Sets the first cluster and size of a file's entry, and its archive attribute for backup tools.
 pub fn set_contents(
     sectors: &mut dyn Sectors,
     at: SlotLocation,
@@ -117,7 +116,7 @@ pub fn set_contents(
     Ok(())
 }
 
-/// Puts an entry into free slots from `at` on; answers where its short name is.
+/// Writes an entry into the free slots starting at `at`; returns the location of its short entry.
 fn insert(
     sectors: &mut dyn Sectors,
     vacancy: &VacantSlots,
@@ -131,7 +130,7 @@ fn insert(
     if vacancy.is_last && end < SLOTS_PER_SECTOR {
         sector[end * SLOT_BYTES] = 0;
     } else if let Some(next) = vacancy.next {
-        // Nobody looks so far yet.
+        // This sector is still past the end marker, so it may be written at any time.
         sectors.modify(next, CommitStage::Unreferenced)?[0] = 0;
     }
     Ok(SlotLocation {
@@ -140,7 +139,7 @@ fn insert(
     })
 }
 
-/// Writes all slots of an entry; answers the index of the last, which has the short name.
+/// Writes all slots of an entry; returns the index of the last, which has the short name.
 fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) -> usize {
     let parts = match exact(name) {
         Some(_) => 0,
@@ -155,7 +154,7 @@ fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) 
     index + parts
 }
 
-/// Puts an empty cluster behind the last of a directory.
+/// Appends an empty cluster to a directory.
 fn grow(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -187,8 +186,8 @@ fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Res
     Ok(())
 }
 
-/// Makes an empty directory that nothing refers to yet: its cluster, if one was found.
-/// `parent` is 0 for the root.
+/// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
+/// root.
 pub fn make_directory(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

@@ -1,12 +1,12 @@
 //! Frees lost clusters: marked as used, but in no file.
 //!
-//! A round marks the clusters that directories lead to, and frees the others. On the way it
-//! cuts off what a file has behind its end, finishes a move that was interrupted, and makes
-//! the copies of the table alike. Nobody else may change the volume meanwhile.
+//! A round marks the clusters reachable from directories and frees the others. It also truncates chains that extend
+//! past the end of their file, finishes interrupted moves and synchronises the table copies. Nothing else may change
+//! the volume meanwhile.
 //!
-//! Limits: a round is about as many clusters as there are marks; `DEPTH_MAX` directories deep.
-//! Invariants: nothing is freed before all directories were read without an error, so a
-//! damaged volume stays as it is. Each step makes one change at most.
+//! Limits: a round covers one cluster per bit of the mark bitmap; `DEPTH_MAX` directories deep.
+//! Invariants: nothing is freed until all directories have been read without error, so a damaged volume stays as it is.
+//! Each step makes at most one change.
 
 use crate::allocation::set_free_hint;
 use crate::chain::ClusterChain;
@@ -19,17 +19,17 @@ use crate::{CommitStage, FatAbort, FatError, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
-/// Directories in directories; a volume with more is left to `fsck.fat`.
+/// Maximum directory depth; a deeper volume is left to `fsck.fat`.
 const DEPTH_MAX: usize = 256;
-/// Clusters or entries that one step looks at.
+/// Clusters or entries scanned per step.
 const SCANS_PER_STEP: u32 = 512;
 /// Sectors of the table that one step changes.
 const SECTORS_PER_STEP: usize = 8;
 
-/// What was found, once it is over.
+/// The result of a completed reclaim.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct ReclaimedClusters {
-    /// Clusters that were given back.
+    /// Clusters freed.
     pub clusters: u32,
     /// Clusters that can be used now.
     pub free: u32,
@@ -41,7 +41,7 @@ pub struct ClusterReclaimer {
     tree: Box<Tree>,
     /// The chain that is being marked.
     chain: Option<Marking>,
-    /// In this round; more than the volume has means that chains cross.
+    /// Clusters visited in this round. More than the volume has means that chains are cross-linked.
     marked: u32,
     moved: Option<Move>,
     sweep: Option<Sweep>,
@@ -61,24 +61,24 @@ struct Sweep {
     totals: ReclaimedClusters,
 }
 
-/// A move that was interrupted: the new entry, and what is to be done next.
+/// An interrupted move: the new entry and the next repair step.
 struct Move {
     entry: Box<FatEntry>,
-    /// `None` while the old entry is looked for.
+    /// `None` while searching for the old entry.
     repair: Option<MoveRepair>,
 }
 
 enum MoveRepair {
     RemoveSource(Box<FatEntry>),
-    /// The directory that was moved lies in this one now.
+    /// Points the moved directory's `..` at this cluster.
     SetParent(u32),
     End,
 }
 
-/// Entry by entry through all directories.
+/// A depth-first walk over all directory entries.
 struct Tree {
     walk: DirectoryWalk,
-    /// The directories above, each at the place behind the one that was entered.
+    /// Cursors of the parent directories, each just after the entry that was entered.
     parents: Vec<SlotCursor, DEPTH_MAX>,
 }
 
@@ -90,7 +90,7 @@ impl Tree {
         })
     }
 
-    /// The next entry; `None` behind the last of the volume.
+    /// Returns the next entry, or `None` at the end of the tree.
     fn next(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -116,7 +116,7 @@ impl Tree {
         Ok(())
     }
 
-    /// The directory of the entry that was just given, as others name it: 0 for the root.
+    /// The first cluster of the current entry's directory; 0 for the root.
     fn parent(&self) -> u32 {
         match self.parents.is_empty() {
             true => 0,
@@ -154,7 +154,7 @@ impl ClusterReclaimer {
         }
     }
 
-    /// Goes on a little; what was found once all is done.
+    /// Does a bounded amount of work; returns the result when finished.
     pub fn step(
         &mut self,
         marks: &mut [u8],
@@ -180,7 +180,6 @@ impl ClusterReclaimer {
         Ok(None)
     }
 
-    /// Looks at the next entry.
     fn visit_next_entry(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -216,7 +215,7 @@ impl ClusterReclaimer {
         Ok(())
     }
 
-    /// Marks one cluster and goes to the next of its chain; says whether that cut the chain.
+    /// Marks one cluster and moves to the next; returns whether the chain was truncated.
     fn mark(
         &mut self,
         Marking { cluster, needed }: Marking,
@@ -230,7 +229,7 @@ impl ClusterReclaimer {
             FatLink::End => None,
             FatLink::Free | FatLink::Unusable => return Err(broken()),
         };
-        // Such an entry cannot be changed in one write.
+        // An entry that spans two sectors cannot be changed atomically.
         let may_truncate = !is_split(geometry, cluster);
         let is_truncated = needed == Some(1) && next.is_some() && may_truncate;
         if is_truncated {
@@ -261,15 +260,14 @@ impl ClusterReclaimer {
         Ok(is_truncated)
     }
 
-    /// Where the mark of a cluster is, if it belongs to this round.
+    /// The bitmap byte and mask of a cluster, if it belongs to this round.
     fn mark_bit<'m>(&self, marks: &'m mut [u8], cluster: u32) -> Option<(&'m mut u8, u8)> {
         let index = cluster.checked_sub(self.first)?;
         let byte = marks.get_mut(index as usize / 8)?;
         Some((byte, 1 << (index % 8)))
     }
 
-    /// Looks for the old entry of a file that was being moved, and removes it; says whether
-    /// that changed something.
+    /// Finds and removes the old entry of an interrupted move; returns whether anything changed.
     fn finish_move(
         &mut self,
         marks: &mut [u8],
@@ -314,7 +312,7 @@ impl ClusterReclaimer {
         Ok(true)
     }
 
-    /// Frees what has no mark. What it has done counts only when it came through.
+    /// Frees unmarked clusters. Progress is saved only if the call succeeds.
     fn sweep(
         &mut self,
         mut sweep: Sweep,

@@ -8,8 +8,7 @@ use crate::geometry::FatGeometry;
 use crate::table::{FatLink, is_usable, link, sector_of_link, set_link};
 use crate::{CommitStage, FatAbort, Sectors};
 
-/// Takes a name out of its directory; `stage` says when that may become visible. What it
-/// stood for is freed behind that.
+/// Removes an entry from its directory at `stage`. The caller frees its clusters afterwards.
 pub fn remove(
     sectors: &mut dyn Sectors,
     item: &FatEntry,
@@ -33,20 +32,20 @@ pub fn remove(
     Ok(())
 }
 
-/// A chain that nothing refers to any more, and what of it is still to be freed.
+/// The part of an unreferenced chain that remains to be freed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChainToFree {
     next: u32,
-    /// Nothing behind this one is freed; 0 for no such end.
+    /// The last cluster to free; 0 to follow the chain to its end.
     last: u32,
 }
 
 impl ChainToFree {
-    /// Clusters and changes of the table's sector in one call.
+    /// Clusters and table sectors handled per call.
     const CLUSTERS_PER_CALL: u32 = 1024;
     const SECTORS_PER_CALL: usize = 8;
 
-    /// From that cluster on; 0 for nothing.
+    /// Starts at cluster `first`; 0 means nothing to free.
     pub const fn new(first: u32) -> Self {
         Self {
             next: first,
@@ -54,7 +53,7 @@ impl ChainToFree {
         }
     }
 
-    /// A chain that nothing refers to yet, as far as it is known.
+    /// Covers an unpublished chain up to its last known cluster.
     pub const fn of(new_chain: &NewChain) -> Self {
         Self {
             next: new_chain.first,
@@ -66,8 +65,7 @@ impl ChainToFree {
         self.next == 0
     }
 
-    /// Frees a part; answers what is left, and how much of it can be used again. A chain
-    /// ends where it leads to nothing: what is damaged is not followed.
+    /// Frees part of the chain; returns the remainder and the number of usable clusters freed. Stops at a damaged link.
     pub fn step(
         mut self,
         sectors: &mut dyn Sectors,

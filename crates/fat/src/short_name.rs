@@ -1,4 +1,4 @@
-//! Short names: the 8.3 name that each long name has beside it.
+//! Short names: the 8.3 alias of each long name.
 
 use crate::LongName;
 
@@ -12,7 +12,7 @@ fn is_allowed(byte: u8) -> bool {
     matches!(byte, b'A'..=b'Z' | b'0'..=b'9') || b"!#$%&'()-@^_`{}~".contains(&byte)
 }
 
-/// The short name that says the same as the long one, so that no long one is needed.
+/// Returns the name in 8.3 form if that is lossless, so that no long name is needed.
 pub fn exact(name: &LongName) -> Option<ShortName> {
     let mut short = [b' '; 11];
     let (mut at, mut end) = (0, 8);
@@ -29,7 +29,7 @@ pub fn exact(name: &LongName) -> Option<ShortName> {
     Some(short)
 }
 
-/// The short names that may stand for a long one.
+/// The possible aliases of a long name.
 pub fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
     let units = name.units();
     let dot = units.iter().rposition(|unit| *unit == u16::from(b'.'));
@@ -58,7 +58,7 @@ pub fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
     all
 }
 
-/// Copies what is allowed, with `_` for the rest; says how much it was.
+/// Copies `units`, replacing forbidden characters with `_`; returns the length.
 fn fill(target: &mut [u8], units: &[u16]) -> usize {
     let wanted = units.iter().filter(|unit| !matches!(**unit, 0x20 | 0x2e));
     let mut used = 0;
@@ -76,19 +76,19 @@ fn hash(units: &[u16]) -> u16 {
         .fold(0, |hash: u16, unit| hash.wrapping_mul(31) ^ unit)
 }
 
-/// What each part of a long name carries of the short one that it belongs to.
+/// The checksum that ties each part of a long name to its short name.
 pub fn checksum(short: &ShortName) -> u8 {
     short
         .iter()
         .fold(0, |sum: u8, byte| sum.rotate_right(1).wrapping_add(*byte))
 }
 
-/// As it is shown; `lower` says whether base and extension are meant in small letters.
+/// Converts a short name for display. `lower` holds the lower-case flags of the base name and the extension.
 pub fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
     let unit = |byte: &u8, is_lower: bool| match *byte {
         byte if is_lower => u16::from(byte.to_ascii_lowercase()),
         byte if byte.is_ascii() => u16::from(byte),
-        // Which letter it is depends on a country that nobody told us.
+        // The character depends on the OEM code page, which is unknown.
         _ => 0xfffd,
     };
     let end = |part: &[u8]| {

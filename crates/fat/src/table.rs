@@ -4,10 +4,10 @@ use crate::geometry::{FatGeometry, FatType};
 use crate::{CommitStage, FatAbort, FatError, Sectors, put, u16_at, u32_at};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// FAT32 leaves the upper four bits of an entry to others.
+/// The upper four bits of a FAT32 entry are reserved.
 const FAT32_MASK: u32 = 0x0fff_ffff;
 
-/// What an entry says of its cluster.
+/// A decoded FAT entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FatLink {
     Free,
@@ -18,7 +18,7 @@ pub enum FatLink {
     Unusable,
 }
 
-/// Where an entry begins: sector of the first table, and byte.
+/// The sector and byte offset of an entry in the first table.
 fn entry_position(geometry: &FatGeometry, cluster: u32) -> (u64, usize) {
     let bits = u64::from(cluster) * geometry.kind.entry_bits();
     let byte = bits / 8;
@@ -31,12 +31,12 @@ pub fn sector_of_link(geometry: &FatGeometry, cluster: u32) -> u64 {
     entry_position(geometry, cluster).0
 }
 
-/// Does an entry stand in two sectors? A power cut may change one of them only.
+/// Whether an entry spans two sectors. A power cut could update only one of them.
 pub fn is_split(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.kind == FatType::Fat12 && entry_position(geometry, cluster).1 == SECTOR_BYTES - 1
 }
 
-/// May the kernel put something there? What is split is left alone.
+/// Whether the cluster may be allocated. Clusters with a split entry are never used.
 pub fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.has_cluster(cluster) && !is_split(geometry, cluster)
 }
@@ -62,7 +62,7 @@ fn raw(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Resul
     })
 }
 
-/// What stands behind a cluster that the volume has.
+/// Reads the FAT entry of a cluster.
 pub fn link(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -136,7 +136,7 @@ pub fn set_link(
     Ok(())
 }
 
-/// Makes the other tables say what this sector of the first one does; says whether they did not.
+/// Makes the other tables match this sector of the first; returns whether they differed.
 pub fn sync_copies(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -180,10 +180,10 @@ impl Default for FreeClusterCounter {
 }
 
 impl FreeClusterCounter {
-    /// Clusters that one call looks at.
+    /// Clusters scanned per call.
     const CLUSTERS_PER_CALL: u32 = 2048;
 
-    /// The count, once all have been looked at.
+    /// Returns the count once all clusters have been scanned.
     pub fn step(
         &mut self,
         sectors: &mut dyn Sectors,

@@ -15,7 +15,7 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-/// A volume of which everything is at hand.
+/// An in-memory volume without cache misses.
 struct Memory {
     sectors: BTreeMap<u64, Sector>,
 }
@@ -240,7 +240,7 @@ fn names_hide_control_characters_and_compare_without_case() {
     assert_eq!(format!("{}", raw("bell\u{7}")), "bell\u{fffd}");
     assert!(raw("ÄÖ").eq_ignore_case(&raw("äö")));
     assert!(!raw("ab").eq_ignore_case(&raw("abc")));
-    // What is shown can be typed.
+    // The displayed name can be used for a lookup.
     assert!(raw("bell\u{7}").eq_ignore_case(&name("BELL\u{fffd}")));
     // 2025-01-01T13:33:59Z, from `date`.
     let stamp = FatTimestamp::of(WallTime::from_secs(1_735_738_439));

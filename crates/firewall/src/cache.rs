@@ -1,7 +1,6 @@
 //! A small hash table: 64 buckets of 4 slots, each holding its whole key.
 //!
-//! Invariant: a value is found only by a key that equals the one it was put in with;
-//! the hash says where to look, never what is there.
+//! Invariant: lookups compare the full key; the hash only selects the bucket.
 
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
@@ -10,7 +9,7 @@ const BUCKETS: usize = 64;
 const SLOTS: usize = 4;
 
 pub struct Cache<K, V> {
-    /// `BUCKETS` times `SLOTS`; in a bucket, what was asked for more often stands in front.
+    /// `BUCKETS * SLOTS` entries; frequently used ones move to the front of their bucket.
     slots: Vec<Option<(K, V)>>,
     used: usize,
 }
@@ -27,14 +26,14 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
         let bucket = self.bucket(hash);
         let position = find(bucket, key)?;
         let value = bucket[position].as_ref()?.1;
-        // One step forward: what comes once does not push out what comes always.
+        // Promote by one position, so that one-off keys do not evict hot ones.
         if position > 0 {
             bucket.swap(position, position - 1);
         }
         Some(value)
     }
 
-    /// Puts in a key that is not there, in a free slot or that of the one asked for least.
+    /// Inserts a new key into a free slot, or replaces the least used entry of the bucket.
     pub fn put(&mut self, hash: SeededHash, key: K, value: V) {
         let bucket = self.bucket(hash);
         let free = bucket.iter().position(Option::is_none);
@@ -43,7 +42,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
         self.used += usize::from(is_new);
     }
 
-    /// As `put`, but pushes nothing out; says whether there was room.
+    /// Like `put`, but never evicts. Returns whether the key was inserted.
     pub fn put_if_free(&mut self, hash: SeededHash, key: K, value: V) -> bool {
         let has_free_slot = self.bucket(hash).iter().any(Option::is_none);
         if has_free_slot {

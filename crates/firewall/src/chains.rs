@@ -1,14 +1,14 @@
 //! Queues and hash buckets that link the slots of a table.
 //!
-//! Everything but a search in a bucket takes the same few steps, however large the table is.
+//! All operations except walking a bucket take constant time.
 
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 
-/// Stands for no slot.
+/// The null slot index.
 pub const NONE: u16 = u16::MAX;
 
-/// The ends of a queue; `Links` has what is between them.
+/// Head and tail of a queue whose links are stored in `Links`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Queue {
     pub head: u16,
@@ -25,7 +25,7 @@ struct Neighbours {
     next: u16,
 }
 
-/// A hash table: the first slot of each bucket, and behind each slot the next one.
+/// A chained hash table: the first slot of each bucket, and the successor of each slot.
 pub struct Buckets {
     first: Vec<u16>,
     next: Vec<u16>,
@@ -48,7 +48,7 @@ impl Links {
         Self(alloc::vec![unlinked; slots])
     }
 
-    /// Puts a slot that is in no queue at the end of one.
+    /// Appends a slot, which must not be in any queue.
     pub fn push(&mut self, queue: &mut Queue, slot: u16) {
         let previous = core::mem::replace(&mut queue.tail, slot);
         queue.length += 1;
@@ -62,7 +62,7 @@ impl Links {
         };
     }
 
-    /// Takes a slot out of the queue that it is in.
+    /// `slot` must be in `queue`.
     pub fn remove(&mut self, queue: &mut Queue, slot: u16) {
         let Neighbours { previous, next } = self.0[usize::from(slot)];
         match previous {
@@ -84,7 +84,7 @@ impl Links {
         }
     }
 
-    /// The slots of a queue from its head on.
+    /// The slots of a queue from head to tail.
     pub fn iter(&self, queue: &Queue) -> impl Iterator<Item = u16> {
         let first = Some(queue.head).filter(|slot| *slot != NONE);
         core::iter::successors(first, |slot| self.next(*slot))
@@ -105,7 +105,7 @@ impl Buckets {
         }
     }
 
-    /// The first slot of that hash for which `is_it` says yes.
+    /// The first slot in the bucket of `hash` that satisfies `is_match`.
     pub fn find(&self, hash: SeededHash, is_match: impl Fn(usize) -> bool) -> Option<u16> {
         let mut slot = self.first[hash.bucket(self.first.len())];
         while slot != NONE && !is_match(usize::from(slot)) {

@@ -1,7 +1,7 @@
-//! Which flows go on, and which end.
+//! Connection tracking: refreshing, resuming and ending flows.
 //!
-//! Those with packets go on, those that TCP remembers for us begin again, and those that the
-//! rules deny end.
+//! Packets keep a flow alive, flows of live TCP connections are recreated on demand, and flows that the rules deny are
+//! removed.
 
 use crate::decision::{FirewallDecision, VerdictReason};
 use crate::flow::{Flow, FlowKey, Grant, RST, is_initial_syn};
@@ -13,7 +13,7 @@ use rayos_base::time::Instant;
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketFacts, protocol};
 
 impl Firewall {
-    /// Passes a packet of a flow that is followed.
+    /// Allows a packet that belongs to a tracked flow.
     pub(crate) fn track(
         &mut self,
         now: Instant,
@@ -34,7 +34,7 @@ impl Firewall {
         Some(by_default(VerdictReason::Flow))
     }
 
-    /// What allows a segment that our TCP sends in a connection that is not followed.
+    /// The origin and grant for an outbound segment of an untracked TCP connection.
     pub(crate) fn grant_reply(
         &self,
         facts: &PacketFacts,
@@ -47,7 +47,7 @@ impl Firewall {
             .flatten()
     }
 
-    /// Follows a connection again whose peer has sent something after its flow was forgotten.
+    /// Resumes tracking when a segment arrives for a connection whose flow was dropped.
     pub(crate) fn resume_tracking(
         &mut self,
         now: Instant,
@@ -64,9 +64,9 @@ impl Firewall {
         Some(by_default(VerdictReason::Flow))
     }
 
-    /// Who opened a connection that our TCP has, and what allows it, if anything does.
+    /// The origin and grant of an existing TCP connection; `None` if it is denied.
     fn grant_connection(&self, key: &FlowKey) -> Option<(Direction, Grant)> {
-        // Services listen on lower ports than those that our own connections get.
+        // Services listen below the ephemeral port range.
         let is_outbound =
             key.local.port >= EPHEMERAL_PORT_FIRST && !self.policy.is_open(&local_port(key));
         let origin = if is_outbound {
@@ -77,10 +77,10 @@ impl Firewall {
         Some((origin, self.grant(key, origin, true)?))
     }
 
-    /// What allows a flow under the rules as they are now, if anything does.
+    /// The grant for a flow under the current rules; `None` if it is denied.
     ///
-    /// A listener that closes its port leaves its connections alone, so what the default
-    /// has allowed before stays allowed.
+    /// Closing a listener does not affect its connections, so a flow that the default policy once allowed stays
+    /// allowed.
     fn grant(&self, key: &FlowKey, origin: Direction, was_default: bool) -> Option<Grant> {
         match self.rules.find(&key.tuple(origin)) {
             Some(index) => {
@@ -95,7 +95,7 @@ impl Firewall {
         }
     }
 
-    /// Is it an ICMP error about a packet of a flow that is followed?
+    /// Whether the packet is an ICMP error about a tracked flow.
     pub(crate) fn is_related(&self, now: Instant, facts: &PacketFacts) -> bool {
         let is_icmp = matches!(facts.protocol, protocol::ICMP | protocol::ICMPV6);
         facts.quoted.is_some_and(|quoted| {
@@ -108,7 +108,7 @@ impl Firewall {
         })
     }
 
-    /// Ends the flows that the rules deny now, and notes what allows the others.
+    /// Removes the flows that the rules now deny, and updates the grants of the rest.
     pub(crate) fn revalidate_flows(&mut self) {
         for slot in 0..self.flows.capacity() as u16 {
             let Some(flow) = self.flows.get(slot) else {
@@ -121,7 +121,7 @@ impl Firewall {
         }
     }
 
-    /// Ends all flows with a remote address.
+    /// Removes all flows that match `remote`.
     pub fn remove_flows(&mut self, remote: &RemoteFilter) {
         for slot in 0..self.flows.capacity() as u16 {
             let flow = self.flows.get(slot);
@@ -133,7 +133,7 @@ impl Firewall {
 }
 
 impl Grant {
-    /// The decision about a packet of a flow that has just begun.
+    /// The decision for the packet that starts a flow.
     pub(crate) const fn decision(self, origin: Direction) -> FirewallDecision {
         match (self, origin) {
             (Self::Rule(index), _) => FirewallDecision {
@@ -146,7 +146,7 @@ impl Grant {
     }
 }
 
-/// The port of this machine that a flow uses.
+/// The local port of a flow.
 const fn local_port(key: &FlowKey) -> OpenPort {
     OpenPort {
         tenant: key.tenant,

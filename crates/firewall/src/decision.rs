@@ -1,4 +1,4 @@
-//! What was decided about a packet, and by what.
+//! The verdict on a packet and the reason for it.
 
 use crate::rule::Verdict;
 
@@ -10,15 +10,15 @@ pub struct FirewallDecision {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VerdictReason {
-    /// It belongs to a flow that is followed.
+    /// The packet belongs to a tracked flow.
     Flow,
-    /// An ICMP error about a packet of such a flow.
+    /// An ICMP error about a packet of a tracked flow.
     Related,
-    /// The rule at this place.
+    /// The rule at this index.
     Rule(usize),
-    /// It stays in this machine.
+    /// The packet stays on this machine.
     Loopback,
-    /// By default, everything may go out.
+    /// Outbound traffic is allowed by default.
     Outbound,
     /// A service listens on the port.
     OpenPort,
@@ -28,16 +28,16 @@ pub enum VerdictReason {
     Dhcp,
     /// A ping.
     Echo,
-    /// There are too many pings.
+    /// The ping rate limit is exceeded.
     EchoLimit,
-    /// By default, nothing else comes in.
+    /// All other inbound traffic is denied by default.
     ClosedPort,
-    /// A response to a threat keeps its source out.
+    /// The source is blocked by a threat response.
     Threat,
 }
 
 impl VerdictReason {
-    /// Rules count as one.
+    /// Number of variants; all rules count as one.
     pub const KINDS: usize = 12;
 
     pub const fn kind(self) -> usize {

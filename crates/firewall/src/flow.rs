@@ -1,4 +1,4 @@
-//! One flow: who began it, what state it is in, and how long it may be silent.
+//! A tracked flow: its origin, state and idle timeout.
 
 use crate::shares::FlowOwner;
 use crate::tuple::Tuple;
@@ -12,7 +12,7 @@ pub const SYN: u8 = 0x02;
 pub const RST: u8 = 0x04;
 pub const ACK: u8 = 0x10;
 
-/// What packets of one flow have in common, whichever way they go.
+/// Identifies a flow regardless of packet direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FlowKey {
     pub interface: usize,
@@ -22,19 +22,19 @@ pub struct FlowKey {
     pub remote: Endpoint,
 }
 
-/// How far a flow is: this decides how long it may be silent.
+/// The state of a flow, which determines its idle timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlowState {
-    /// A TCP connection that we open and that is not answered yet.
+    /// An outbound TCP connection still in its handshake.
     Opening,
     Established,
     /// A TCP connection that one end has closed.
     HalfClosed,
     /// A TCP connection that both ends have closed, or that was reset.
     Closing,
-    /// Something other than TCP: no answer yet, or only for a moment.
+    /// A non-TCP flow with no reply yet, or only a brief exchange.
     Query,
-    /// Something other than TCP that goes on in both directions.
+    /// A non-TCP flow with sustained traffic in both directions.
     Stream,
 }
 
@@ -59,13 +59,13 @@ impl FlowState {
         }
     }
 
-    /// How long a flow may be silent before it is forgotten.
+    /// How long a flow may be idle before it expires.
     pub const fn timeout(self) -> Duration {
         match self {
             Self::Opening | Self::Query => Duration::from_secs(30),
             Self::Closing => Duration::from_secs(60),
             Self::HalfClosed => Duration::from_secs(4 * 60),
-            // TCP knows its connections, so they outlive their flows.
+            // TCP has its own state, so connections survive the expiry of their flows.
             Self::Established => Duration::from_secs(10 * 60),
             // RFC 4787, REQ-5: at least 2 minutes.
             Self::Stream => Duration::from_secs(3 * 60),
@@ -73,10 +73,10 @@ impl FlowState {
     }
 }
 
-/// What allows a flow.
+/// The reason that a flow is allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grant {
-    /// The rule at this place of the list.
+    /// The rule at this index.
     Rule(usize),
     Default,
 }
@@ -84,7 +84,7 @@ pub enum Grant {
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
     pub key: FlowKey,
-    /// `Out` when this machine began it.
+    /// `Out` if this machine started the flow.
     pub origin: Direction,
     pub started_at: Instant,
     pub grant: Grant,
@@ -98,7 +98,7 @@ pub struct Flow {
 enum Progress {
     Tcp {
         is_open: bool,
-        /// Which end has sent its last byte, by `Direction`.
+        /// Whether a FIN was seen, indexed by `Direction`.
         has_fin: [bool; 2],
         is_reset: bool,
     },
@@ -108,7 +108,7 @@ enum Progress {
     },
 }
 
-/// A question and its answers within this time are not a stream yet.
+/// An exchange shorter than this is a query rather than a stream.
 const STREAM_AFTER: Duration = Duration::from_secs(2);
 
 impl FlowKey {
@@ -134,7 +134,7 @@ impl FlowKey {
         }
     }
 
-    /// The flow of the packet that an ICMP error repeats: it went the other way.
+    /// The flow of the packet quoted in an ICMP error, which went in the opposite direction.
     pub const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
@@ -152,7 +152,7 @@ impl FlowKey {
         })
     }
 
-    /// The tuple of packets of the flow that go that way.
+    /// The tuple of the flow's packets in `direction`.
     pub const fn tuple(&self, direction: Direction) -> Tuple {
         let (source, destination) = match direction {
             Direction::In => (self.remote, self.local),
@@ -172,8 +172,7 @@ impl FlowKey {
 }
 
 impl Flow {
-    /// `began` says who began it: not the sender of this packet, when TCP had the
-    /// connection before we followed it.
+    /// `origin` may differ from the packet's direction if the TCP connection predates the flow.
     pub fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
         let progress = match facts.protocol {
             protocol::TCP => Progress::Tcp {
@@ -200,7 +199,7 @@ impl Flow {
         flow
     }
 
-    /// Takes a packet of the flow into account.
+    /// Updates the counters and state for a packet.
     pub fn on_packet(&mut self, now: Instant, facts: &PacketFacts) {
         self.packets += 1;
         self.bytes += facts.bytes as u64;
@@ -216,7 +215,7 @@ impl Flow {
                     *is_reset = true;
                     return;
                 }
-                // TCP did not believe the reset (RFC 5961), for it goes on.
+                // TCP is still sending, so it rejected the reset (RFC 5961).
                 if facts.direction == Direction::Out && flags & SYN == 0 {
                     *is_reset = false;
                 }
@@ -233,7 +232,7 @@ impl Flow {
         }
     }
 
-    /// Would this packet begin a new connection between the same ends?
+    /// Whether this packet opens a new connection between the same endpoints.
     pub fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
         is_initial_syn(facts) && self.state() == FlowState::Closing
     }
@@ -257,7 +256,7 @@ impl Flow {
         }
     }
 
-    /// Whom it counts for.
+    /// The party that the flow is charged to.
     pub const fn owner(&self) -> FlowOwner {
         match self.origin {
             Direction::In => FlowOwner::Remote(self.key.remote.address),
@@ -270,7 +269,7 @@ impl Flow {
     }
 }
 
-/// Does the packet ask for a new TCP connection?
+/// Whether the packet is a TCP SYN without ACK.
 pub const fn is_initial_syn(facts: &PacketFacts) -> bool {
     facts.protocol == protocol::TCP && facts.tcp_flags & (SYN | ACK) == SYN
 }

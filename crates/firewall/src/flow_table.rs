@@ -1,12 +1,11 @@
-//! The table of flows, found by their ends and forgotten when silent.
+//! The flow table: lookup by endpoints, expiry when idle.
 //!
-//! A new flow always finds room: when the table is full, the longest silent flow of the
-//! remote address that holds most gives way, and TCP's connections go on without it.
+//! Insertion always succeeds: a full table evicts the least recently used flow of the remote address with the most
+//! flows. TCP connections survive eviction.
 //!
-//! Limits: as many flows as the machine's memory allows, `FLOWS_MAX` at most; a tenant
-//! begins `FLOWS_TENANT_MAX` at a time.
-//! Invariant: a flow is in the queue of its stage, in the order of the last packet, so the
-//! head of each queue is the next one to expire.
+//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`; a tenant may have started
+//! `FLOWS_TENANT_MAX` at a time.
+//! Invariant: each state has a queue of its flows, ordered by last packet, so the head of each queue expires first.
 
 use crate::chains::{Buckets, Links, NONE, Queue};
 use crate::flow::{Flow, FlowKey, FlowState, Grant};
@@ -20,16 +19,16 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 
-/// Bytes of the machine's memory for each flow: twice as many flows as TCP has connections.
+/// Machine memory per flow; gives twice as many flows as TCP has connections.
 const MEMORY_PER_FLOW: u64 = 32 << 10;
-/// What the smallest machine follows.
+/// Capacity on the smallest machines.
 const FLOWS_MIN: usize = 1_024;
 
 pub struct FlowTable {
     slots: Vec<Option<Flow>>,
     buckets: Buckets,
     seed: SeededHash,
-    /// A slot is in the queue of its flow's stage, or free.
+    /// Each slot is in the queue of its flow's state, or in `free`.
     order: Links,
     by_state: [Queue; FlowState::ALL.len()],
     free: Queue,
@@ -77,7 +76,7 @@ impl FlowTable {
         table
     }
 
-    /// The flow's slot, if it is followed and its time is not over.
+    /// The slot of a flow that is tracked and has not expired.
     pub fn find(&self, now: Instant, key: &FlowKey) -> Option<u16> {
         let slot = self.find_any(key)?;
         self.get(slot)
@@ -89,7 +88,7 @@ impl FlowTable {
         self.slots.get(usize::from(slot))?.as_ref()
     }
 
-    /// Changes a flow that had a packet.
+    /// Modifies a flow and marks it as recently used.
     pub fn update(&mut self, slot: u16, change: impl FnOnce(&mut Flow)) {
         let flow = self.slots.get_mut(usize::from(slot));
         let Some(flow) = flow.and_then(Option::as_mut) else {
@@ -108,7 +107,6 @@ impl FlowTable {
         self.shares.touch(slot);
     }
 
-    /// Notes what allows a flow now.
     pub fn set_grant(&mut self, slot: u16, grant: Grant) {
         let flow = self.slots.get_mut(usize::from(slot));
         if let Some(flow) = flow.and_then(Option::as_mut) {
@@ -116,10 +114,10 @@ impl FlowTable {
         }
     }
 
-    /// Follows a new flow; another one gives way when there is no room.
+    /// Tracks a new flow, evicting another if necessary.
     pub fn insert(&mut self, now: Instant, flow: Flow) {
         if let Some(old) = self.find_any(&flow.key) {
-            // Silent for too long, and not forgotten yet.
+            // Expired, but not yet removed.
             self.counts.expired += 1;
             self.remove(old);
         }
@@ -152,7 +150,7 @@ impl FlowTable {
                 let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
                 shares.max_by_key(|(_, count)| *count)?.0
             };
-            // If this machine began all flows, the tenant that has most gives way.
+            // If all flows are outbound, evict from the tenant with the most.
             if let Some(slot) = self.shares.heaviest().or_else(of_tenant) {
                 self.counts.pushed_out += 1;
                 self.remove(slot);
@@ -160,7 +158,7 @@ impl FlowTable {
         }
     }
 
-    /// Ends a flow before its time.
+    /// Removes a flow before it expires.
     pub fn end(&mut self, slot: u16) {
         self.counts.ended += 1;
         self.remove(slot);
@@ -178,7 +176,7 @@ impl FlowTable {
         self.order.push(&mut self.free, slot);
     }
 
-    /// Forgets the flows whose time is over.
+    /// Removes expired flows.
     pub fn expire(&mut self, now: Instant) {
         for state in FlowState::ALL {
             let head = |table: &Self| table.by_state[state as usize].head;
@@ -192,7 +190,7 @@ impl FlowTable {
         }
     }
 
-    /// When the next flow's time is over.
+    /// When the next flow expires.
     pub fn next_deadline(&self) -> Option<Instant> {
         let heads = self
             .by_state
@@ -201,7 +199,7 @@ impl FlowTable {
         heads.map(Flow::expires_at).min()
     }
 
-    /// All flows, the longest silent first.
+    /// All flows, least recently used first.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Flow)> {
         let mut heads = self.by_state.map(|state| state.head);
         core::iter::from_fn(move || {
@@ -213,7 +211,7 @@ impl FlowTable {
         })
     }
 
-    /// Remote addresses with the number of flows that they began, the most first.
+    /// Remote addresses and the number of flows that each started, in descending order.
     pub fn remotes(&self) -> impl Iterator<Item = (IpAddr, usize)> {
         self.shares.iter()
     }

@@ -1,7 +1,7 @@
-//! Reports packets to closed ports, and keeps out hosts for a while.
+//! Reports packets to closed ports and blocks hosts temporarily.
 //!
-//! It judges only what would begin something from outside. Connections that this machine opens, to a name server or a
-//! backend, are never affected. `observe::threat` bounds the number of hosts.
+//! Only new inbound traffic is checked. Outbound connections, such as to a name server or backend, are never affected.
+//! `observe::threat` bounds the number of hosts.
 
 use crate::decision::VerdictReason;
 use crate::flow::is_initial_syn;
@@ -14,17 +14,17 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::address::network_of;
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketFacts, protocol};
 
-/// More is a flood, which is counted and not looked at packet by packet.
+/// Packets above this rate are counted but not reported individually.
 const REPORTS_PER_S: u64 = 500;
 
 pub struct ThreatGuard {
     pub evidence: EvidenceQueue,
     reports: TokenBucket,
-    /// With the new connections that each may still open; `None` is none.
+    /// Restricted hosts, each with a rate limit for new connections; `None` blocks them all.
     pub hosts: Vec<(IpAddr, Option<TokenBucket>)>,
     /// In a lock-down, the only hosts that may open connections.
     pub allow_list: Option<Vec<IpAddr>>,
-    /// Packets that were kept out.
+    /// Number of packets dropped.
     pub dropped: u64,
 }
 
@@ -39,7 +39,7 @@ impl ThreatGuard {
         }
     }
 
-    /// Is a packet kept out that belongs to no flow, and that rules or the default have judged for that reason?
+    /// Whether to drop a packet without a flow, given the `reason` from the rules or default policy.
     #[inline]
     pub(crate) fn should_drop(
         &mut self,
@@ -61,7 +61,7 @@ impl ThreatGuard {
         false
     }
 
-    /// Of UDP nothing is kept out here: nodes find each other by it, and its services check keys.
+    /// UDP is never blocked here: node discovery needs it, and its services check keys.
     fn is_barred(&mut self, now: Instant, facts: &PacketFacts) -> bool {
         if facts.direction == Direction::Out || !is_initial_syn(facts) || facts.source.is_loopback()
         {
@@ -75,7 +75,8 @@ impl ThreatGuard {
         limits.any(|(_, rate)| rate.as_mut().is_some_and(|it| it.take(now, 1).is_err()))
     }
 
-    /// Is the host blocked, or outside of a lock-down? QUIC asks, because its connections are datagrams to the firewall.
+    /// Whether the host is blocked or excluded by a lock-down. Used by QUIC, whose connections the firewall sees only
+    /// as datagrams.
     pub fn blocks(&self, source: IpAddr) -> bool {
         let host = network_of(source);
         let is_outside = self
@@ -89,7 +90,7 @@ impl ThreatGuard {
     #[cold]
     fn report(&mut self, now: Instant, facts: &PacketFacts) {
         let has_ports = matches!(facts.protocol, protocol::TCP | protocol::UDP);
-        // Late answers and traceroute arrive at the ports of clients.
+        // Late replies and traceroute probes arrive at ephemeral ports.
         let is_request = is_initial_syn(facts) || facts.destination_port < EPHEMERAL_PORT_FIRST;
         if has_ports
             && is_request

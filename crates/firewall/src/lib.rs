@@ -1,15 +1,14 @@
-//! The firewall: decides about packets by flows, rules and a default.
+//! A stateful firewall: tracked flows, rules and a default policy.
 //!
-//! A packet of a known flow passes. Otherwise the first matching rule decides, and without
-//! one the default: out is allowed, in is what services offer and what IP itself needs.
-//! What is allowed begins a flow, so that the answers pass.
+//! Packets of a tracked flow pass. Otherwise the first matching rule decides, or else the default policy: it allows all
+//! outbound traffic, and inbound traffic to open ports or essential to IP. An allowed packet starts a flow, so that
+//! replies pass.
 //!
-//! A TCP handshake from outside begins none: the flow starts with the first segment that
-//! our own TCP sends in the open connection. So a flood of handshakes costs no room here,
-//! and a connection whose flow was forgotten goes on.
+//! An inbound TCP handshake starts no flow; the first segment that we send on the established connection does. A SYN
+//! flood therefore uses no entries, and a connection survives the loss of its flow.
 //!
 //! Limits: `FIREWALL_RULES_MAX`, `FLOWS_MAX`, `FLOWS_TENANT_MAX`, `FIREWALL_OFFERS_MAX`.
-//! Invariant: after a change of rules no packet passes by what an older list said.
+//! Invariant: after the rules change, no packet passes on a verdict from the old rules.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -60,10 +59,10 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 use rules::Rules;
 
-/// Echo requests that are answered: enough for every honest ping, too few for a reflector.
+/// Rate limit for echo requests: enough for ordinary pings, too low for reflection attacks.
 const ECHO_PER_S: u64 = 1_000;
 const ECHO_BURST: u64 = 100;
-/// Answers to what is rejected; more is dropped without a word.
+/// Rate limit for replies to rejected packets; the excess is dropped silently.
 const REJECTS_PER_S: u64 = 100;
 const REJECTS_BURST: u64 = 20;
 
@@ -77,18 +76,18 @@ pub struct Firewall {
     pub guard: ThreatGuard,
 }
 
-/// What a person can change.
+/// A change requested by an operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FirewallChange {
     Add(parser::NewRule),
     Remove {
         number: usize,
     },
-    /// Ends the flows with a remote address.
+    /// Removes the flows with a remote address.
     RemoveFlows(parser::RemoteFilter),
 }
 
-/// What was decided since boot.
+/// Verdict counts since boot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VerdictCounts {
     pub allowed: u64,
@@ -108,7 +107,7 @@ impl VerdictCounts {
 }
 
 impl Firewall {
-    /// Takes the memory for its flows; rules take theirs when they are added. The seed must be secret.
+    /// Allocates the flow table; rules allocate when they are added. The seed must be secret.
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         Self {
             rules: Rules::new(seed),
@@ -121,10 +120,10 @@ impl Firewall {
         }
     }
 
-    /// Decides about a packet and counts it.
+    /// Returns the verdict for a packet and counts it.
     ///
-    /// `is_connected` says whether our TCP has a connection between the packet's ends. It
-    /// is asked only about segments that would be denied.
+    /// `is_connected` returns whether TCP has a connection between the packet's endpoints. It is called only for
+    /// segments that would be denied.
     pub fn check(
         &mut self,
         now: Instant,
@@ -151,7 +150,7 @@ impl Firewall {
         verdict
     }
 
-    /// May a flow between others be forwarded? Only a rule forbids it.
+    /// Whether a flow between other hosts may be forwarded. Only a rule can forbid it.
     pub fn may_forward(&mut self, now: Instant, tuple: &Tuple, bytes: usize) -> bool {
         self.rules.find(tuple).is_none_or(|index| {
             self.rules.record_hit(index, now, bytes);
@@ -164,7 +163,7 @@ impl Firewall {
         self.rules.version
     }
 
-    /// What `check` would say, without counting or remembering anything.
+    /// A dry run of `check`, without side effects.
     pub fn explain(&self, now: Instant, facts: &PacketFacts) -> FirewallDecision {
         let tuple = Tuple::of(facts);
         let key = FlowKey::of(&tuple);
@@ -201,7 +200,7 @@ impl Firewall {
             return by_default(VerdictReason::Related);
         }
         if let Some((origin, grant)) = self.grant_reply(facts, &key) {
-            // What answers a handshake may be all that comes of it.
+            // A SYN-ACK starts no flow, as the handshake may never complete.
             if facts.tcp_flags & SYN == 0 {
                 self.flows.insert(now, Flow::new(now, facts, origin, grant));
             }
@@ -226,7 +225,7 @@ impl Firewall {
                 .resume_tracking(now, facts, &key, is_connected)
                 .unwrap_or(decision);
         }
-        // On the loopback answers pass by themselves.
+        // Loopback replies pass without a flow.
         if decision.reason != VerdictReason::Loopback && starts_flow(facts) {
             let grant = match decision.reason {
                 VerdictReason::Rule(index) => Grant::Rule(index),
@@ -248,7 +247,7 @@ impl Firewall {
         }
     }
 
-    /// Adds a rule before the one with this number, or at the end; says its number.
+    /// Adds a rule before rule `number`, or at the end. Returns its number.
     pub fn add(&mut self, rule: Rule, number: Option<usize>) -> Result<usize, Full> {
         let index = number.map(|number| number.saturating_sub(1));
         let result = self.rules.add(rule, index);
@@ -264,13 +263,12 @@ impl Firewall {
         Some(entry)
     }
 
-    /// The rules in their order.
+    /// The rules in evaluation order.
     pub fn rules(&self) -> &[RuleEntry] {
         self.rules.entries()
     }
 
-    /// A service listens: its port is open to the outside until it was withdrawn as often
-    /// as it was offered.
+    /// Opens a port for a listener. Reference-counted: each call needs a matching `close_port`.
     pub fn open_port(&mut self, tenant: Tenant, protocol: u8, port: u16) -> Result<(), Full> {
         self.policy.open_port(OpenPort {
             tenant,
@@ -323,7 +321,7 @@ impl Firewall {
         }
     }
 
-    /// Forgets flows whose time is over.
+    /// Removes expired flows.
     pub fn step(&mut self, now: Instant) {
         self.flows.expire(now);
     }
@@ -336,23 +334,23 @@ impl Firewall {
         &self.counts
     }
 
-    /// How rules were found where no flow was.
+    /// Rule lookups by path, for packets without a flow.
     pub const fn paths(&self) -> RuleLookupCounts {
         self.rules.paths()
     }
 
-    /// Checks that needed no search, and all of them.
+    /// The number of checks that needed no search, and the total.
     pub fn fast_path(&self) -> (u64, u64) {
         let checks = self.counts.checks();
         (checks - self.rules.paths().search.min(checks), checks)
     }
 
-    /// Without them, the rules are searched for every packet outside a flow.
+    /// With fast paths off, every packet outside a flow needs a rule search.
     pub const fn set_fast_paths(&mut self, is_on: bool) {
         self.rules.has_fast_paths = is_on;
     }
 
-    /// Hosts on the deny list, and tuples in the table of verdicts.
+    /// The numbers of hosts on the deny list and of tuples in the verdict cache.
     pub const fn fast_path_used(&self) -> (usize, usize) {
         self.rules.fast_path_used()
     }
@@ -390,7 +388,7 @@ const fn by_default(reason: VerdictReason) -> FirewallDecision {
     }
 }
 
-/// Does the flow that answers need begin with this packet?
+/// Whether this packet starts a flow, so that replies pass.
 fn starts_flow(facts: &PacketFacts) -> bool {
     let is_unicast =
         !is_multicast_or_broadcast(facts.destination) && !facts.source.is_unspecified();

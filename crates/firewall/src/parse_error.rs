@@ -1,4 +1,4 @@
-//! What is wrong with the words of a rule, and what to type instead.
+//! Rule syntax errors, with hints for correcting them.
 
 use crate::rule::Prefix;
 use core::fmt;
@@ -6,7 +6,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{FIREWALL_RULES_MAX, TENANTS_MAX};
 use rayos_base::tenant::Tenant;
 
-/// As much of a word as an error repeats.
+/// The offending word, truncated for the error message.
 pub type Excerpt = Text<40>;
 
 pub fn excerpt(word: &str) -> Excerpt {
@@ -16,9 +16,9 @@ pub fn excerpt(word: &str) -> Excerpt {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RuleParseError {
     Missing(Missing),
-    /// The first word of a rule.
+    /// The first word is not an action.
     InvalidVerdict(Excerpt),
-    /// It begins no condition.
+    /// The word does not start a condition.
     Unknown(Excerpt),
     Duplicate(Excerpt),
     InvalidAddress(Excerpt),
@@ -54,7 +54,7 @@ pub enum Missing {
 }
 
 impl RuleParseError {
-    /// The word that begins no condition: perhaps another one was meant.
+    /// The unrecognised keyword, for suggesting a correction.
     pub fn unknown_word(&self) -> Option<&str> {
         match self {
             Self::InvalidVerdict(word) | Self::Unknown(word) => Some(word),

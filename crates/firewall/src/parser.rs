@@ -1,8 +1,8 @@
-//! Reads a rule as it is typed.
+//! The parser for firewall rules.
 //!
-//! `deny tcp from 10.0.0.0/8 port 23 in tenant 2 at 3`: an action, then conditions in any
-//! order, each at most once. `port` always means the destination's port, wherever it
-//! stands. After any number of words the parser knows what may follow; completion asks it.
+//! `deny tcp from 10.0.0.0/8 port 23 in tenant 2 at 3`: an action, then conditions in any order, each at most once.
+//! `port` always means the destination port, wherever it appears. The parser can list the valid next words at any
+//! point, for completion.
 
 use crate::flow::SYN;
 use crate::parse_error::{Missing, RuleParseError, excerpt};
@@ -13,23 +13,23 @@ use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, Endpoint, PacketFacts, protocol};
 
-/// What is read.
+/// The kind of input to parse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RuleSyntax {
-    /// Begins with an action, and may say a place in the list.
+    /// Starts with an action and may give a position in the list.
     Rule,
-    /// A packet, with everything that a rule may leave out.
+    /// A concrete packet, without wildcards.
     Packet,
 }
 
-/// A rule to add, and the number that it is to have.
+/// A rule to add, and its requested number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewRule {
     pub rule: Rule,
     pub number: Option<usize>,
 }
 
-/// The other end of flows: an address or network, and a port when it matters.
+/// Matches the remote end of flows by address or network, and optional port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RemoteFilter {
     addresses: Prefix,
@@ -65,11 +65,11 @@ pub struct Parser {
     seen: [bool; Clause::ALL.len()],
 }
 
-/// What the next word is.
+/// The kind of word expected next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Verdict,
-    /// A clause begins, or all is said.
+    /// The start of a clause, or the end of the input.
     Clause,
     Address(End),
     Port(End),
@@ -127,17 +127,17 @@ const KEYWORDS: [(&str, Clause, State); 8] = [
 ];
 const ANY: &str = "any";
 
-/// Reads what stands behind `firewall add`.
+/// Parses the arguments of `firewall add`.
 pub fn parse_rule(args: &[&str]) -> Result<NewRule, RuleParseError> {
     Parser::parse(RuleSyntax::Rule, args)?.finish()
 }
 
-/// Reads what stands behind `firewall test`: the facts of a packet that begins something.
+/// Parses the arguments of `firewall test` as the first packet of a flow.
 pub fn parse_packet(args: &[&str]) -> Result<PacketFacts, RuleParseError> {
     Parser::parse(RuleSyntax::Packet, args)?.finish_packet()
 }
 
-/// Offers every word that may stand behind these, as far as words have names.
+/// Calls `offer` with every keyword that may follow `args`.
 pub fn complete(syntax: RuleSyntax, args: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if let Ok(parser) = Parser::parse(syntax, args) {
         parser.complete(offer);
@@ -166,7 +166,7 @@ impl Parser {
         Ok(parser)
     }
 
-    /// Takes the next word.
+    /// Consumes the next word.
     fn feed(&mut self, word: &str) -> Result<(), RuleParseError> {
         let next = match self.state {
             State::Verdict => {
@@ -217,7 +217,7 @@ impl Parser {
         Ok(())
     }
 
-    /// A word at which a clause begins.
+    /// Parses the first word of a clause.
     fn begin_clause(&mut self, word: &str) -> Result<State, RuleParseError> {
         let is_word = |direction: &Direction| direction.name() == word;
         if let Some(direction) = DIRECTIONS.into_iter().find(is_word) {
@@ -298,7 +298,7 @@ impl Parser {
         }
     }
 
-    /// The rule, when enough was said and it can mean a packet at all.
+    /// Returns the rule if it is complete and not contradictory.
     fn finish(self) -> Result<NewRule, RuleParseError> {
         let missing = match self.state {
             State::Clause => None,
@@ -382,7 +382,7 @@ impl Parser {
     }
 }
 
-/// `any`, an address, or the bits that addresses begin with.
+/// Parses `any`, an address or a CIDR prefix.
 fn parse_prefix(syntax: RuleSyntax, word: &str) -> Result<Option<Prefix>, RuleParseError> {
     if word == ANY && syntax == RuleSyntax::Rule {
         return Ok(None);
@@ -410,7 +410,7 @@ fn parse_prefix(syntax: RuleSyntax, word: &str) -> Result<Option<Prefix>, RulePa
     }
 }
 
-/// A port, or the first and the last of a range.
+/// Parses a port or a `first-last` range.
 fn parse_ports(syntax: RuleSyntax, word: &str) -> Result<PortRange, RuleParseError> {
     let range = match word.split_once('-') {
         Some((first, last)) if syntax == RuleSyntax::Rule => (first.parse(), last.parse()),

@@ -1,4 +1,4 @@
-//! The default: out is allowed, and in comes only what is expected.
+//! The default policy: allow all outbound and only expected inbound traffic.
 
 use crate::decision::VerdictReason;
 use crate::rule::Rule;
@@ -8,7 +8,7 @@ use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-/// A port on which somebody listens.
+/// A port with a listener.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OpenPort {
     pub tenant: Tenant,
@@ -17,12 +17,12 @@ pub struct OpenPort {
 }
 
 pub struct DefaultPolicy {
-    /// With the number of listeners: one for each family, for example.
+    /// Listener count per port; there may be one per address family, for example.
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
-    /// Interfaces on which a DHCP client runs, a bit each.
+    /// Bit set of the interfaces with a running DHCP client.
     dhcp_clients: u64,
-    /// Interfaces that only this machine uses, a bit each.
+    /// Bit set of the interfaces that only this machine uses.
     loopbacks: u64,
 }
 
@@ -105,10 +105,10 @@ impl DefaultPolicy {
         }
     }
 
-    /// Packets that IP cannot work without, and those that stay in this machine, obey only
-    /// rules that are about them: says which ones count.
+    /// Loopback packets and those essential to IP are subject only to rules that target them. For such a packet,
+    /// returns the filter that selects those rules.
     ///
-    /// So `deny in any` shuts out the world, and neither neighbour discovery nor the lease.
+    /// So `deny in any` blocks outside traffic without breaking neighbour discovery or DHCP.
     pub fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
         match facts.protocol {
             _ if self.is_loopback(facts.interface) => Some(|rule| rule.interface.is_some()),
@@ -120,7 +120,7 @@ impl DefaultPolicy {
         }
     }
 
-    /// Is it a message between a DHCP client of ours and a server?
+    /// Whether the packet is between one of our DHCP clients and a server.
     fn is_dhcp(&self, facts: &PacketFacts) -> bool {
         let ports = match facts.direction {
             Direction::In => (facts.source_port, facts.destination_port),
@@ -158,7 +158,7 @@ pub mod icmp {
         matches!(kind, 130..=137 | 143)
     }
 
-    /// Errors about a packet of ours, which belong to its flow. A redirect is not one.
+    /// Whether the type is an error that belongs to the quoted packet's flow. Excludes redirects.
     pub const fn is_error(kind: u8, is_ipv6: bool) -> bool {
         match is_ipv6 {
             false => matches!(kind, 3 | 11 | 12),

@@ -6,7 +6,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, protocol};
 
-/// What happens to a packet.
+/// The action taken on a packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Allow,
@@ -35,26 +35,26 @@ pub struct Rule {
     pub source: EndpointMatch,
     pub destination: EndpointMatch,
     pub tenant: Option<Tenant>,
-    /// The interface's place in the table of interfaces.
+    /// Index into the interface table.
     pub interface: Option<usize>,
 }
 
-/// One end of a packet.
+/// Conditions on the source or destination of a packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EndpointMatch {
     pub prefix: Option<Prefix>,
     pub ports: Option<PortRange>,
 }
 
-/// The addresses that begin with the same bits.
+/// A network prefix in CIDR form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
-    /// Its bits behind `length` are 0.
+    /// The bits after `length` are 0.
     address: IpAddr,
     length: u8,
 }
 
-/// From one port to another, both included.
+/// An inclusive range of ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortRange {
     first: u16,
@@ -91,12 +91,12 @@ impl Rule {
             && (!self.has_ports() || matches!(tuple.protocol, protocol::TCP | protocol::UDP))
     }
 
-    /// What stands behind `from`.
+    /// Displays the text after `from`.
     pub const fn display_source(&self) -> EndpointDisplay<'_> {
         EndpointDisplay(&self.source, "source-port")
     }
 
-    /// What stands behind `to`.
+    /// Displays the text after `to`.
     pub const fn display_destination(&self) -> EndpointDisplay<'_> {
         EndpointDisplay(&self.destination, "port")
     }
@@ -114,13 +114,13 @@ impl EndpointMatch {
 }
 
 impl Prefix {
-    /// `None` when the address is shorter than the prefix or has bits behind it.
+    /// `None` if `length` is too large or the address has host bits set.
     pub fn new(address: IpAddr, length: u8) -> Option<Self> {
         let prefix = Self::containing(address, length)?;
         (prefix.address == address).then_some(prefix)
     }
 
-    /// The prefix of that length in which the address lies.
+    /// The prefix of this length that contains `address`.
     pub fn containing(address: IpAddr, length: u8) -> Option<Self> {
         let address = match address {
             IpAddr::V4(address) if length <= 32 => {
@@ -136,7 +136,7 @@ impl Prefix {
         Some(Self { address, length })
     }
 
-    /// One address.
+    /// The prefix that contains only `address`.
     pub const fn host(address: IpAddr) -> Self {
         let length = if address.is_ipv4() { 32 } else { 128 };
         Self { address, length }
@@ -161,7 +161,7 @@ impl Prefix {
 }
 
 impl PortRange {
-    /// `None` when it ends before it begins.
+    /// `None` if `last` is below `first`.
     pub const fn new(first: u16, last: u16) -> Option<Self> {
         if first <= last {
             Some(Self { first, last })
@@ -202,7 +202,7 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// One end of a rule as it is typed, with the word for its ports.
+/// Displays one side of a rule in command syntax, with its port keyword.
 pub struct EndpointDisplay<'a>(&'a EndpointMatch, &'static str);
 
 impl fmt::Display for EndpointDisplay<'_> {
@@ -220,7 +220,7 @@ impl fmt::Display for EndpointDisplay<'_> {
 }
 
 impl fmt::Display for Rule {
-    /// As it is typed behind `firewall add`.
+    /// Uses the syntax of `firewall add`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.verdict.name())?;
         if let Some(direction) = self.direction {

@@ -1,8 +1,7 @@
 //! The list of rules: the first one that matches a packet decides.
 //!
-//! There are three ways to it. The table of verdicts remembers the rule of a tuple, the deny
-//! list knows hosts whose packets are all denied, and the search looks through the rules.
-//! All three are built again when a rule is added or removed.
+//! There are three lookup paths: the verdict cache maps tuples to rules, the deny list holds hosts whose packets are
+//! all denied, and the search covers the rest. All three are rebuilt when a rule is added or removed.
 //!
 //! Invariant: a host is on the deny list only if no earlier rule matches a packet from it.
 
@@ -21,19 +20,19 @@ pub struct Rules {
     entries: Vec<RuleEntry>,
     /// One for each block of rules.
     searches: Vec<RuleIndex>,
-    /// Counts the changes of the list.
+    /// Incremented on every change.
     pub version: u64,
-    /// Of the first block only: it has no room for more.
+    /// Covers only the first block, as the table is too small for more.
     denied_hosts: Cache<Host, u16>,
     /// The deciding rule, or `None` where none matches the tuple.
     verdicts: Cache<Tuple, Option<u16>>,
     seed: SeededHash,
-    /// Are the deny list and the table of verdicts used?
+    /// Whether the deny list and the verdict cache are used.
     pub has_fast_paths: bool,
     paths: RuleLookupCounts,
 }
 
-/// A rule and how often it decided.
+/// A rule and its hit counters.
 #[derive(Clone, Copy, Debug)]
 pub struct RuleEntry {
     pub rule: Rule,
@@ -55,7 +54,7 @@ impl Hits {
     }
 }
 
-/// How rules were found.
+/// Number of rule lookups by path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RuleLookupCounts {
     /// There were no rules.
@@ -85,7 +84,7 @@ impl Rules {
         }
     }
 
-    /// The place of the first rule that matches the packet.
+    /// The index of the first matching rule.
     pub fn decide(&mut self, tuple: &Tuple) -> Option<usize> {
         if self.entries.is_empty() {
             self.paths.no_rules += 1;
@@ -117,12 +116,12 @@ impl Rules {
         index
     }
 
-    /// The same answer, without learning from it.
+    /// Like `decide`, but bypasses the caches and counters.
     pub fn find(&self, tuple: &Tuple) -> Option<usize> {
         self.find_among(tuple, |_| true)
     }
 
-    /// As `decide`, but only the rules count for which `counts` says yes.
+    /// Like `decide`, but considers only rules that satisfy `applies`.
     pub fn decide_among(&mut self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
         match self.entries.is_empty() {
             true => self.paths.no_rules += 1,
@@ -144,7 +143,7 @@ impl Rules {
             })
     }
 
-    /// Adds a rule before the one at `place`, or at the end; says where it stands.
+    /// Inserts a rule at `index`, or at the end. Returns its index.
     pub fn add(&mut self, rule: Rule, index: Option<usize>) -> Result<usize, Full> {
         if self.entries.len() == FIREWALL_RULES_MAX {
             return Err(Full);
@@ -175,7 +174,7 @@ impl Rules {
         self.paths
     }
 
-    /// Hosts on the deny list and tuples in the table.
+    /// The numbers of hosts on the deny list and of tuples in the verdict cache.
     pub const fn fast_path_used(&self) -> (usize, usize) {
         (self.denied_hosts.used(), self.verdicts.used())
     }
@@ -184,7 +183,7 @@ impl Rules {
         self.seed.address(host.source).word(host.direction as u64)
     }
 
-    /// The rules from `changed` on are new or have moved.
+    /// Rebuilds the lookup structures for the rules from index `changed` on.
     fn rebuild(&mut self, changed: usize) {
         self.version += 1;
         self.verdicts.clear();
@@ -217,7 +216,7 @@ impl Rules {
         }
     }
 
-    /// Could a rule before `place` match a packet from there?
+    /// Whether a rule before `index` could match a packet from `source`.
     fn has_earlier(&self, index: usize, direction: Direction, source: IpAddr) -> bool {
         self.entries[..index].iter().any(|entry| {
             let rule = &entry.rule;

@@ -1,9 +1,8 @@
 //! Finds the first rule that matches a packet without trying all of them.
 //!
-//! Each condition has a list that gives, for any value, the rules that may match it: a set
-//! of 256 bits. The sets of a packet's values are intersected, and the rules that are left
-//! are tried in order. Ranges are found by bisection, so the time grows with the logarithm
-//! of the number of rules.
+//! For each field, a table maps a value to the 256-bit set of rules that may match it. The sets for a packet's values
+//! are intersected, and the remaining rules are tried in order. Ranges use binary search, so the time is logarithmic in
+//! the number of rules.
 //!
 //! Invariant: a set holds at least the rules that match the value; it may hold more.
 
@@ -13,15 +12,15 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_socket::packet::Direction;
 
-/// Rules of one search. Its memory grows with their square, so a long list has several.
+/// Rules per `RuleIndex`. Its memory grows quadratically, so a long list is split into blocks.
 pub const BLOCK_RULES: usize = 256;
-/// Interfaces are told apart by their number's lowest bits.
+/// Interfaces are distinguished by the low bits of their index.
 const INTERFACES: usize = 16;
-/// So are tenants.
+/// Tenants are distinguished by the low bits of their index.
 const TENANTS: usize = 8;
 const PROTOCOLS: usize = 256;
 
-/// Rules by their place, a bit each.
+/// A bit set of rule indexes.
 #[derive(Clone, Copy)]
 struct RuleSet([u64; BLOCK_RULES / 64]);
 
@@ -29,7 +28,7 @@ pub struct RuleIndex {
     directions: [RuleSet; 2],
     tenants: [RuleSet; TENANTS],
     interfaces: [RuleSet; INTERFACES],
-    /// `PROTOCOLS` of them.
+    /// Indexed by protocol number.
     protocols: Vec<RuleSet>,
     sources: Ranges<u128>,
     destinations: Ranges<u128>,
@@ -37,9 +36,9 @@ pub struct RuleIndex {
     destination_ports: Ranges<u16>,
 }
 
-/// For each run of values between two bounds of rules, the rules that may match them.
+/// The candidate rules for each interval between rule boundaries.
 struct Ranges<T> {
-    /// The first value of each run, ascending; the first of all is the least value.
+    /// The start of each interval, ascending from the minimum value.
     starts: Vec<T>,
     sets: Vec<RuleSet>,
 }
@@ -58,7 +57,7 @@ impl RuleIndex {
         }
     }
 
-    /// Learns the rules anew; takes no memory.
+    /// Rebuilds the index without allocating.
     pub fn rebuild<'a>(&mut self, rules: impl Iterator<Item = &'a Rule> + Clone) {
         let index = |direction| direction as usize;
         let directions = rules.clone().map(|rule| rule.direction.map(index));
@@ -86,7 +85,7 @@ impl RuleIndex {
             .rebuild(rules.map(|rule| ports_of(rule.destination.ports)));
     }
 
-    /// Places of the rules that may match the packet, ascending; all others do not.
+    /// Indexes of the rules that may match the packet, ascending; no other rule does.
     pub fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
         let mut set = match tuple.direction {
             Direction::In => self.directions[Direction::In as usize],
@@ -95,7 +94,7 @@ impl RuleIndex {
         set.intersect(&self.tenants[tuple.tenant.index() % TENANTS]);
         set.intersect(&self.interfaces[tuple.interface % INTERFACES]);
         set.intersect(&self.protocols[usize::from(tuple.protocol)]);
-        // Most packets without a matching rule are known by now.
+        // Most packets that match no rule have been eliminated by now.
         if !set.is_empty() {
             set.intersect(self.destination_ports.find(tuple.destination_port));
             set.intersect(self.source_ports.find(tuple.source_port));
@@ -124,7 +123,7 @@ fn bounds(prefix: &Prefix) -> (u128, u128) {
     (first, first | rest)
 }
 
-/// Sets by a small number; a rule without the condition is in all of them.
+/// Fills sets that are indexed by value; a rule without the condition is in all of them.
 fn fill(sets: &mut [RuleSet], values: impl Iterator<Item = Option<usize>>) {
     sets.fill(RuleSet::EMPTY);
     for (index, value) in values.enumerate() {
@@ -136,7 +135,7 @@ fn fill(sets: &mut [RuleSet], values: impl Iterator<Item = Option<usize>>) {
 }
 
 impl<T: Copy + Ord + Default + Successor> Ranges<T> {
-    /// Every rule has two bounds at most, and the least value is one more.
+    /// At most two boundaries per rule, plus the minimum value.
     const INTERVALS_MAX: usize = 2 * BLOCK_RULES + 1;
 
     fn new() -> Self {
@@ -171,13 +170,13 @@ impl<T: Copy + Ord + Default + Successor> Ranges<T> {
         &self.sets[self.interval_of(value)]
     }
 
-    /// The run in which the value lies: the last one that starts at it or below.
+    /// The interval that contains `value`.
     fn interval_of(&self, value: T) -> usize {
         self.starts.partition_point(|start| *start <= value) - 1
     }
 }
 
-/// The next number, where there is one.
+/// The next value, unless it overflows.
 trait Successor: Sized {
     fn successor(self) -> Option<Self>;
 }

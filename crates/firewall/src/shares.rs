@@ -1,12 +1,11 @@
-//! Who holds how many flows, and who gives way in a full table.
+//! Flow counts per owner, for fair eviction from a full table.
 //!
-//! A flow counts for who began it: a remote address, or a tenant of this machine. Of the
-//! remote addresses the one with the most flows gives way first. Flows that this machine
-//! began are safe from strangers, because nobody outside can make more of them.
+//! A flow is charged to its initiator: a remote address or a local tenant. The remote address with the most flows is
+//! evicted from first. Outbound flows are protected, because remote hosts cannot create more of them.
 //!
-//! Limits: one holder a flow. Every call takes the same few steps.
-//! Invariant: a remote address is in the rank of the number of its flows, and the flows
-//! of a holder are in the order of their last packets.
+//! Limits: one owner per flow. Every call takes constant time.
+//! Invariant: the rank of a remote address equals its number of flows, and each owner's flows are ordered by last
+//! packet.
 
 use crate::chains::{Buckets, Links, NONE, Queue};
 use crate::tuple::SeededHash;
@@ -27,15 +26,14 @@ pub struct Shares {
     owners: Vec<Slot>,
     buckets: Buckets,
     seed: SeededHash,
-    /// `ranks[n]` has the remote addresses with n flows, the longest silent first;
-    /// `ranks[0]` has the slots that are free.
+    /// `ranks[n]` holds the remote addresses with n flows in LRU order; `ranks[0]` holds the free slots.
     ranks: Vec<Queue>,
     order: Links,
     /// No rank above this one is in use.
     highest: usize,
-    /// Of each flow, the slot of its holder.
+    /// The owner slot of each flow.
     owner_of: Vec<u16>,
-    /// The order within the flows of one holder.
+    /// Links for each owner's queue of flows.
     flows: Links,
 }
 
@@ -68,7 +66,7 @@ impl Shares {
         shares
     }
 
-    /// A flow has begun.
+    /// Charges a new flow to `owner`.
     pub fn add(&mut self, flow: u16, owner: FlowOwner) {
         let slot = match owner {
             FlowOwner::Tenant(tenant) => tenant.index() as u16,
@@ -78,13 +76,12 @@ impl Shares {
         self.rank(slot, |links, flows| links.push(flows, flow));
     }
 
-    /// A flow had a packet.
+    /// Marks a flow as recently used.
     pub fn touch(&mut self, flow: u16) {
         let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.move_to_back(flows, flow));
     }
 
-    /// A flow is over.
     pub fn remove(&mut self, flow: u16) {
         let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.remove(flows, flow));
@@ -94,21 +91,21 @@ impl Shares {
         }
     }
 
-    /// The longest silent flow of the remote address that has most, if there is any.
+    /// The least recently used flow of the remote address with the most flows.
     pub fn heaviest(&self) -> Option<u16> {
         let heaviest = self.ranks[self.highest].head;
         let flows = self.owners.get(usize::from(heaviest))?.flows;
         (flows.head != NONE).then_some(flows.head)
     }
 
-    /// The longest silent flow that a tenant began, and how many it has.
+    /// The least recently used flow that a tenant started, and its number of flows.
     pub fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
         let flows = self.owners[tenant.index()].flows;
         let oldest = (flows.head != NONE).then_some(flows.head);
         (oldest, usize::from(flows.length))
     }
 
-    /// Remote addresses with the number of their flows, the most first.
+    /// Remote addresses and their flow counts, in descending order.
     pub fn iter(&self) -> impl Iterator<Item = (IpAddr, usize)> {
         let ranks = (1..=self.highest).rev();
         ranks.flat_map(move |rank| {
@@ -117,7 +114,7 @@ impl Shares {
         })
     }
 
-    /// Changes the flows of a holder and moves it to the end of the rank that it has then.
+    /// Modifies an owner's flows and moves the owner to the back of its new rank.
     fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut Queue)) {
         let flows = &mut self.owners[usize::from(slot)].flows;
         let before = usize::from(flows.length);
@@ -134,7 +131,7 @@ impl Shares {
         self.order.push(&mut self.ranks[after], slot);
         self.highest = self.highest.max(after);
         if self.ranks[self.highest].length == 0 {
-            // The last one there has moved to the rank below.
+            // The last owner in the top rank moved down by one.
             self.highest = after;
         }
     }
@@ -177,7 +174,7 @@ mod tests {
     #[test]
     fn eviction_order_agrees_with_a_reference_model() {
         let mut shares = Shares::new(usize::from(FLOWS), SeededHash::new(1));
-        // Flows with their holders, the longest silent first.
+        // Flows and their owners in LRU order.
         let mut list: Vec<(u16, u64)> = Vec::new();
         let mut prng = Prng::new(2);
         for _ in 0..100_000 {
@@ -194,7 +191,7 @@ mod tests {
                     }
                 }
                 None => {
-                    // Some come often.
+                    // Skew the choice towards a few owners.
                     let limit = 1 + prng.below(12);
                     let number = prng.below(limit);
                     shares.add(flow, owner(number));

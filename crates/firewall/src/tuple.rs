@@ -1,4 +1,4 @@
-//! All of a packet that rules look at: what a verdict may be remembered by.
+//! The packet fields that rules match on; the key of the verdict cache.
 
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
@@ -32,7 +32,7 @@ impl Tuple {
     }
 }
 
-/// Any address as 128 bits; families are told apart elsewhere.
+/// An address as 128 bits; the family is checked elsewhere.
 pub const fn bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits() as u128,
@@ -40,7 +40,7 @@ pub const fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// Mixes numbers into a hash; the seed keeps strangers from choosing collisions.
+/// An incremental hash; the seed stops attackers from choosing collisions.
 #[derive(Clone, Copy)]
 pub struct SeededHash(u64);
 
@@ -73,7 +73,7 @@ impl SeededHash {
             .word(ports | rest)
     }
 
-    /// A place in a table of `size`.
+    /// An index into a table of `size` buckets.
     #[inline]
     pub const fn bucket(self, size: usize) -> usize {
         (self.0 % size as u64) as usize
@@ -92,7 +92,7 @@ mod tests {
         for port in 0..BUCKETS as u64 * 8 {
             counts[address.word(port << 16 | 80).bucket(BUCKETS)] += 1;
         }
-        // Thrown at random, the fullest place would have about 22.
+        // With a random hash, the fullest bucket would hold about 22.
         assert!(counts.iter().all(|count| *count < 32), "{counts:?}");
     }
 }

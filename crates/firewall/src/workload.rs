@@ -1,8 +1,7 @@
-//! A workload for measuring: packets of a busy node, and a long list of rules.
+//! A benchmark workload: the packets of a busy node and a long rule list.
 //!
-//! Ten of twelve packets belong to 64 connections, which open anew after 12 packets each way.
-//! One comes from a denied host that tries port after port, and one from a stranger who
-//! comes once. All rules deny: the first one that host, each of the others a port.
+//! Ten in twelve packets belong to 64 connections, which reopen after 12 packets each way. One is from a denied port
+//! scanner, and one from a host seen only once. All rules deny: the first one the scanner, each of the others a port.
 
 use crate::flow::{ACK, SYN};
 use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
@@ -10,7 +9,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-/// Adding more would take longer than a command may.
+/// Adding more would exceed the time budget of a command.
 pub const RULES: usize = 256;
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
@@ -20,7 +19,7 @@ const DENIED_PORTS: u16 = 1_000;
 const CONNECTIONS: u32 = 64;
 const PACKETS_EACH_WAY: u32 = 12;
 
-/// A firewall as it is after a boot, with `RULES` rules.
+/// A fresh firewall with `RULES` rules.
 pub fn firewall(seed: u64) -> Firewall {
     let mut firewall = Firewall::new(seed, 0);
     let mut scanner = Rule::any(Verdict::Deny);
@@ -59,7 +58,7 @@ pub fn packet(number: u32) -> PacketFacts {
     }
 }
 
-/// A packet that only the last rule matches, from a host that has not come before.
+/// A packet from a new host that only the last rule matches.
 pub fn last_rule_packet(number: u32) -> PacketFacts {
     let port = DENIED_PORTS + RULES as u16 - 2;
     incoming(unknown_host(number), 9, port, SYN)
@@ -86,7 +85,7 @@ fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
     }
 }
 
-/// What goes the other way.
+/// The outbound counterpart of `packet`.
 fn reversed(packet: PacketFacts, tcp_flags: u8) -> PacketFacts {
     PacketFacts {
         direction: Direction::Out,

@@ -1,8 +1,8 @@
-//! Tells clients that came over TLS where HTTP/3 is (RFC 7838).
+//! Advertises HTTP/3 to TLS clients (RFC 7838).
 
 use rayos_base::fixed::Text;
 
-/// The port as the client knows it; a forwarded one is not ours.
+/// The port as the client sees it, which differs from ours under port forwarding.
 #[derive(Clone, Copy)]
 pub struct AltSvc(u16);
 

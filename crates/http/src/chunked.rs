@@ -6,9 +6,9 @@ use crate::head::is_token;
 use rayos_base::limits::HTTP_HEADER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-/// Extensions of one chunk and all trailers may have so many bytes; they mean nothing here.
+/// Size limit of one chunk's extensions, and of all trailers. Both are ignored.
 const IGNORED_BYTES_MAX: usize = 1024;
-/// More digits are no size of anything that fits a machine.
+/// More digits would give an implausibly large size.
 const SIZE_DIGITS_MAX: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -16,12 +16,12 @@ enum ChunkState {
     Size {
         digits: usize,
     },
-    /// Behind the size, until the end of its line.
+    /// After the size, up to the end of the line.
     Extension,
     Data,
-    /// The end of the line behind the data.
+    /// The CRLF after the data.
     DataEnd,
-    /// At the start of a line behind the last chunk.
+    /// At the start of a line after the last chunk.
     TrailerStart,
     Trailer,
     Done,
@@ -35,11 +35,11 @@ enum ChunkState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadChunk;
 
-/// Where in a body in chunks the next byte stands.
+/// Incremental decoder of a chunked body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChunkedDecoder {
     state: ChunkState,
-    /// Of the chunk: its size, and then what is missing of it.
+    /// Remaining bytes of the current chunk.
     left: u64,
     ignored: usize,
     ignored_max: usize,
@@ -63,7 +63,7 @@ impl ChunkedDecoder {
         }
     }
 
-    /// For a body that is passed on: gRPC reports its errors in trailers.
+    /// For a proxied body: gRPC reports its errors in trailers.
     pub const fn with_long_trailers() -> Self {
         Self {
             ignored_max: HTTP_HEADER_BYTES_MAX,
@@ -86,8 +86,8 @@ impl ChunkedDecoder {
         self.state == ChunkState::Done
     }
 
-    /// Reads marks up to the next data. Says how many bytes those marks had, and how many
-    /// of the bytes behind them are data of the body; both 0 when more is needed or it ended.
+    /// Parses up to the next data. Returns the number of framing bytes and of the data bytes after them; both are 0 if
+    /// more input is needed or the body has ended.
     pub fn next(&mut self, input: &[u8]) -> Result<(usize, usize), BadChunk> {
         let mut framing_bytes = 0;
         while self.state != ChunkState::Data && self.state != ChunkState::Done {
@@ -106,7 +106,7 @@ impl ChunkedDecoder {
         if self.left == 0 {
             self.state = ChunkState::DataEnd;
         }
-        // Not more than the input has.
+        // Bounded by the input's length.
         Ok((framing_bytes, data as usize))
     }
 

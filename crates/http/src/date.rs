@@ -1,4 +1,4 @@
-//! The `Date` line of answers, made once a second.
+//! The `Date` response header, formatted once per second.
 
 use core::fmt;
 use rayos_base::fixed::Text;
@@ -8,7 +8,7 @@ use rayos_base::wall_time::WallTime;
 
 #[derive(Default)]
 pub struct DateLine {
-    /// Of the line, if the kernel knew the time.
+    /// The second that `line` shows; `None` if the time is unknown.
     secs: Option<u64>,
     line: Text<40>,
 }

@@ -1,8 +1,8 @@
-//! Undoes escapes such as `%20` in a path (RFC 3986, 2.1).
+//! Percent-decodes a path (RFC 3986, 2.1).
 
 use alloc::vec::Vec;
 
-/// A `%` without two digits stands for itself.
+/// A `%` without two hex digits is left unchanged.
 pub fn unescape(path: &str) -> Vec<u8> {
     let (mut rest, mut bytes) = (path.as_bytes(), Vec::new());
     while let [first, more @ ..] = rest {

@@ -1,7 +1,7 @@
-//! Parses the request line and the headers; errors live here.
+//! Parses the request line and the headers.
 //!
-//! What two servers could understand differently is refused (RFC 9112, 11.2): a body
-//! announced twice, a name with a blank behind it, two hosts.
+//! Ambiguous requests are rejected to prevent smuggling (RFC 9112, 11.2): two body lengths, white space after a header
+//! name, two hosts.
 
 use crate::request::{Framing, Method, RequestHead};
 use crate::status::StatusCode;
@@ -12,7 +12,7 @@ use rayos_base::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };
 
-/// Why a request is not answered but refused, and what its sender can do.
+/// Status and message with which a request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpError {
     pub status: StatusCode,
@@ -48,9 +48,9 @@ const OTHER_VERSION: HttpError = http_error(
     "only HTTP/1.x is supported",
 );
 
-/// Where the head ends in bytes that begin with one; looks at those from `looked_at` on.
+/// Finds the end of the head at the start of `bytes`, resuming the search at `scanned`.
 ///
-/// Ends of lines may lack their carriage return (RFC 9112, 2.2).
+/// A bare LF is accepted as a line ending (RFC 9112, 2.2).
 pub fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, HttpError> {
     if bytes
         .first()
@@ -58,7 +58,7 @@ pub fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, HttpError
     {
         return Err(malformed("this is not an HTTP request"));
     }
-    // The end may have begun in what was looked at before.
+    // The terminator may begin in the bytes already scanned.
     let mut at = scanned.saturating_sub(2);
     while let Some(offset) = bytes[at..].iter().position(|byte| *byte == b'\n') {
         let next = at + offset + 1;
@@ -82,10 +82,10 @@ fn check_length(length: usize, bytes: &[u8]) -> Result<usize, HttpError> {
     }
 }
 
-/// Reads a head that `find_end` has found whole.
+/// Parses a complete head, as delimited by `find_end`.
 pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let head = parse_head(bytes)?;
-    // The service says how long a file may be.
+    // The service limits the size of uploads.
     let is_upload = head.method == Method::Put;
     match head.framing {
         Framing::Length(length) if length > HTTP_BODY_BYTES_MAX && !is_upload => Err(BODY_TOO_LONG),
@@ -93,7 +93,7 @@ pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     }
 }
 
-/// The same, whatever the length of the body.
+/// Like `parse`, but without a limit on the body length.
 pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let mut header_slots = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
@@ -188,7 +188,7 @@ fn from_httparse(error: httparse::Error) -> HttpError {
     }
 }
 
-/// What is asked for, taken apart.
+/// A parsed request target.
 struct Target<'a> {
     path: &'a str,
     query: Option<&'a str>,
@@ -204,7 +204,7 @@ impl<'a> Target<'a> {
                 authority: None,
             });
         }
-        // As a proxy is asked; every server must take it (RFC 9112, 3.2.2).
+        // Absolute form, which every server must accept (RFC 9112, 3.2.2).
         let scheme = (!text.starts_with('/')).then(|| text.split_once("://"));
         let (authority, rest) = match scheme.flatten() {
             Some((scheme, rest)) if is_http_scheme(scheme) => {
@@ -231,7 +231,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The header lines that matter here.
+/// The header fields that the server uses.
 #[derive(Default)]
 struct Fields<'a> {
     host: Option<&'a str>,
@@ -243,7 +243,7 @@ struct Fields<'a> {
     if_none_match: Option<&'a [u8]>,
     trace: Option<&'a [u8]>,
     trace_state: Option<&'a [u8]>,
-    /// Then nobody knows which one is meant.
+    /// A duplicate `traceparent` is ambiguous, so both are ignored.
     has_two_traces: bool,
     websocket: WebSocketHandshake<'a>,
     expects_continue: bool,
@@ -254,7 +254,7 @@ struct Fields<'a> {
 impl<'a> Fields<'a> {
     fn add(&mut self, header: &Header<'a>) -> Result<(), HttpError> {
         let (name, value) = (header.name, header.value.trim_ascii());
-        // A look at the length first spares most of the comparisons.
+        // Matching on the length first avoids most comparisons.
         let is = |other: &str| name.eq_ignore_ascii_case(other);
         match name.len() {
             4 if is("host") => self.set_host(value),
@@ -337,7 +337,7 @@ impl<'a> Fields<'a> {
             .ok()
             .filter(|text| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
             .ok_or(malformed("Content-Length is not a number"))?;
-        // A number too large for the machine is too long as well.
+        // A length that overflows counts as too long.
         self.length = Some(digits.parse().unwrap_or(usize::MAX));
         Ok(())
     }
@@ -389,7 +389,7 @@ fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Ht
     }
 }
 
-/// A name or an address, with a port perhaps; an empty one is allowed (RFC 9112, 3.2).
+/// Whether `text` is a name or address with an optional port; it may be empty (RFC 9112, 3.2).
 fn is_authority(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))

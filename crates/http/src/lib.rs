@@ -1,7 +1,7 @@
 //! HTTP/1.1: a server and a client over byte streams (RFC 9110, RFC 9112).
 //!
-//! Both are machines: they are stepped with the time and with `Streams`, never wait, and
-//! take from a stream only what they have room for, so that TCP slows the other side down.
+//! Both are non-blocking state machines, driven by the time and by `Streams`. They read only what they can buffer, so
+//! TCP applies backpressure to the peer.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

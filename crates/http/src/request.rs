@@ -56,42 +56,42 @@ pub enum Framing {
     Chunked,
 }
 
-/// The head of a request; the texts are the received bytes themselves.
+/// The head of a request, borrowing from the received bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestHead<'a> {
     pub method: Method,
     /// Begins with a slash and is still percent-encoded; `*` for the server as a whole.
     pub path: &'a str,
     pub query: Option<&'a str>,
-    /// The name and port that the client thinks it speaks to; every HTTP/1.1 request has it.
+    /// The host and port that the client addressed; required in HTTP/1.1.
     pub host: Option<&'a str>,
     /// Media types that the client understands.
     pub accept: Option<&'a [u8]>,
     pub authorization: Option<&'a [u8]>,
-    /// The site whose page made a browser send this.
+    /// The origin of the page that made a browser send the request.
     pub origin: Option<&'a [u8]>,
     pub if_none_match: Option<&'a [u8]>,
-    /// `traceparent`: the trace that the client works on.
+    /// The `traceparent` header.
     pub trace: Option<&'a [u8]>,
-    /// `tracestate`: what others have to know of it.
+    /// The `tracestate` header.
     pub trace_state: Option<&'a [u8]>,
     pub websocket: WebSocketHandshake<'a>,
     pub framing: Framing,
     pub expects_continue: bool,
     pub keeps_alive: bool,
-    /// HTTP/1.0 knows no chunks.
+    /// HTTP/1.0 has no chunked encoding.
     pub is_version_1_1: bool,
 }
 
-/// A whole request, for a service to answer.
+/// A complete request, as passed to a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpRequest<'a> {
     pub peer: IpAddr,
-    /// Which of our ports it came to.
+    /// The local port.
     pub port: u16,
     pub head: &'a RequestHead<'a>,
-    /// Without the marks of chunks.
+    /// With chunk framing removed.
     pub body: &'a [u8],
-    /// Of which trace the work on it is a part.
+    /// Parent trace context for work on this request.
     pub cause: Option<TraceContext>,
 }

@@ -7,12 +7,12 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::HTTP_ANSWER_HEADER_MAX;
 use rayos_base::span::TraceContext;
 
-/// Pieces of memory that always lives, sent one after the other.
+/// Static slices that are sent in order.
 pub type StaticBody = [&'static [u8]; 3];
 
 pub const JSON: &str = "application/json";
 
-/// Header lines of answers that say something about this moment.
+/// Header lines for responses that must not be cached.
 pub const NO_STORE_HEADERS: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,16 +20,16 @@ pub struct HttpResponse {
     pub status: StatusCode,
     /// Empty when there is no body.
     pub content_type: &'static str,
-    /// More header lines, each with its end.
+    /// Extra header lines, each ending in CRLF.
     pub headers: &'static str,
-    /// Names this content among all that the path ever had, in quotes; empty for none.
+    /// Includes the quotes; empty for none.
     pub etag: &'static str,
     pub retry_after_secs: Option<u64>,
     pub body: StaticBody,
 }
 
 impl HttpResponse {
-    /// A failure, said in the form in which commands say theirs.
+    /// An error response in the JSON format of failed commands.
     pub const fn error(status: StatusCode, message: &'static str) -> Self {
         Self {
             status,
@@ -54,36 +54,35 @@ impl HttpResponse {
     }
 }
 
-/// How the receiver finds the end of the answer's body.
+/// How the body of a response is delimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ResponseFraming {
-    /// No body by the rules of the status.
+    /// The status forbids a body.
     NoBody,
     Length(usize),
     Chunked,
-    /// For clients that know no chunks.
+    /// By closing the connection, for clients without chunked encoding.
     Close,
 }
 
-/// What the header of an answer says.
+/// The fields of a response header.
 pub struct ResponseHeader<'a> {
     pub status: StatusCode,
     pub content_type: &'static str,
     pub headers: &'static str,
     pub etag: &'static str,
     pub retry_after_secs: Option<u64>,
-    /// The whole line, or nothing.
+    /// The complete `Date` line, or empty.
     pub date: &'a str,
     pub framing: ResponseFraming,
-    /// For a client that has named its trace: the part of it that the answer is.
+    /// This request's span, if the client sent a trace context.
     pub trace: Option<TraceContext>,
-    /// What is said about the connection's future.
     pub connection: ConnectionLine,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionLine {
-    /// HTTP/1.1 keeps connections unless told otherwise.
+    /// HTTP/1.1 connections are persistent by default.
     Omitted,
     KeepAlive,
     Close,

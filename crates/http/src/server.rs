@@ -1,10 +1,9 @@
-//! The HTTP server: gives places to requests and steps them in turn.
+//! The HTTP server: assigns slots to connections and polls them.
 //!
-//! Limits: `HTTP_CONNECTIONS_MAX` places. A connection has one only from the first byte of
-//! a request to the last byte of its answer. When all are taken, one of the client with
-//! most places makes room for a new client, or one that is slow or incomplete; else the new client is
-//! told to come back. A busy server looks at stalled clients only once a round, so that they
-//! do not slow the others down.
+//! Limits: `HTTP_CONNECTIONS_MAX` slots. A connection holds one only from the first byte of a request to the last byte
+//! of its response. When all are taken, a new client evicts a connection of the client with the most slots, or a slow
+//! or incomplete one; otherwise it gets a 503. A busy server polls stalled clients only once per round, so that they do
+//! not slow the others down.
 
 use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
 use crate::date::DateLine;
@@ -24,24 +23,25 @@ use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::{StreamId, Streams};
 
-/// New connections of one step, so that the old ones are heard as well.
+/// Bounded so that existing connections are not starved.
 const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
-/// How often slow readers are looked at while a request waits for somebody to answer it.
+/// How often to check for slow readers while a request waits for a worker.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A stalled client that goes on is heard within this time.
+/// A stalled client that resumes is noticed within this time.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Steps so soon after a round belong to it. Else the second step of each tick would ask for another round.
+/// Steps this soon after the start of a round belong to it. Otherwise the second step of each tick would schedule
+/// another round.
 const ROUND_DURATION: Duration = Duration::from_millis(1);
 
 pub struct HttpServer {
-    /// For the answers' `Date`.
+    /// Source of the `Date` header.
     pub clock: WallClock,
     date: DateLine,
     ports: &'static [u16],
-    /// Those that are in use; the others keep their memory for the next.
+    /// Connections in use; unused ones stay allocated in `spare`.
     connections: Vec<Box<Connection>>,
     spare: Vec<Box<Connection>>,
-    /// The first so many of `connections` are left out until the next round.
+    /// Number of leading `connections` that are skipped until the next round.
     deferred: usize,
     last_round: Instant,
     high_water: usize,
@@ -51,7 +51,7 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Takes all the memory that it will ever use.
+    /// Allocates all memory up front.
     pub fn new(ports: &'static [u16]) -> Self {
         let mut spare = Vec::with_capacity(HTTP_CONNECTIONS_MAX);
         spare.resize_with(HTTP_CONNECTIONS_MAX, Connection::spare);
@@ -70,7 +70,7 @@ impl HttpServer {
         }
     }
 
-    /// Goes on with every connection as far as it goes without waiting.
+    /// Advances every connection as far as possible without blocking.
     pub fn step(
         &mut self,
         now: Instant,
@@ -89,10 +89,10 @@ impl HttpServer {
             }
             self.step_one(index, now, streams, service, spans);
         }
-        // Another one is the first each time.
+        // Rotate for fairness.
         let active = self.deferred..self.connections.len();
         self.connections[active.clone()].rotate_left(active.len().min(1));
-        // From the last to the first, for one that is over is replaced by the last.
+        // In reverse, because finished connections are removed with `swap_remove`.
         for index in active.rev() {
             self.step_one(index, now, streams, service, spans);
         }
@@ -140,7 +140,7 @@ impl HttpServer {
         self.spare.push(self.connections.swap_remove(index));
     }
 
-    /// `now` when there is more to do at once.
+    /// Returns `now` if more work is ready.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.has_more {
             return Some(now);
@@ -173,7 +173,7 @@ impl HttpServer {
         )
     }
 
-    /// Gives places to requests that have begun. Are there more?
+    /// Assigns slots to incoming requests. Returns whether more may be pending.
     fn accept(
         &mut self,
         now: Instant,
@@ -182,7 +182,7 @@ impl HttpServer {
         spans: &mut SpanRecorder,
     ) -> bool {
         for attempt in 0..ACCEPTS_PER_STEP {
-            // Each port is the first in its turn, so that none keeps the others waiting.
+            // Round-robin over the ports, so that none starves the others.
             let (before, after) = self.ports.split_at(attempt % self.ports.len());
             let mut ports = after.iter().chain(before);
             let accepted = ports.find_map(|port| Some((streams.accept(*port)?, *port)));
@@ -213,9 +213,9 @@ impl HttpServer {
         true
     }
 
-    /// Who gives way to a new client: the stalest connection of the greediest client, or else
-    /// the stalest that is slow or incomplete. The few that have a job have passed the service's
-    /// access check, which the new client has not, so they stay.
+    /// Picks a connection to evict for a new client: the stalest of the greediest client, or else the stalest that is
+    /// slow or incomplete. Connections with a job are exempt: unlike the new client, they have passed the service's
+    /// access check.
     fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.has_job());
         let greedy = greediest(clients.map(|it| it.client()), incoming);
@@ -233,8 +233,7 @@ impl HttpServer {
         stalest.map(|(index, _)| index)
     }
 
-    /// Of the requests that wait for somebody to answer them: the oldest one of the client
-    /// with fewest places.
+    /// Picks the next request to get a worker: the oldest one of the client with the fewest slots.
     fn next_waiting(&self) -> Option<usize> {
         let active = self.connections.iter().enumerate().skip(self.deferred);
         let waiting = active.filter(|(_, connection)| connection.is_waiting());
@@ -246,8 +245,8 @@ impl HttpServer {
         first.map(|(index, _)| index)
     }
 
-    /// All workers are busy. One whose client does not take its answer is freed for the
-    /// request at `waiting`.
+    /// Frees a worker whose client is not reading its response, for the request at index `waiting`. Called when all
+    /// workers are busy.
     fn interrupt_slow_reader(
         &mut self,
         now: Instant,
@@ -302,7 +301,7 @@ impl HttpServer {
         self.spare.push(connection);
     }
 
-    /// Says that all places are taken, as far as that fits at once.
+    /// Sends a best-effort 503 and closes the stream.
     fn reject_busy(&mut self, stream: StreamId, streams: &mut dyn Streams) {
         self.counters.connections_refused += 1;
         let response = HttpResponse::error(

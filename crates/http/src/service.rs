@@ -6,24 +6,24 @@ use crate::status::StatusCode;
 use rayos_base::time::Instant;
 use rayos_socket::stream::StreamId;
 
-/// Work that a service does for one request, by a name that the service chose.
+/// Identifies a service's work on one request; chosen by the service.
 pub type HttpJobId = usize;
 
-/// What a service says to a request.
+/// How a service handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HttpAction {
     Response(HttpResponse),
-    /// The answer comes piece by piece; see `Service::answer`.
+    /// A job produces the response incrementally; see `HttpService::output`.
     Job(HttpJobId),
-    /// It has no end and this content type; see `Service::open`.
+    /// An endless response with this content type; see `HttpService::open`.
     Stream(HttpJobId, &'static str),
-    /// The service takes over the stream and writes the response itself; see `Service::open`.
+    /// The service takes over the stream and writes the response itself; see `HttpService::open`.
     Upgrade(HttpJobId),
-    /// There is no room now; the request is offered again.
+    /// The service is at capacity; the request is retried.
     Wait,
 }
 
-/// What the header of a job's answer says.
+/// Status and headers of a job's response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobResponseHead {
     pub status: StatusCode,
@@ -31,33 +31,33 @@ pub struct JobResponseHead {
     pub headers: &'static str,
 }
 
-/// How far a job's answer has come.
+/// The output that a job has produced so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobResponse<'a> {
-    /// `None` until the service knows.
+    /// `None` until the status is known.
     pub head: Option<JobResponseHead>,
     /// The oldest bytes that were not consumed yet.
     pub bytes: &'a [u8],
-    /// Nothing comes behind `bytes`.
+    /// No more output follows `bytes`.
     pub is_complete: bool,
 }
 
 pub trait HttpService {
     fn request(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction;
 
-    /// Would a request that was told to wait find room now?
+    /// Whether a waiting request would be accepted now.
     fn has_capacity(&self) -> bool;
 
     fn output(&self, job: HttpJobId) -> JobResponse<'_>;
 
     fn consume(&mut self, job: HttpJobId, count: usize);
 
-    /// The next bytes of a file that comes with the request that the job answers.
+    /// Passes the next bytes of an upload to the job.
     fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]);
 
-    /// The head of a `Reply::Stream` is out: the stream is the service's now.
+    /// Takes over the stream once the head of an `HttpAction::Stream` is sent.
     fn open(&mut self, now: Instant, job: HttpJobId, stream: StreamId);
 
-    /// Nobody waits for the job any more, finished or not.
+    /// Releases the job, whether or not it has finished.
     fn release(&mut self, now: Instant, job: HttpJobId);
 }

@@ -33,17 +33,17 @@ impl StatusCode {
         self.0
     }
 
-    /// 2 for success, 4 for the client's mistake, 5 for ours.
+    /// The first digit: 2 for success, 4 for a client error, 5 for a server error.
     pub const fn class(self) -> usize {
         (self.0 / 100) as usize
     }
 
-    /// Never has a body, and so no length of one either.
+    /// Whether the status forbids a body, and hence a length.
     pub const fn is_bodiless(self) -> bool {
         matches!(self.0, 204 | 304)
     }
 
-    /// The first line of an answer, with its end.
+    /// The status line, including CRLF.
     pub const fn line(self) -> &'static str {
         match self.0 {
             101 => "HTTP/1.1 101 Switching Protocols\r\n",

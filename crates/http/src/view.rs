@@ -13,12 +13,12 @@ use rayos_base::time::{Duration, Instant};
 pub struct RequestRecord {
     pub at: Instant,
     pub peer: IpAddr,
-    /// `None` when it was not understood.
+    /// `None` if the request was malformed.
     pub method: Option<Method>,
     /// Without the query and the arguments of a command.
     pub path: Text<HTTP_PATH_SHOWN>,
     pub status: StatusCode,
-    /// From the request's last byte to the answer's last byte.
+    /// Time from the request's last byte to the response's last byte.
     pub latency: Duration,
     pub sent_bytes: u64,
 }
@@ -85,13 +85,12 @@ counters! {
     }
 }
 
-/// The service beside its server.
+/// Snapshot of the API service and its server.
 #[derive(Clone, Debug, Default)]
 pub struct ApiView {
     pub server: HttpServerView,
     pub counters: ApiCounters,
     pub workers_busy: usize,
-    /// Was a token set?
     pub has_token: bool,
 }
 

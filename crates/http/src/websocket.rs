@@ -11,7 +11,7 @@ pub const BINARY: u8 = 2;
 pub const CLOSE: u8 = 8;
 pub const PING: u8 = 9;
 pub const PONG: u8 = 10;
-/// Of a client's frame with less than 64 KiB.
+/// Maximum header size of a client frame below 64 KiB.
 pub const HEADER_BYTES_MAX: usize = 8;
 const FINAL: u8 = 0x80;
 const MASKED: u8 = 0x80;
@@ -78,7 +78,7 @@ pub struct WebSocketFrame {
 }
 
 impl WebSocketFrame {
-    /// A client's frame and its length on the wire; `None` until all of it has arrived.
+    /// Parses a client frame and returns it with its wire length; `None` while it is incomplete.
     pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Option<(Self, usize)>, CloseCode> {
         let [first, second, rest @ ..] = bytes else {
             return Ok(None);

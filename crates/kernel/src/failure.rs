@@ -1,4 +1,4 @@
-//! The panic report: prints what helps to find the bug, then ends the kernel.
+//! The panic handler: prints diagnostics, then halts or reboots.
 //!
 //! The report goes to the serial line (between CAN and EOT, for programs) and to the
 //! screen, and into memory where the next boot finds it. Nothing here allocates, waits for a
@@ -23,7 +23,7 @@ use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu};
 use rayos_platform::memory::address_space::is_mapped;
 use rayos_platform::memory::{self, crash_record, image};
 
-/// Tells a program on the serial line that a report starts.
+/// Marks the start of a report for programs on the serial line.
 const CANCEL: &[u8] = &[0x18];
 /// Ends the report.
 const END: &[u8] = &[0x04];
@@ -107,8 +107,8 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
     )
 }
 
-/// A non-maskable interrupt. If another core is writing a report, this one notes where it
-/// was and stops; otherwise the hardware reports a failure.
+/// Handles an NMI. If another core is writing a report, this core records its position and halts; otherwise the NMI
+/// signals a hardware failure.
 pub fn on_non_maskable(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {
@@ -130,7 +130,7 @@ pub fn on_non_maskable(frame: &TrapFrame) {
     }
 }
 
-/// The control loop hangs in a tick; called by the watchdog thread.
+/// Reports that the control loop hangs in a tick; called by the watchdog thread.
 pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     let reason = format_args!("the control loop hangs: one tick has been running for {ran}");
     let location = sched::locate(thread);

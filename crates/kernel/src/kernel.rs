@@ -1,8 +1,7 @@
-//! The kernel: one tick over everything, on a machine that is handed in.
+//! The kernel's control loop, which runs ticks on a given machine.
 //!
-//! Sense, decide, act, observe, sleep. It orders and routes; it has no rules of its own, and
-//! knows no subsystem by name. Bare metal implements `Machine` with drivers, the simulator
-//! with a seeded world.
+//! Sense, decide, act, observe, sleep. The loop only sequences and routes work: it has no policy, and knows no
+//! subsystem by name. `Machine` is implemented by drivers on bare metal, and by a seeded model in the simulator.
 
 use crate::config::ShellMode;
 use crate::registry::REGISTRY;
@@ -18,7 +17,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
 
-/// The phases of a tick with what each may take.
+/// The phases of a tick, with their time budgets.
 const PHASES: [(&str, Duration); 4] = [
     ("sense", Duration::from_millis(1)),
     ("decide", Duration::from_millis(1)),
@@ -31,16 +30,16 @@ pub struct Kernel {
     cx: ContextOwner,
     sessions: Vec<(ShellSession, Attachment)>,
     remotes: Vec<RemoteSession>,
-    /// The machine was switched off or restarted and came back from that.
+    /// Whether a power-off or reboot was performed and the call returned.
     is_stopped: bool,
 }
 
-/// What a session sits on.
+/// The console that a session is attached to.
 #[derive(Clone, Copy)]
 enum Attachment {
     /// A console of the machine.
     Machine(usize),
-    /// One that a subsystem brings: its place in the roster, and which of its consoles.
+    /// A subsystem's console: the registry index and the console index.
     Subsystem(usize, usize),
 }
 
@@ -63,7 +62,7 @@ impl Attachment {
         matches!(self, Self::Subsystem(slot, _) if !cx.is_awake(slot))
     }
 
-    /// Can its session wait for the next round?
+    /// Whether the session can wait until the next round.
     fn may_skip(self, session: &ShellSession, cx: &KernelContext) -> bool {
         let is_skipped = match self {
             Self::Machine(_) => !cx.ends_round(),
@@ -72,7 +71,7 @@ impl Attachment {
         is_skipped && session.is_idle()
     }
 
-    /// Whose commands are typed there.
+    /// The caller for commands entered on this console.
     fn caller(self, cx: &mut KernelContext) -> Caller {
         match self {
             Self::Machine(index) => Caller::new(Subject::console(index).unwrap_or(Subject::KERNEL)),
@@ -84,14 +83,14 @@ impl Attachment {
 }
 
 impl Kernel {
-    /// Takes all the memory that the loop needs.
+    /// Allocates all the memory that the loop needs.
     pub fn new(machine: impl Machine) -> Self {
         let config = &machine.boot().config;
         machine.log().set_levels(config.log_levels.clone());
         let shell = config.shell;
         let sessions = Attachment::all().map(|attachment| {
             let session = match attachment {
-                // A program may be at the other end of the serial line, but not before the screen.
+                // Only the serial line may be driven by a program; the other consoles are interactive.
                 Attachment::Machine(0) => ShellSession::new(shell),
                 Attachment::Machine(_) => ShellSession::new(ShellMode::Interactive),
                 Attachment::Subsystem(..) => ShellSession::for_requests(),
@@ -113,12 +112,11 @@ impl Kernel {
         }
     }
 
-    /// What the subsystems have around them.
     pub fn cx(&mut self) -> &mut KernelContext {
         &mut self.cx
     }
 
-    /// The machine, as the type that was handed in.
+    /// The machine, downcast to its concrete type.
     pub fn machine<M: Machine>(&self) -> &M {
         let machine: &dyn Any = &*self.cx.machine;
         machine
@@ -133,9 +131,8 @@ impl Kernel {
             .unwrap_or_else(|| wrong_machine::<M>())
     }
 
-    /// Does what there is to do now; answers when it wants to be called again though
-    /// nothing arrives. A console that has room again or has received something, too,
-    /// is a reason to call it.
+    /// Runs one tick and returns when the next one is due in the absence of input. Also call this when a console
+    /// receives input or has space for output again.
     pub fn tick(&mut self) -> Option<Instant> {
         if self.is_stopped {
             return None;
@@ -175,7 +172,7 @@ impl Kernel {
         sessions.chain(own).min()
     }
 
-    /// Returns the time at which the phase has ended.
+    /// Records the duration of a phase and returns its end time.
     fn record_phase(&mut self, index: usize, start: Instant) -> Instant {
         let now = self.cx.now();
         let used = now.since(start);
@@ -191,7 +188,7 @@ impl Kernel {
         now
     }
 
-    /// Rings to drivers, sectors to askers, frames to connections, keys to consoles.
+    /// Polls devices and delivers their input: disk completions, frames and keys.
     fn sense(&mut self) {
         let now = self.cx.now();
         self.cx.skip_pauses(now);
@@ -217,16 +214,16 @@ impl Kernel {
         }
     }
 
-    /// What has come and what time it is, to the subsystems.
+    /// Steps the awake subsystems, and performs a power action if it is due.
     fn decide(&mut self) {
         self.cx.each_awake(|it, cx| it.step(cx));
         self.is_stopped = self.cx.maybe_power();
     }
 
-    /// Lines to commands to reports.
+    /// Runs background tasks and shell commands.
     fn shell(&mut self) {
         self.cx.step_background();
-        // A line that comes in this tick runs in the next one.
+        // A line that arrives in this tick runs in the next one.
         if all_sessions(&self.sessions, &self.remotes).any(ShellSession::may_run) {
             self.snapshot_sessions();
         }
@@ -248,7 +245,7 @@ impl Kernel {
                 }
                 continue;
             };
-            // A request's line runs in the tick in which it has come.
+            // The line of a request runs in the tick in which it arrives.
             if let Attachment::Subsystem(..) = attachment {
                 session.receive(console);
             }
@@ -276,8 +273,7 @@ impl Kernel {
         }
     }
 
-    /// Answers to consoles, what is to happen once they are out, requests to disks, and
-    /// segments to ports.
+    /// Sends console output, runs the actions deferred until then, and submits disk requests and packets.
     fn act(&mut self) {
         let now = self.cx.now();
         for (session, attachment) in &mut self.sessions {

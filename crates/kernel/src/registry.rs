@@ -1,4 +1,4 @@
-//! The subsystems, in the order of their work; each may use those before it.
+//! All subsystems in execution order; each may use those before it.
 
 use crate::subsystem::SubsystemEntry;
 use crate::workloads::{compiler, containers, load, real_time, reclaim, schedule, vm};

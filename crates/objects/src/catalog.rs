@@ -11,7 +11,7 @@
 //! w/NODE/ID                data that a node is writing
 //! ```
 //!
-//! Invariant: an extent is allocated together with the record that names it, so what no record names is garbage.
+//! Invariant: an extent is allocated together with the record that references it, so unreferenced chunks are garbage.
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::CHUNK_BYTES;
@@ -35,14 +35,15 @@ const NEXT: &str = "next";
 /// The first byte of every record and message.
 const FORMAT: u8 = 1;
 
-/// An empty value is an absent field. Without writes, it only brings this node's catalog up to date.
+/// A compare-and-swap; an empty value means an absent field. Without writes, it only brings the local catalog up to
+/// date.
 #[derive(Clone, Default)]
 pub struct CatalogSwap {
     pub expected: Vec<(String, Vec<u8>)>,
     pub writes: Vec<(String, Vec<u8>)>,
 }
 
-/// A change that takes effect only if all that it has read is still the same.
+/// A transaction that commits only if the fields it has read are unchanged.
 pub struct CatalogEdit<'a> {
     pub catalog: &'a Catalog,
     swap: CatalogSwap,
@@ -53,7 +54,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
 }
 
-/// The value, and what follows it.
+/// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])> {
     let value = bytes
         .strip_prefix(&[FORMAT])
@@ -61,7 +62,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])
     value.ok_or(ObjectStoreError::OtherVersion)
 }
 
-/// A record, or its first fields.
+/// Decodes a record, or only its leading fields.
 pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> ObjectStoreResult<Option<T>> {
     catalog
         .get(field.as_bytes())
@@ -69,7 +70,7 @@ pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> ObjectStoreRe
         .transpose()
 }
 
-/// The records with a prefix, by the rest of their names, in no order.
+/// The records whose names start with `prefix`, with the prefix removed, in arbitrary order.
 pub fn with_prefix<'a>(
     catalog: &'a Catalog,
     prefix: &str,
@@ -82,7 +83,7 @@ pub fn with_prefix<'a>(
     })
 }
 
-/// The extents of each object, part and draft, and whether all replicas have confirmed them.
+/// The extents of each object, part and pending write, and whether all replicas are known to hold them.
 fn objects(catalog: &Catalog) -> impl Iterator<Item = ObjectStoreResult<(Vec<ChunkExtent>, bool)>> {
     catalog.iter().filter_map(|(field, value)| match field {
         [b'o' | b'p', b'/', ..] => {
@@ -93,7 +94,7 @@ fn objects(catalog: &Catalog) -> impl Iterator<Item = ObjectStoreResult<(Vec<Chu
     })
 }
 
-/// The extent of the object, part or draft that has the chunk.
+/// The extent of the object, part or pending write that contains `chunk`.
 pub fn object_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<ChunkExtent>> {
     for record in objects(catalog) {
         if let Some(extent) = record?.0.iter().find(|it| it.chunks().contains(&chunk)) {
@@ -103,10 +104,10 @@ pub fn object_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<Chun
     Ok(None)
 }
 
-/// Which chunks are in use; the lists are in order, and none has the rest of the arena.
+/// Used and free chunk ranges. The lists are sorted and exclude the unallocated rest of the arena.
 pub struct SpaceMap {
     pub used: Vec<Range<u64>>,
-    /// The used ones in which a replica may have missed a write: all but those of confirmed objects.
+    /// Used ranges in which a replica may have missed a write: all except fully replicated objects.
     pub unverified: Vec<Range<u64>>,
     pub free: Vec<Range<u64>>,
     pub arena: ChunkArena,
@@ -142,7 +143,7 @@ impl SpaceMap {
     }
 }
 
-/// In order, with neighbours and overlaps as one range.
+/// Sorts the ranges and merges adjacent and overlapping ones.
 fn coalesce(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
     ranges.retain(|it| !it.is_empty());
     ranges.sort_unstable_by_key(|it| it.start);
@@ -256,7 +257,7 @@ impl ObjectNode {
         self.wait_result(receiver).await
     }
 
-    /// Afterwards the catalog has the changes of all other nodes, too.
+    /// Brings the local catalog up to date with the changes of all other nodes.
     pub async fn refresh(&self) -> ObjectStoreResult<()> {
         self.swap(CatalogSwap::default()).await.map(drop)
     }
@@ -267,7 +268,7 @@ impl ObjectNode {
         self.wait_result(receiver).await
     }
 
-    /// After `NoCatalog`, the change may have been made.
+    /// Runs a transaction. On `NoCatalog`, it may still have been committed.
     pub async fn edit(
         &self,
         editor: impl Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()> + 'static,

@@ -16,10 +16,10 @@ pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
 pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 /// The address space: 8 TiB.
 pub const CHUNKS: u64 = 1 << 27;
-/// Neighbours in one shard; they fill about one page of the volume's block map.
+/// Consecutive chunks in the same shard; they fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
 
-/// The higher stamp wins. That of a block that was never written is all zeros, as a hole in the volume is.
+/// A block's version; the higher one wins. An unwritten block has all zeros, like a hole in the volume.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BlockStamp {
     pub epoch: u64,
@@ -38,7 +38,7 @@ pub struct ChunkSpan {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct StampedBlocks {
     pub stamps: Vec<BlockStamp>,
-    /// Empty if only the stamps were asked for. It follows the encoded message.
+    /// Empty if only the stamps were requested. Sent after the encoded message.
     #[serde(skip)]
     pub data: Vec<u8>,
 }
@@ -116,7 +116,7 @@ impl StampedBlocks {
         }
     }
 
-    /// From a header, with or without the data behind it.
+    /// Parses a header block, optionally followed by data.
     pub fn parse(mut stored: Vec<u8>) -> Option<Self> {
         let stamps: [BlockStamp; CHUNK_BLOCKS] =
             postcard::from_bytes(stored.get(..BLOCK_BYTES)?).ok()?;
@@ -127,7 +127,7 @@ impl StampedBlocks {
         })
     }
 
-    /// The header of a whole chunk, and so many of its blocks.
+    /// Encodes the header of a whole chunk and its first `count` blocks.
     pub fn emit(&self, count: usize) -> Vec<u8> {
         let mut stored = vec![0; BLOCK_BYTES];
         let header = postcard::to_slice(&self.stamps.as_chunks::<CHUNK_BLOCKS>().0[0], &mut stored);
@@ -135,7 +135,7 @@ impl StampedBlocks {
         [&stored, &self.data[..count * BLOCK_BYTES]].concat()
     }
 
-    /// Blocks up to the last one that was written.
+    /// Number of blocks up to and including the last written one.
     pub fn used(&self) -> usize {
         self.stamps
             .iter()
@@ -172,7 +172,7 @@ impl StampedBlocks {
         }
     }
 
-    /// Takes the blocks that are newer; says whether there were any.
+    /// Copies the blocks that are newer in `other`; returns whether there were any.
     pub fn merge(&mut self, first: usize, other: &Self) -> bool {
         let mut has_changed = false;
         let own = self

@@ -1,4 +1,4 @@
-//! Errors of distributed storage, with what the user can do.
+//! Errors of distributed storage, with hints for the user.
 
 use core::fmt;
 
@@ -21,7 +21,7 @@ pub enum ObjectStoreError {
     NotAttached,
     NotEmpty,
     Exists,
-    /// The object is not the one that the request is conditional on.
+    /// The object does not meet the request's precondition.
     PreconditionFailed,
     BadName,
     BadSize,

@@ -8,16 +8,16 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum ReplicaState {
     Healthy,
-    /// It is being compared with the others.
+    /// Being compared with the other replicas.
     Syncing,
-    /// It has damaged chunks, or may have missed writes.
+    /// Has damaged chunks, or may have missed writes.
     Degraded,
     Failed,
-    /// It is being filled, for one that is lost or missing.
+    /// Being filled to replace a lost or missing replica.
     Recovering,
-    /// It is being filled, for one on another node that still works.
+    /// Being filled to replace a working replica on another node.
     Rebalancing,
-    /// It has moved away, and its data is not freed yet.
+    /// Moved to another node; the data here is not freed yet.
     Archived,
 }
 
@@ -40,7 +40,7 @@ impl ObjectNode {
             .is_some_and(|it| it.id == member.disk && it.is_writable)
     }
 
-    /// Their nodes and states.
+    /// The node and state of each replica of a shard.
     pub fn replicas(&self, index: usize) -> Vec<(u8, ReplicaState)> {
         let map = self.map();
         let (shard, heartbeat) = (&map.shards[index], |node| {

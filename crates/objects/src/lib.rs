@@ -1,8 +1,8 @@
 //! Distributed storage: block volumes and objects, replicated over nodes.
 //!
-//! All data lies in one address space of chunks. The `catalog`, a hash of the replicated store, says what a range of it
-//! belongs to, and the `map` in the catalog says which nodes hold it. The data itself does not pass through Raft: it goes
-//! to a majority of its replicas (`quorum`), so a dead node needs no election and no new map.
+//! All data is in one address space of chunks. The `catalog`, a hash in the replicated store, records the owner of each
+//! range, and its `map` records which nodes hold it. The data bypasses Raft: it is written to a majority of its
+//! replicas (`quorum`), so a dead node requires neither an election nor a new map.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

@@ -14,14 +14,14 @@ use core::mem::take;
 use rayos_base::time::Duration;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Writes stop waiting for a silent node. A mistake costs only a comparison of its shards.
+/// Writes stop waiting for a node that is silent this long. A false positive costs only a comparison of its shards.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
-/// Its replicas are rebuilt elsewhere; a reboot takes less.
+/// A node that is down this long has its replicas rebuilt elsewhere; a reboot takes less.
 const OUT_AFTER: Duration = Duration::from_secs(60);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Deleted data stays at least so long, for reads and writes that are on their way.
+/// Deleted data is retained at least this long, for reads and writes in flight.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
-/// Of one change of the catalog.
+/// Removals per catalog transaction.
 const REMOVALS_MAX: usize = 256;
 
 impl ObjectNode {
@@ -59,7 +59,7 @@ impl ObjectNode {
         });
     }
 
-    /// Says whether the node has confirmed it.
+    /// Sends `operation` to a node; returns whether it was acknowledged.
     pub async fn notify(&self, node: u8, operation: ChunkOperation) -> bool {
         let Some(disk) = self.heartbeat_of(node).and_then(|it| it.disk) else {
             return false;
@@ -92,7 +92,7 @@ impl ObjectNode {
         }
     }
 
-    /// Errors are not looked at: what has failed is still to do in the next turn.
+    /// Registers this node and plans moves. Errors are ignored, since the next iteration retries.
     pub async fn maintain_map(self) {
         while self.refresh().await.is_err() {
             self.sleep(HEARTBEAT_INTERVAL).await;
@@ -131,7 +131,7 @@ impl ObjectNode {
         .await
     }
 
-    /// The nodes that are to be given up (`true`) or taken back.
+    /// The nodes to mark out (`true`) or back in.
     fn liveness_changes(&self, timeout: Duration) -> Vec<(u8, bool)> {
         let (map, now) = (self.map(), self.now());
         let liveness_changes = map.nodes.iter().filter_map(|(&node, record)| {
@@ -147,7 +147,7 @@ impl ObjectNode {
         liveness_changes.collect()
     }
 
-    /// Gives up the nodes that have been down for so long, and starts moves.
+    /// Marks out the nodes that have been down for `timeout`, and starts moves.
     pub async fn plan(&self, timeout: Duration) -> ObjectStoreResult<()> {
         let liveness_changes = self.liveness_changes(timeout);
         self.edit_map(move |map| {
@@ -181,10 +181,10 @@ impl ObjectNode {
     }
 
     pub async fn collect_garbage(self) {
-        // The free ranges that hold nothing, in the arena of that epoch; and the catalog that needs no more work.
+        // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {
-            // A writer that gives up, and a late copy of a deleted chunk, do not change the catalog.
+            // An aborted writer and a late copy of a deleted chunk leave garbage without changing the catalog.
             let current =
                 Some(self.state()).map(|it| (it.catalog_version, it.counters.copied, it.is_leader));
             if version == current && self.state().open_writers.is_empty() {

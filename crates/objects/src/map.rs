@@ -1,6 +1,7 @@
 //! The map: which nodes hold a shard, and which node may write to a volume.
 //!
-//! Every change raises the epoch. Requests name their epoch, and replicas refuse older ones than they have seen.
+//! Every change raises the epoch. Requests carry their epoch, and replicas reject any older than the highest they have
+//! seen.
 //! Invariant: a shard changes one member at a time, and meanwhile needs majorities of both the old and the new members.
 
 use crate::DISTSTORE_SHARDS;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlacementMap {
-    /// Random; names the volume on each node, so that data of another cluster is never taken for ours.
+    /// Random; names the volume on each node, so that another cluster's data is never mistaken for ours.
     pub id: u32,
     pub epoch: u64,
     pub replicas: usize,
@@ -27,7 +28,7 @@ pub struct PlacementMap {
     pub shards: Vec<ShardPlacement>,
 }
 
-/// The free range that extents are taken from. What still lies there was written before its epoch.
+/// The free range from which extents are allocated. Leftover data in it predates its epoch.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ChunkArena {
     pub end: u64,
@@ -40,14 +41,14 @@ pub struct ChunkExtent {
     pub first: u64,
     #[serde(deserialize_with = "at_most::<{ CHUNKS * CHUNK_BYTES as u64 }, _>")]
     pub bytes: u64,
-    /// That of its arena. Older blocks are not its own.
+    /// The arena's epoch. Blocks with an older stamp belong to a previous owner.
     pub epoch: u64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub disk: u32,
-    /// Recording it raises the epoch, so the stamps of this boot are above those of earlier ones.
+    /// The boot ID. Recording it raises the epoch, so this boot's stamps exceed those of earlier boots.
     pub boot: u64,
     pub is_out: bool,
     pub is_drained: bool,
@@ -71,7 +72,7 @@ pub enum Consistency {
     Eventual,
 }
 
-/// A node with a new disk is another member: it has forgotten what it confirmed.
+/// A node and its disk. With a new disk it is a different member, having lost the writes it acknowledged.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ShardMember {
     pub node: u8,
@@ -88,7 +89,7 @@ pub struct ShardPlacement {
 pub struct ReplicaMove {
     pub from: Option<ShardMember>,
     pub to: ShardMember,
-    /// Tells it from an earlier move that was cancelled.
+    /// Distinguishes this move from an earlier, cancelled one.
     pub epoch: u64,
 }
 
@@ -142,7 +143,7 @@ impl ShardSet {
 }
 
 impl ShardPlacement {
-    /// All that get writes.
+    /// All replicas that receive writes: the members and the target of a move.
     pub fn holders(&self) -> impl Iterator<Item = ShardMember> {
         self.members
             .iter()
@@ -165,7 +166,7 @@ impl ShardPlacement {
             && self.next_members().map(vote).sum::<i32>() > 0
     }
 
-    /// Does every majority include one of them?
+    /// Whether every majority includes a member that agrees.
     pub fn intersects_quorums(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
     }
@@ -199,7 +200,7 @@ impl PlacementMap {
         self.volumes.values().find(|it| it.id == id).copied()
     }
 
-    /// Was it given up, or its disk replaced?
+    /// Whether the node was marked out or its disk replaced.
     pub fn is_lost(&self, member: ShardMember) -> bool {
         self.nodes
             .get(&member.node)
@@ -236,7 +237,7 @@ impl PlacementMap {
         self.nodes.retain(|node, it| !it.is_out || is_needed(*node));
     }
 
-    /// Is every replica where it belongs?
+    /// Whether every replica is on its intended node.
     pub fn is_placed(&self) -> bool {
         let mut planned = self.clone();
         planned.plan();

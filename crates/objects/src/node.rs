@@ -1,7 +1,7 @@
 //! One node's part of the storage: its state, and the tasks that work on it.
 //!
-//! `Engine` is a state machine without clock or devices. Its protocols have many steps, so they are `async` functions.
-//! They wait for conditions of the state, and all are polled, oldest first, when something has happened.
+//! `ObjectStoreEngine` is a state machine without a clock or devices. Its protocols have many steps, so they are
+//! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
 use crate::catalog::{self, Catalog, CatalogSwap, MAP};
@@ -23,9 +23,9 @@ use core::task::{Context, Poll, Waker};
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 
-/// How long a user's request is repeated.
+/// How long a client request is retried.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that was away for so long may have writes that nobody else has.
+/// A node that was absent this long may hold writes that no other has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
@@ -33,7 +33,7 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 type Lookup = Box<dyn FnOnce(&Catalog)>;
 pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
 
-/// For the node's own volume.
+/// An I/O request for the node's local volume.
 pub struct ReplicaIo {
     pub disk: u32,
     pub blocks: Range<u64>,
@@ -42,12 +42,12 @@ pub struct ReplicaIo {
 
 pub enum ReplicaIoKind {
     Read,
-    /// Answered when it is durable.
+    /// Completes once the data is durable.
     Write(Vec<u8>),
     Discard,
 }
 
-/// Counts its holders.
+/// A semaphore whose permits are `Rc` clones.
 #[derive(Default)]
 pub struct Permits(Rc<()>);
 
@@ -63,35 +63,35 @@ impl Permits {
 
 #[derive(Default)]
 pub struct ObjectNodeState {
-    // What the kernel sets.
+    // Inputs from the kernel.
     pub now: Instant,
     pub wall_secs: u64,
     pub is_leader: bool,
     pub has_memory: bool,
-    /// A task may be able to go on.
+    /// A task may be able to make progress.
     pub needs_poll: bool,
-    // What the kernel carries out.
+    // Work for the kernel.
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
     pub swaps: Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
-    // As a replica.
+    // Replica state.
     pub own: ReplicaHeartbeat,
-    /// The highest epoch that it has seen; unknown after a boot until the catalog was refreshed.
+    /// The highest epoch seen; `None` after boot until the catalog is refreshed.
     pub fence: Option<u64>,
     pub locks: Vec<(Range<u64>, Weak<()>)>,
-    /// Chunks, and when they may be repaired.
+    /// Damaged chunks, each with its earliest repair time.
     pub damaged: BTreeMap<u64, Instant>,
     /// Shards that were compared without one of their replicas.
     pub partly_compared: ShardSet,
     pub served: Permits,
-    // For its users.
+    // Client state.
     pub reads: Permits,
     pub writes: Permits,
     pub allocations: Permits,
     pub used_at: Instant,
-    /// Volume and number of writes that were answered before a majority had them.
+    /// Volume ID and serial of each write acknowledged before it reached a majority.
     pub unreplicated: Vec<(u64, u64)>,
-    /// Volumes of which such a write has failed.
+    /// Volumes on which such a write has failed.
     pub failed_volumes: BTreeSet<u64>,
     /// The catalog's records of data that is still being written.
     pub open_writers: Vec<Weak<String>>,
@@ -157,7 +157,7 @@ impl ObjectNode {
         })
     }
 
-    /// What a node has said last, if it is up.
+    /// A node's latest heartbeat, if it is up.
     pub fn heartbeat_of(&self, node: u8) -> Option<ReplicaHeartbeat> {
         let state = self.state();
         match node == self.number {
@@ -185,7 +185,7 @@ impl ObjectNode {
         receiver
     }
 
-    /// What `check` finds, unless the deadline comes first.
+    /// Waits until `check` returns a value; `None` at the deadline.
     pub async fn until<T>(
         &self,
         deadline: Instant,
@@ -212,7 +212,7 @@ impl ObjectNode {
         self.until(self.now() + time, || None::<()>).await;
     }
 
-    /// `None` if the reply was dropped.
+    /// Returns `None` if the sender was dropped.
     pub async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
         self.until(Instant::FAR_FUTURE, || receiver.try_recv())
             .await?
@@ -228,7 +228,7 @@ impl ObjectNode {
             .ok_or(ObjectStoreError::NoCatalog)?
     }
 
-    /// Takes a piece of a message from another node.
+    /// Handles a message fragment from another node.
     pub fn receive(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
         let (has_memory, peer) = (state.has_memory, state.peer(from));
@@ -247,7 +247,7 @@ impl ObjectNode {
                 }
                 if core::mem::replace(&mut peer.heartbeat, heartbeat).boot != heartbeat.boot {
                     peer.calls.clear();
-                    // It has forgotten who missed its writes.
+                    // The peer has restarted and forgotten which replicas missed its writes.
                     state.own.stale = ShardSet::ALL;
                 }
             }
@@ -350,7 +350,7 @@ impl ObjectStoreEngine {
         }
     }
 
-    /// Takes a newer map. `None` if the catalog is older than what this node has seen.
+    /// Adopts a newer map. Returns `None` if the catalog is older than this node's map.
     fn update_map(&self, catalog: &Catalog) -> Option<()> {
         let ((id, epoch), known) = (
             catalog::get::<(u32, u64)>(catalog, MAP).ok()??,
@@ -375,7 +375,7 @@ impl ObjectStoreEngine {
 }
 
 impl Drop for ObjectStoreEngine {
-    /// Tasks hold the node, so it must not hold them.
+    /// Breaks the reference cycle between the node and its tasks.
     fn drop(&mut self) {
         self.tasks.append(&mut self.node.state().spawned);
     }

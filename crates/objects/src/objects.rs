@@ -1,4 +1,4 @@
-//! Objects: data that is written once, then named in the catalog.
+//! Objects: immutable data, written first and then published in the catalog.
 //!
 //! Invariant: an object appears whole, after majorities have all of its chunks.
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// Chunks that a reader fetches ahead.
 const READ_AHEAD: usize = 3;
 
-/// Also a part, and a multipart upload, which has no extents.
+/// Catalog record of an object, a part, or a multipart upload (which has no extents).
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ObjectRecord {
     pub extents: Vec<ChunkExtent>,
@@ -30,7 +30,7 @@ pub struct ObjectRecord {
     pub modified_secs: u64,
     /// Header lines that a GET returns.
     pub headers: String,
-    /// Every replica has confirmed all of it, so only a move or a scrub has to look at it again.
+    /// Every replica has acknowledged all chunks, so only a move or a scrub needs to compare them.
     #[serde(deserialize_with = "false_if_absent")]
     pub is_replicated: bool,
 }
@@ -53,7 +53,7 @@ pub struct ObjectWriter {
     extent: ChunkExtent,
     written: u64,
     md5: Md5,
-    /// Each says whether all replicas have confirmed it.
+    /// Writes in flight; each yields whether all replicas acknowledged it.
     writes: VecDeque<Receiver<ObjectStoreResult<bool>>>,
     is_replicated: bool,
 }
@@ -61,7 +61,7 @@ pub struct ObjectWriter {
 pub struct ObjectReader {
     node: ObjectNode,
     extents: VecDeque<ChunkExtent>,
-    /// What was not asked for yet, counted from the first extent.
+    /// The range not yet requested, relative to the first extent.
     bytes: Range<u64>,
     reads: VecDeque<(Receiver<ObjectStoreResult<StampedBlocks>>, Range<usize>)>,
 }
@@ -141,7 +141,7 @@ impl ObjectName {
 
     pub fn delete_bucket(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
         edit.require(&self.bucket_field(), ObjectStoreError::NoBucket)?;
-        // An object that arrives meanwhile makes this start again.
+        // Retry the transaction if an object is added concurrently.
         edit.depend_on(&self.change_field());
         edit.remove(&self.change_field());
         edit.remove(&self.bucket_field());
@@ -151,7 +151,7 @@ impl ObjectName {
     }
 }
 
-/// Which names a listing has.
+/// Selects one page of a listing.
 #[derive(Default)]
 pub struct ListingPage<'a> {
     pub prefix: &'a str,
@@ -195,7 +195,7 @@ impl ObjectWriter {
     pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
         let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
         node.state().open_writers.push(Rc::downgrade(&field));
-        // Of simultaneous allocations only one would succeed.
+        // Serialise allocations: only one of several concurrent ones would succeed.
         let _permit = node
             .until(node.now() + REQUEST_TIMEOUT, || {
                 node.state().allocations.take(1)
@@ -227,7 +227,7 @@ impl ObjectWriter {
         })
     }
 
-    /// How many bytes `write` wants next; `None` at the end.
+    /// Number of bytes that the next `write` expects; `None` at the end.
     pub fn next_chunk_len(&self) -> Option<usize> {
         Some(CHUNK_BYTES.min((self.extent.bytes - self.written) as usize)).filter(|it| *it > 0)
     }
@@ -255,7 +255,7 @@ impl ObjectWriter {
             drop((slot, field));
             Ok(round.is_unanimous())
         }));
-        // Waiting for its own writes gives other uploads their turn.
+        // Limit the writes in flight, so that other uploads get transfer slots.
         self.wait_for_writes(crate::DISTSTORE_TRANSFERS_MAX / 2 - 1)
             .await
     }
@@ -367,7 +367,7 @@ impl ObjectNode {
         self.look_up(move |catalog| name.find(catalog)).await
     }
 
-    /// The start of an object.
+    /// Reads up to `bytes_max` bytes from the start of an object.
     pub async fn get(&self, object: &ObjectRecord, bytes_max: u64) -> ObjectStoreResult<Vec<u8>> {
         let (mut reader, mut data) = (ObjectReader::new(self, object, 0..bytes_max), Vec::new());
         while let Some(chunk) = reader.next().await? {

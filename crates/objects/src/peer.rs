@@ -1,6 +1,6 @@
-//! Another node: messages to and from it, and whether it is alive.
+//! Per-peer messaging and liveness.
 //!
-//! Messages travel in pieces of one datagram: the transport's few long buffers are left to the replicated log.
+//! Messages are split into single-datagram fragments, leaving the transport's few long buffers to the replicated log.
 
 use crate::catalog::{decode, encode};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
@@ -14,11 +14,11 @@ use rayos_base::time::Instant;
 use rayos_peer::FRAGMENT_BYTES;
 use serde::{Deserialize, Serialize};
 
-/// The message's number, its length, and the piece's index.
+/// Message number, message length and fragment index.
 const HEADER_BYTES: usize = 12;
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
-/// Messages of one piece, and longer ones, that wait for the transport.
+/// Queue limits for single-fragment messages and for longer ones.
 const QUEUED_MAX: [usize; 2] = [256, 32];
 /// Incomplete messages. There are several only after losses.
 const PARTIAL_MAX: usize = 8;
@@ -40,9 +40,9 @@ pub struct ReplicaHeartbeat {
     pub stale: ShardSet,
     pub syncing: ShardSet,
     pub unscrubbed: ShardSet,
-    /// Shards of which the disk may have data.
+    /// Shards that may have data on this disk.
     pub stored: ShardSet,
-    /// Its users have read or written in the last second.
+    /// The node's clients have read or written in the last second.
     pub has_users: bool,
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
@@ -125,7 +125,7 @@ impl ReplicaMessage {
 struct Fragments {
     number: u32,
     bytes: Vec<u8>,
-    /// A bit for each piece that has yet to be sent or to come.
+    /// Bitmap of the fragments still to be sent or received.
     remaining: u64,
 }
 
@@ -133,12 +133,12 @@ struct Fragments {
 pub struct ReplicaPeer {
     pub is_up: bool,
     pub last_seen: Instant,
-    /// When it last had a disk that takes writes.
+    /// When the peer last had a writable disk.
     pub writable_at: Instant,
-    /// It has let a write time out, so until then writes do not wait for it.
+    /// After a write to the peer times out, writes do not wait for it until then.
     pub slow_until: Instant,
     pub heartbeat: ReplicaHeartbeat,
-    /// Shards in which it has missed writes of this node, and does not know yet.
+    /// Shards in which the peer missed this node's writes and has not been notified.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
     /// Short messages overtake long ones.
@@ -165,7 +165,7 @@ impl ReplicaPeer {
         }
     }
 
-    /// Says whether there was room.
+    /// Queues a message; returns `false` if the queue is full.
     pub fn send(&mut self, number: u32, mut message: ReplicaMessage) -> bool {
         let mut bytes = encode(&message);
         bytes.extend_from_slice(message.data().map_or(&[], |it| it));
@@ -200,7 +200,7 @@ impl ReplicaPeer {
         }
     }
 
-    /// The message, with its last piece.
+    /// Handles a fragment; returns the message once it is complete.
     pub fn receive(&mut self, fragment: &[u8], has_memory: bool) -> Option<ReplicaMessage> {
         let (header, data) = fragment.split_first_chunk::<HEADER_BYTES>()?;
         let [number, length, index] =
@@ -234,7 +234,7 @@ impl ReplicaPeer {
         }
     }
 
-    /// It is silent or has restarted: all calls end.
+    /// Cancels all calls and drops queued data, after the peer fell silent or restarted.
     pub fn disconnect(&mut self) {
         self.calls.clear();
         self.partial.clear();

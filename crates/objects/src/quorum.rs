@@ -1,8 +1,8 @@
 //! Reads and writes blocks at a majority of their replicas.
 //!
-//! Each block is a single-writer register after Attiya, Bar-Noy and Dolev: a write takes one round. A read takes one,
-//! too, unless the replicas differ; then it writes the newest version back before it answers.
-//! Invariant: the answers that make a quorum come from one round, and so from one epoch.
+//! Each block is a single-writer register (Attiya, Bar-Noy and Dolev): a write takes one round. So does a read, unless
+//! the replicas differ; then it writes the newest version back before returning.
+//! Invariant: the responses that form a quorum come from one round, and so from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
 use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
@@ -18,11 +18,11 @@ use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 
-/// Later answers do not count. Calls to a node that falls silent end sooner.
+/// Later responses are ignored. Calls to a node that falls silent end sooner.
 pub const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Requests to the replicas of a shard.
+/// One round of requests to the replicas of a shard.
 pub struct QuorumRound {
     node: ObjectNode,
     pub map: Rc<PlacementMap>,
@@ -38,7 +38,7 @@ pub struct QuorumRound {
 pub enum ReadSource {
     Majority,
     Any,
-    /// Any that has the blocks of this epoch: those of objects never change.
+    /// Any replica with blocks of this epoch; object data is immutable.
     Epoch(u64),
 }
 
@@ -85,7 +85,7 @@ impl QuorumRound {
         }
     }
 
-    /// Waits until the answers are enough, or no more will come; says which.
+    /// Collects responses until `is_enough` holds (`true`) or no more can arrive (`false`).
     pub async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
         let (node, deadline) = (self.node.clone(), self.deadline);
         while !is_enough(self) {
@@ -113,14 +113,14 @@ impl QuorumRound {
         true
     }
 
-    /// Waits for all replicas, and notes it if the comparison leaves one out.
+    /// Waits for all replicas, and marks the shard if the comparison omits one.
     pub async fn collect_comparison(&mut self) {
         self.collect(&|_| false).await;
         let shard = self.shard();
-        // A damaged chunk has nothing to give.
+        // A damaged replica has no data to contribute.
         let damaged = self.errors.iter().filter(|it| **it == ChunkError::Damaged);
         let is_one_silent = self.responses.len() + damaged.count() < shard.holders().count();
-        // Only members are compared with.
+        // Comparisons exclude the target of a move.
         let is_one_new = shard
             .moving
             .is_some_and(|it| Some(it.to) != self.node.member());
@@ -150,7 +150,7 @@ impl QuorumRound {
             .intersects_quorums(&|it| self.response_of(it).is_some())
     }
 
-    /// The newest version of each block, if an answer with data has it.
+    /// The newest version of each block, if the responses include its data.
     pub fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
         let responses = self.responses.iter_mut().map(|(_, it)| &mut it.blocks);
         let mut with_data = responses.filter(|it| it.stamps.len() == span.count && it.has_data());
@@ -169,7 +169,7 @@ impl QuorumRound {
         pairs.all(|(other, taken)| other <= taken).then_some(newest)
     }
 
-    /// Waits for the last replicas of a write, so that they do not fall behind, and notes those that have missed it.
+    /// Waits for the remaining replicas of a write, so that they do not lag, and records those that missed it.
     pub async fn finish(&mut self) {
         let (node, now) = (self.node.clone(), self.node.now());
         let is_slow = |member: &ShardMember| {
@@ -199,7 +199,7 @@ impl QuorumRound {
         }
     }
 
-    /// Pauses before the next round, unless that is hopeless.
+    /// Sleeps before the next round, or fails if retrying is pointless.
     async fn retry(&self, deadline: Instant) -> ObjectStoreResult<()> {
         let blocks_majority = |error| {
             2 * self.errors.iter().filter(|it| **it == error).count()
@@ -217,7 +217,7 @@ impl QuorumRound {
 }
 
 impl ObjectNode {
-    /// The answer is cancelled if the member is down, or goes down.
+    /// The call is cancelled if the member is down or goes down.
     pub fn call(
         &self,
         member: ShardMember,
@@ -254,8 +254,8 @@ impl ObjectNode {
         slot.await.ok_or(ObjectStoreError::NoQuorum)
     }
 
-    /// Writes until a majority has the blocks; the caller finishes the round. `permits` judges the map of each round.
-    /// `on_first` hears of a first copy, and says whether the write must never be given up from now on.
+    /// Writes until a majority has the blocks; the caller finishes the round. `permits` validates each round's map.
+    /// `on_first` is called on the first acknowledgement, and returns whether to retry indefinitely from then on.
     pub async fn replicate(
         &self,
         span: ChunkSpan,

@@ -1,11 +1,11 @@
 //! Brings this node's replicas up to date: new, stale and damaged ones.
 //!
-//! A new member compares every chunk with enough old members to meet each majority. That also makes them refuse writers
-//! that do not know of the move; all others write to the new member themselves. An old member that may have missed writes
-//! skips the objects that all replicas have confirmed.
+//! A new member compares every chunk with enough old members to intersect every majority. That also makes them reject
+//! writers that are unaware of the move; all others write to the new member directly. An old member that may have
+//! missed writes skips the objects that all replicas have acknowledged.
 //!
-//! Replicas only fetch. A write that was never answered may be on a single one, so a comparison that has left one out is
-//! repeated when all are there.
+//! Replicas only pull. An unacknowledged write may exist on a single replica, so a comparison that omitted one is
+//! repeated once all are up.
 
 use crate::catalog::{SpaceMap, object_at};
 use crate::chunk::{ChunkSpan, stripes};
@@ -19,7 +19,7 @@ use core::ops::Range;
 use rayos_base::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Each new map makes some requests start again.
+/// Moves are committed in batches, because each new map restarts some requests.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// Chunks that are copied at a time.
 const COPIES: usize = 4;
@@ -56,7 +56,7 @@ impl ObjectNode {
         shards.any(|(index, shard)| stored.contains(index) && !shard.is_on(self.number))
     }
 
-    /// Repeats the comparisons that have left out a replica, if all are there now.
+    /// Repeats the comparisons that omitted a replica, if all are up now.
     fn resume_comparisons(&self) {
         let (map, partly) = (self.map(), self.state().partly_compared);
         for (index, shard) in map.shards.iter().enumerate() {
@@ -71,9 +71,9 @@ impl ObjectNode {
         }
     }
 
-    /// Says whether nothing is left to do.
+    /// Syncs, scrubs or drops each shard as needed; returns whether all work is done.
     async fn visit_shards(&self) -> Option<bool> {
-        // In this order: the list of extents must be newer than the reasons to look at them.
+        // Order matters: the extent list must be read after the sets of shards to check.
         let (map, member, before) = (self.map(), self.member()?, self.state().own);
         self.state().own.syncing = before.stale;
         self.state().own.stale = Default::default();
@@ -220,7 +220,7 @@ impl ObjectNode {
         Some(is_whole)
     }
 
-    /// Fetches what other replicas have of a chunk and this one lacks.
+    /// Fetches the blocks of a chunk that are newer on other replicas.
     async fn copy(&self, own: ShardMember, chunk: u64, replaces: bool) -> Option<()> {
         let mut round = QuorumRound::new(self, chunk);
         round.send_to_all(&|_| ChunkOperation::Read {
@@ -280,7 +280,8 @@ impl ObjectNode {
         Some(())
     }
 
-    /// An object's chunk is written once, so any copy is the newest; but an answer may be what an earlier owner has left.
+    /// Whether the responses hold the chunk's final version. Any copy of an object's chunk is final, but a response may
+    /// be a previous owner's leftover.
     async fn has_final_version(&self, round: &QuorumRound, chunk: u64) -> Option<bool> {
         let responses = round.responses.iter();
         let epoch = responses

@@ -1,7 +1,7 @@
 //! A node as a replica: keeps the newest version of each block it is sent.
 //!
-//! Invariants: only durable data is shown; after a request of an epoch, none of an older one touches that chunk; a
-//! damaged chunk takes part in nothing until it is replaced.
+//! Invariants: only durable data is returned; once a request has touched a chunk, none from an older epoch does; a
+//! damaged chunk serves no request until it is replaced.
 
 use crate::DISTSTORE_DAMAGED_MAX;
 use crate::chunk::{
@@ -17,12 +17,12 @@ use core::ops::Range;
 use rayos_base::oneshot::channel;
 use rayos_base::time::Duration;
 
-/// Requests that work on the disk at a time; each has a chunk in memory.
+/// Maximum number of concurrent disk requests; each holds a chunk in memory.
 pub const LOCKS_MAX: usize = 12;
-/// Until then, a write that the damaged chunk had confirmed may still be looking for its majority.
+/// Until then, a write that the damaged replica acknowledged may still be short of a majority.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.plus(Duration::from_secs(1));
 
-/// The right to work on chunks of this node's disk.
+/// An exclusive lock on a range of local chunks.
 struct Lock {
     _held: Rc<()>,
     disk: u32,
@@ -83,7 +83,7 @@ impl ObjectNode {
             ChunkOperation::CatchUp(shards) => self.state().own.stale.add(shards),
             ChunkOperation::Scrub => {
                 self.state().own.unscrubbed = ShardSet::ALL;
-                // So that whoever has asked sees it at once.
+                // Let the requester see the change immediately.
                 self.broadcast_heartbeat();
             }
             _ => return Err(ChunkError::Malformed),
@@ -91,7 +91,7 @@ impl ObjectNode {
         Ok(contents)
     }
 
-    /// Frees chunks if the newest map agrees; a node that is behind the others must not judge.
+    /// Frees chunks if `agrees` holds for the newest map; a node with a stale map must not decide.
     pub async fn discard(
         &self,
         chunks: Range<u64>,
@@ -156,7 +156,7 @@ impl ObjectNode {
             .ok_or_else(|| self.on_damage(span.chunk))
     }
 
-    /// All stamps, and the data of so many blocks.
+    /// Loads all stamps and the data of the first `count` blocks.
     async fn load(
         &self,
         lock: &Lock,

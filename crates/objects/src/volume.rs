@@ -44,7 +44,7 @@ impl ObjectNode {
         .await
     }
 
-    /// Only its writer knows whether a machine uses it.
+    /// Only the volume's writer may delete it, as only that node knows whether a VM uses it.
     pub async fn delete_volume(&self, name: String) -> ObjectStoreResult<()> {
         let number = self.number;
         self.refresh().await?;
@@ -90,7 +90,7 @@ impl ObjectNode {
         .await
     }
 
-    /// Waits until majorities have the writes that were answered by now.
+    /// Waits until all writes acknowledged so far have reached a majority.
     async fn wait_replicated(&self, id: u64) -> ObjectStoreResult<()> {
         let mark = self.state().next_serial();
         let is_replicated = || {
@@ -147,7 +147,7 @@ impl ObjectNode {
                 .for_each(|(_, block)| block.fill(0));
             all.append(&mut data);
         }
-        // If it was deleted meanwhile, the chunks may belong to somebody else.
+        // If the volume was deleted meanwhile, its chunks may have a new owner.
         self.map()
             .volume(id)
             .map(|_| all)
@@ -202,7 +202,7 @@ impl ObjectNode {
         let blocks = StampedBlocks::stamped(self.map().epoch, self.state().next_serial(), data);
         let permits = |map: &PlacementMap| {
             let now = map.volume(volume.id).ok_or(ObjectStoreError::NoVolume)?;
-            // If it was elsewhere in between, the stamps may be too low to count.
+            // If the volume was attached elsewhere in between, the stamps may be too low to win.
             ((now.writer, now.attached_epoch) == (self.number, volume.attached_epoch))
                 .then_some(())
                 .ok_or(ObjectStoreError::NotAttached)

@@ -1,4 +1,4 @@
-//! What a disk holds, judged by its first and last sectors.
+//! Classifies a disk's contents by its first and last sectors.
 
 use crate::gpt::{
     BACKUP_SECTORS, GptError, GptHeader, PRIMARY_SECTORS, PartitionTable, copy_sectors,
@@ -11,15 +11,14 @@ use rayos_base::disk::{DiskError, SECTOR_BYTES};
 use rayos_block::IoError;
 use rayos_fat::OEM_NAME;
 
-/// What is known of the disk in one place of the machine.
+/// The probe state of one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DiskState {
     #[default]
     Absent,
-    /// It is there, and is being looked at.
+    /// Present, and being probed.
     Probing,
     Known(DiskContents),
-    /// It is being laid out.
     Formatting,
 }
 
@@ -27,31 +26,31 @@ pub enum DiskState {
 pub enum DiskContents {
     /// Zeroes where partition tables and signatures would be; the rest was not read.
     Blank,
-    /// The same, but where first partitions usually begin there is something.
+    /// Like `Blank`, but with data where the first partition usually starts.
     Unpartitioned {
-        /// As it stands behind "the disk holds".
+        /// Completes the sentence "the disk holds ...".
         what: &'static str,
     },
     /// Another system's, or unknown data.
     Foreign {
-        /// As it stands behind "the disk holds".
+        /// Completes the sentence "the disk holds ...".
         what: &'static str,
     },
     /// Both copies of the partition table are damaged.
     Damaged(GptError),
     Ours {
         layout: DiskLayout,
-        /// One of the two copies of the table is wrong, and this is why.
+        /// The error, if one of the two table copies is invalid.
         damage: Option<GptError>,
     },
     Unreadable(IoError),
-    /// Too few sectors, too short transfers, or too large blocks for tables.
+    /// The disk is too small, its transfers are too short, or its blocks are too large.
     Unsupported,
 }
 
 impl DiskContents {
-    /// Of a disk that has failed so. One that takes whole blocks of several sectors only
-    /// says so of sectors that it has, and would say it again.
+    /// Classifies an I/O error. A disk with blocks larger than a sector reports valid sectors as out of range, and a
+    /// retry would not help.
     pub const fn from_error(error: IoError) -> Self {
         match error {
             IoError::Disk(DiskError::OutOfRange { .. }) => Self::Unsupported,
@@ -88,7 +87,7 @@ impl DiskState {
     }
 }
 
-/// Both copies of the sectors that tables stand in: first the front, then the back.
+/// The sectors of both GPT copies: the primary, then the backup.
 pub struct GptSectors<'a> {
     pub disk: usize,
     pub sectors: u64,
@@ -96,35 +95,35 @@ pub struct GptSectors<'a> {
     pub other_data: OtherData,
 }
 
-/// What the first sectors hold besides a partition table.
+/// Data found in the first sectors besides a partition table.
 #[derive(Clone, Copy, Default)]
 pub struct OtherData {
-    /// There is data behind the front, where a table has none.
+    /// Whether there is data after the primary GPT's sectors.
     pub is_used: bool,
-    /// What they belong to, when it is known.
+    /// The format of the first sectors, if recognised.
     pub what: Option<&'static str>,
-    /// What lies where first partitions begin, when it is known.
+    /// The format at the usual start of the first partition, if recognised.
     pub in_partition: Option<&'static str>,
 }
 
 /// Where today's tools put the first partition: at 1 MiB.
 pub const PARTITION_AT: u64 = 2048;
 
-/// What the first partition holds, if there is or was one. RayOS's own is nothing to save:
-/// the power went while the disk was being formatted.
+/// Identifies the contents of a current or former first partition. RayOS's own FAT volume is ignored: it is left over
+/// from a power cut during formatting.
 pub fn identify_partition(bytes: &[u8]) -> Option<&'static str> {
     identify(bytes).filter(|_| bytes.get(3..11) != Some(OEM_NAME))
 }
 
 const PRIMARY_BYTES: usize = PRIMARY_SECTORS as usize * SECTOR_BYTES;
 const BACKUP_BYTES: usize = BACKUP_SECTORS as usize * SECTOR_BYTES;
-/// Bytes of both.
+/// The size of both GPT copies.
 pub const GPT_BYTES: usize = PRIMARY_BYTES + BACKUP_BYTES;
-/// What is looked at from the start on. Some file systems of a whole disk leave all zero up
-/// to their first mark: ISO 9660 at 32 KiB, Btrfs and UFS at 64 KiB.
+/// Sectors probed at the start of a disk. Some whole-disk file systems are all zero up to their signature: ISO 9660 at
+/// 32 KiB, Btrfs and UFS at 64 KiB.
 pub const PROBE_SECTORS: u64 = 160;
 
-/// Moves the front, which was just read, out of the way of the back.
+/// Examines the first sectors, and moves the primary GPT aside before the backup is read.
 pub fn stash_primary(
     bytes: &mut [u8],
     sectors: u64,
@@ -140,7 +139,7 @@ pub fn stash_primary(
     other_data
 }
 
-/// First the front, then the back, as `Edges` wants them.
+/// Arranges the buffer as `GptSectors` expects: the primary, then the backup.
 pub fn restore_primary(bytes: &mut [u8]) {
     bytes.copy_within(..BACKUP_BYTES, PRIMARY_BYTES);
     bytes.copy_within(GPT_BYTES..GPT_BYTES + PRIMARY_BYTES, 0);
@@ -178,16 +177,15 @@ impl GptSectors<'_> {
         !self.other_data.is_used && self.bytes.iter().all(|byte| *byte == 0)
     }
 
-    /// A number that stands for just this content of just this disk: whoever types it has
-    /// seen what would be lost.
+    /// The confirmation code for these contents of this disk. Typing it proves that the user has seen what would be
+    /// lost.
     pub fn code(&self) -> u32 {
         let disk = [self.disk as u64, self.sectors].map(u64::to_le_bytes);
         crc32c::extend(crc32c::crc32c(disk.as_flattened()), self.bytes)
     }
 
-    /// Has somebody used the disk since, who knew nothing of the copy at its end? That copy
-    /// speaks for the disk only where the front is blank, as it is when the power goes
-    /// before it is written, or a damaged table.
+    /// Whether the disk was reused by a tool that left the backup GPT in place. The backup is trusted only if the
+    /// primary is damaged, or blank as after a power cut during formatting.
     fn is_backup_stale(&self, primary: Option<&GptError>) -> bool {
         let bytes = self.bytes.get(..PRIMARY_BYTES).unwrap_or_default();
         primary == Some(&GptError::Absent)
@@ -276,7 +274,7 @@ mod tests {
         assert_eq!(content(&bytes), DiskContents::Damaged(error));
     }
 
-    /// Who makes a file system of the whole disk leaves the table's copy at its end.
+    /// Creating a whole-disk file system leaves the backup GPT in place.
     #[test]
     fn a_stale_backup_table_is_ignored() {
         let (layout, whole) = formatted();
@@ -285,7 +283,7 @@ mod tests {
         bytes[..primary].fill(0);
         let damage = Some(GptError::Absent);
         assert_eq!(content(&bytes), DiskContents::Ours { layout, damage });
-        // The mark of ext4, and a table of the old kind.
+        // The ext4 and MBR signatures.
         let marks: [(usize, &[u8]); 2] = [(1024 + 56, &[0x53, 0xef]), (510, &[0x55, 0xaa])];
         for (at, mark) in marks {
             let mut bytes = bytes.clone();
@@ -308,7 +306,7 @@ mod tests {
             gpt_sectors.content(),
             DiskContents::Foreign { .. }
         ));
-        // A header that is gone from its place is a damaged table.
+        // A missing header counts as a damaged table.
         let mut bytes = whole;
         bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
         assert_eq!(content(&bytes), DiskContents::Ours { layout, damage });

@@ -1,8 +1,7 @@
 //! Recognises a boot image of RayOS, and copies it to a disk being formatted.
 //!
-//! The boot partition and the slots for updates go in front of the usual three.
-//! The BIOS loader reads only the master
-//! boot record, so such a disk gets a hybrid one: the loader's two entries, then the protective.
+//! The boot partition and the update slots precede the usual three partitions. The BIOS loader reads only the master
+//! boot record, so such a disk gets a hybrid MBR: the loader's two entries, then the protective one.
 
 use crate::content::{DiskContents, DiskState, PARTITION_AT};
 use crate::gpt::{GptHeader, GptPartition, Guid, PRIMARY_SECTORS, PartitionTable};
@@ -26,7 +25,7 @@ const ENTRIES_AT: [usize; 3] = [446, 462, 478];
 
 #[derive(Clone)]
 pub struct BootImage {
-    /// Of the disk that holds it.
+    /// The name of the disk that holds the image.
     pub name: &'static str,
     /// The BIOS loader's second stage, if there is one, and the boot partition.
     pub region: DiskRegion,
@@ -87,7 +86,7 @@ impl BootImage {
         }
     }
 
-    /// The usual partitions, behind the image.
+    /// Plans the usual partitions after the image and the update slots.
     pub fn plan(&self, disk: usize, sectors: u64) -> Result<DiskLayout, DiskTooSmall> {
         let image = self.region.sectors.next_multiple_of(PARTITION_AT);
         let taken = image + 2 * UPDATE_SLOT_SECTORS;
@@ -149,7 +148,7 @@ impl BootImage {
     }
 }
 
-/// The image to install. The loader does not say which disk it has booted, so there must be one.
+/// The image to install. The loader does not report the boot disk, so there must be exactly one.
 pub fn only_source(
     images: &[Option<Box<BootImage>>],
     states: &[DiskState],
@@ -215,7 +214,7 @@ impl ImageCopy {
         (operation, first + self.copied, self.run_sectors())
     }
 
-    /// The request has ended; `None` if the target returns other bytes than it was given.
+    /// Advances after a completed request; `None` if the data read back differs.
     pub fn advance(mut self, buffer: &mut [u8]) -> Option<Self> {
         let run = &mut buffer[..self.run_sectors() as usize * SECTOR_BYTES];
         self.stage = match self.stage {

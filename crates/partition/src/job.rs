@@ -1,4 +1,4 @@
-//! One disk in work: how far reading or formatting it has come.
+//! The progress of probing or formatting one disk.
 
 use crate::content::OtherData;
 use crate::gpt::PartitionTable;
@@ -14,27 +14,27 @@ pub struct LayoutJob {
     pub disk: usize,
     pub facts: DiskInfo,
     pub step: LayoutStep,
-    /// Somebody has written to it since it is looked at.
+    /// Whether the disk was written to since the probe began.
     pub is_outdated: bool,
     pub other_data: OtherData,
-    /// Of a wish; `None` when the disk is only looked at.
+    /// `None` if the disk is only probed.
     pub pending: Option<PendingFormat>,
-    /// What is installed on the disk.
+    /// The boot image to install.
     pub image: Option<Box<BootImage>>,
 }
 
 pub struct PendingFormat {
-    /// `None` when nobody waits, and it is done to the end all the same.
+    /// `None` if the caller has gone; formatting still runs to completion.
     pub reply: Option<Sender<FormatOutcome>>,
     pub code: Option<u32>,
 }
 
 pub enum LayoutStep {
-    /// Where a first partition would begin.
+    /// Reads the usual start of the first partition.
     ReadPartition,
     ReadPrimary,
     ReadBackup,
-    /// Until nobody else has requests for the disk.
+    /// Waits until the disk has no other requests.
     Quiesce(DiskLayout),
     Wipe {
         is_primary: bool,
@@ -57,7 +57,7 @@ pub enum LayoutStep {
 }
 
 impl LayoutJob {
-    /// Only looks at the disk.
+    /// Creates a job that only probes the disk.
     pub fn new(disk: usize, facts: DiskInfo) -> Self {
         Self {
             disk,
@@ -78,7 +78,7 @@ impl LayoutJob {
         }
     }
 
-    /// From the start, with what is on the disk now.
+    /// Restarts the probe.
     pub fn restart(&mut self) {
         self.step = LayoutStep::ReadPartition;
         self.is_outdated = false;

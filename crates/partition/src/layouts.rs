@@ -1,10 +1,10 @@
-//! Reads what each new disk holds, and formats a disk on demand.
+//! Probes each new disk, and formats a disk on demand.
 //!
-//! It works on one disk at a time, with one buffer. A power cut at any moment leaves the
-//! disk blank or completely laid out: the old partition tables are erased first, then the
-//! contents of the partitions are written, and the new tables last.
+//! Works on one disk at a time, with one buffer. A power cut at any moment leaves the disk blank or completely
+//! formatted: the old partition tables are erased first, then the contents of the partitions are written, and the new
+//! tables last.
 //!
-//! Invariant: only `install` writes to a disk that is neither blank nor laid out by RayOS.
+//! Invariant: only `install` writes to a disk that is neither blank nor formatted by RayOS.
 
 use crate::content::{
     DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,
@@ -28,20 +28,20 @@ use rayos_block::image::{FormatImages, next_run};
 use rayos_block::retry::DiskBackoff;
 use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
-/// Makes drafts: whoever lives on a disk knows what it holds when it is fresh.
+/// Generates the initial contents of the partitions on behalf of their owners.
 pub type MakeImages = fn(&DiskLayout, &mut Prng) -> FormatImages;
 
 pub struct DiskLayouts {
     disks: [DiskState; DISKS_MAX],
     images: [Option<Box<BootImage>>; DISKS_MAX],
-    /// Here while no disk has it.
+    /// `None` while in use by a disk.
     buffer: Option<Buffer>,
     job: Option<LayoutJob>,
-    /// With a disk at the moment?
+    /// Whether a request is in flight.
     is_waiting: bool,
     prng: Prng,
     make_images: MakeImages,
-    /// When disks that could not be read are looked at again.
+    /// The backoff for probing unreadable disks again.
     retry: DiskBackoff,
 }
 
@@ -67,14 +67,14 @@ impl DiskLayouts {
         self.disks.get(disk).copied().unwrap_or_default()
     }
 
-    /// Is nothing looked at or laid out?
+    /// Whether no disk is being probed or formatted.
     pub fn is_idle(&self) -> bool {
         let is_busy =
             |state: &DiskState| matches!(state, DiskState::Probing | DiskState::Formatting);
         self.job.is_none() && !self.disks.iter().any(is_busy)
     }
 
-    /// Somebody has written to the disk by hand.
+    /// Probes the disk again after a raw write.
     pub fn reprobe(&mut self, disk: usize) {
         if let Some(job) = self.job.as_mut().filter(|job| job.disk == disk) {
             job.is_outdated = true;
@@ -84,7 +84,7 @@ impl DiskLayouts {
         }
     }
 
-    /// Takes on a wish.
+    /// Starts a format or an installation.
     pub fn start(
         &mut self,
         reply: Sender<FormatOutcome>,
@@ -119,13 +119,13 @@ impl DiskLayouts {
         self.disks.iter().any(DiskState::is_unreadable)
     }
 
-    /// When it wants to be called though no disk has answered.
+    /// The time of the next step, if one is needed without a disk completion.
     pub fn next_deadline(&self) -> Option<Instant> {
         let due = self.retry.next_deadline().unwrap_or(Instant::ZERO);
         self.has_unreadable().then_some(due)
     }
 
-    /// Goes on with the disk in work, or looks at the next one.
+    /// Advances the current job, or starts probing the next disk.
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         self.check_abandoned();
         for (index, state) in self.disks.iter_mut().enumerate() {
@@ -148,7 +148,7 @@ impl DiskLayouts {
         self.submit_next(now, io);
     }
 
-    /// The disk in work has answered.
+    /// Handles the completion of the current job's request.
     pub fn on_done(&mut self, now: Instant, done: IoDone, io: &mut dyn SubmitIo) {
         if done.request.data.is_some() {
             self.buffer = done.request.data;
@@ -163,7 +163,7 @@ impl DiskLayouts {
         }
     }
 
-    /// Asks for what the step needs.
+    /// Submits the request of the current step.
     fn submit_next(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         while !self.is_waiting {
             let Some(job) = &mut self.job else {
@@ -196,7 +196,7 @@ impl DiskLayouts {
                         return;
                     };
                     if job.is_outdated || facts != job.facts {
-                        // It may be another thing than what the code was given for.
+                        // The contents may differ from those that the code confirmed.
                         self.disks[job.disk] = DiskState::Probing;
                         job.facts = facts;
                         job.restart();
@@ -285,7 +285,7 @@ impl DiskLayouts {
         }
     }
 
-    /// What was asked for is there: the next step.
+    /// Moves to the next step after a successful request.
     fn advance(&mut self) {
         let Some(mut job) = self.job.take() else {
             return;
@@ -299,7 +299,7 @@ impl DiskLayouts {
             LayoutStep::ReadPrimary => {
                 let find = |it: &Buffer| BootImage::find(job.disk, &job.facts, it.bytes());
                 self.images[job.disk] = self.buffer.as_ref().and_then(find).map(Box::new);
-                // The back is read into the front of the buffer, too.
+                // The backup is also read into the start of the buffer.
                 let (sectors, before) = (job.facts.sectors, job.other_data.in_partition);
                 let keep = |buffer: &mut Buffer| stash_primary(buffer.bytes_mut(), sectors, before);
                 job.other_data = self.buffer.as_mut().map(keep).unwrap_or_default();
@@ -388,7 +388,7 @@ impl DiskLayouts {
         LayoutStep::WriteImages((self.make_images)(&layout, &mut self.prng), layout)
     }
 
-    /// Both copies are in the buffer: what do they say, and may it be laid out?
+    /// Classifies the disk once both GPT copies are read, and decides whether to format it.
     fn on_tables_read(&mut self) {
         let (Some(job), Some(buffer)) = (&mut self.job, &self.buffer) else {
             return;
@@ -446,7 +446,7 @@ impl DiskLayouts {
         }
     }
 
-    /// Nobody waits for the wish in work any more.
+    /// Handles a request whose caller has gone.
     fn check_abandoned(&mut self) {
         let is_abandoned = |job: &&mut LayoutJob| {
             let pending = job.pending.as_ref();
@@ -457,7 +457,7 @@ impl DiskLayouts {
             return;
         };
         match job.step {
-            // Nothing was written yet, and nothing will be: what is read is only looked at.
+            // Nothing was written yet; continue as a plain probe.
             LayoutStep::ReadPartition | LayoutStep::ReadPrimary | LayoutStep::ReadBackup => {
                 job.pending = None
             }
@@ -465,7 +465,7 @@ impl DiskLayouts {
                 self.disks[job.disk] = DiskState::Probing;
                 self.job = None;
             }
-            // A disk that is half laid out is laid out to the end.
+            // A partly formatted disk is finished.
             _ => {
                 job.pending = Some(PendingFormat {
                     reply: None,
@@ -482,7 +482,7 @@ fn notify(pending: Option<PendingFormat>, outcome: FormatOutcome) {
     }
 }
 
-/// Is there room for tables, and are they read at once?
+/// Whether both tables fit on the disk and each can be read in one transfer.
 const fn can_format(facts: &DiskInfo) -> bool {
     facts.sectors >= PRIMARY_SECTORS + BACKUP_SECTORS
         && facts.transfer_bytes_max >= LAYOUT_BUFFER_BYTES

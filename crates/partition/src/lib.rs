@@ -1,6 +1,6 @@
-//! What is on each disk, and formatting on demand.
+//! Disk probing, and formatting on demand.
 //!
-//! A disk of another system is written to only by `install`, after it was shown.
+//! Only `install` writes to another system's disk, and only after showing what it holds.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

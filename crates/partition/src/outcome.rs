@@ -1,4 +1,4 @@
-//! Whether a disk may be formatted, and the answers of `storage format`.
+//! Decides whether a disk may be formatted, and reports the outcome.
 
 use crate::content::{DiskContents, DiskState, PROBE_SECTORS};
 use crate::gpt::BACKUP_SECTORS;
@@ -10,9 +10,9 @@ use alloc::boxed::Box;
 use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
 use rayos_base::report::Report;
 
-/// What `storage format` and `install` answer.
+/// The outcome of `storage format` or `install`.
 pub enum FormatOutcome {
-    /// What would be lost, what would replace it, and the code that starts it.
+    /// A dry run: the current contents, the new layout and the confirmation code.
     Plan {
         facts: DiskInfo,
         content: DiskContents,
@@ -31,7 +31,7 @@ pub enum FormatOutcome {
     },
 }
 
-/// The layout if the disk may be laid out now, else what to answer.
+/// Returns the layout if formatting may start, otherwise the outcome to report.
 pub fn authorize(
     job: &LayoutJob,
     content: DiskContents,

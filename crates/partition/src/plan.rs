@@ -14,13 +14,13 @@ use rayos_fat::files::EmptyFatImage;
 use rayos_wal::LogArea;
 use rayos_wal::{LogId, LogImage, LogSetup};
 
-/// Basic data, which every operating system opens.
+/// The basic data partition type, which every operating system mounts.
 const EXCHANGE: Guid = Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7);
 const LOG: Guid = Guid::new(0x1d6e_7a0c, 0x52e4, 0x4b7f, 0x9a31, 0x5261_794f_534c);
 const POOL: Guid = Guid::new(0x8f02_c5b1, 0x3d9a, 0x4e16, 0xb7d8, 0x5261_794f_5350);
 const EXCHANGE_NAME: &str = "RayOS exchange";
 
-/// Partitions begin at whole mebibytes, as every tool does it.
+/// Partitions are aligned to mebibytes, as with other tools.
 const ALIGNMENT: u64 = MEBIBYTE;
 const MEBIBYTE: u64 = (1 << 20) / SECTOR_BYTES as u64;
 const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f_5355);
@@ -30,7 +30,7 @@ const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
 const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);
 const POOL_MIN: u64 = 8 * MEBIBYTE;
 
-/// The partitions of a disk that was laid out.
+/// The partitions of a formatted disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskLayout {
     /// A FAT file system that the host reads and writes, too.
@@ -41,7 +41,7 @@ pub struct DiskLayout {
     pub updates: Option<DiskRegion>,
 }
 
-/// The disk is too small for all of it.
+/// The disk is too small for the partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskTooSmall {
     pub sectors: u64,
@@ -49,7 +49,7 @@ pub struct DiskTooSmall {
 }
 
 impl DiskLayout {
-    /// For a disk of so many sectors.
+    /// Plans the partitions for a disk of `sectors`.
     pub fn plan(disk: usize, sectors: u64) -> Result<Self, DiskTooSmall> {
         let of = |(min, max): (u64, u64)| (sectors / SHARE / ALIGNMENT * ALIGNMENT).clamp(min, max);
         let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS));
@@ -75,7 +75,7 @@ impl DiskLayout {
         })
     }
 
-    /// What a table says, if the disk was laid out here.
+    /// Reads the layout from a table; `None` unless RayOS formatted the disk.
     pub fn of(disk: usize, table: &PartitionTable) -> Option<Self> {
         let region = |partition: &GptPartition| DiskRegion {
             disk,
@@ -92,7 +92,7 @@ impl DiskLayout {
         })
     }
 
-    /// The table that says so. `id` gives a random name to the disk and each partition.
+    /// Builds the partition table. `id` generates the GUIDs of the disk and each partition.
     pub fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
         let parts = [
             (EXCHANGE, EXCHANGE_NAME, self.exchange),
@@ -134,7 +134,7 @@ impl DiskLayout {
         }
     }
 
-    /// Where that log is in the log partition.
+    /// The region of a log within the log partition.
     pub fn log_area(&self, area: &LogArea) -> DiskRegion {
         // Whole pages of 4 KiB.
         let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PARTS / 8) / 8 * 8;
@@ -172,16 +172,16 @@ pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     }
 }
 
-/// What a fresh disk holds, each part with its first sector.
+/// The initial images of a newly formatted disk, each with its first sector.
 pub fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImages {
     let volume = EmptyFatImage::new(&layout.exchange, prng.next_u64() as u32);
     let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];
     let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
-    // Logs of before are not to be found again where subsystems will have theirs.
+    // Format the unassigned areas too, so that subsystems do not find old logs there.
     let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|part| LogArea::small("", part, 1));
     for area in logs.into_iter().chain(free) {
         let setup = setup(layout, &area);
-        // A plan leaves room for every log.
+        // A planned layout has space for every log.
         if let Ok(image) = LogImage::new(&setup, prng.next_u64()) {
             images.push((setup.region.first, Box::new(image)));
         }

@@ -1,4 +1,4 @@
-//! `storage format` and `install` as requests, and why they are refused.
+//! Requests and errors of `storage format` and `install`.
 
 use crate::content::DiskContents;
 use crate::plan::DiskTooSmall;
@@ -10,7 +10,7 @@ use rayos_block::IoError;
 pub enum FormatRequest {
     /// Without a code it only shows what would be lost, and the code.
     Format { disk: usize, code: Option<u32> },
-    /// The same, with a copy of the boot image that is on another disk.
+    /// Like `Format`, and copies the boot image from another disk.
     Install { disk: usize, code: Option<u32> },
 }
 
@@ -21,14 +21,14 @@ impl FormatRequest {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LayoutError {
-    /// The disk is neither blank nor laid out by RayOS.
+    /// The disk is neither blank nor formatted by RayOS.
     Foreign(DiskContents),
-    /// The disk holds something else than when the code was shown.
+    /// The code does not match the disk's current contents.
     WrongCode,
     TooSmall(DiskTooSmall),
     ReadOnly,
     Io(IoError),
-    /// Of the disk with the boot image.
+    /// Reading the boot image failed.
     Source(IoError),
     /// The copy of the boot image reads back wrong.
     CopyDiffers,

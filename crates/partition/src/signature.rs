@@ -7,7 +7,7 @@ use rayos_base::disk::SECTOR_BYTES;
 struct Signature {
     at: usize,
     bytes: &'static [u8],
-    /// As it stands behind "the disk holds".
+    /// Completes the sentence "the disk holds ...".
     what: &'static str,
 }
 
@@ -15,7 +15,7 @@ const fn signature(at: usize, bytes: &'static [u8], what: &'static str) -> Signa
     Signature { at, bytes, what }
 }
 
-/// The specific before the general: NTFS and FAT begin with a boot sector, too.
+/// Specific signatures come first: NTFS and FAT also begin with a boot sector.
 const SIGNATURES: [Signature; 22] = [
     signature(0, b"LUKS\xba\xbe", "a LUKS volume"),
     signature(0, b"XFSB", "an XFS file system"),
@@ -46,7 +46,7 @@ const SIGNATURES: [Signature; 22] = [
     ),
 ];
 
-/// What the first bytes of a disk belong to, when it is known.
+/// Identifies the format from the first bytes of a disk, if it is known.
 pub fn identify(bytes: &[u8]) -> Option<&'static str> {
     let is_there = |signature: &&Signature| {
         let rest = bytes.get(signature.at..).unwrap_or_default();

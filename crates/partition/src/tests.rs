@@ -28,7 +28,6 @@ impl Fixture {
         Self { rig, layouts }
     }
 
-    /// Until nothing happens any more.
     fn run_until_idle(&mut self) {
         for _ in 0..1000 {
             self.layouts.step(Instant::ZERO, &mut self.rig);
@@ -50,14 +49,14 @@ impl Fixture {
         Ok(response)
     }
 
-    /// How many blocks the answer has, or why it was refused.
+    /// Returns the number of report blocks, or the error.
     fn format(&mut self, code: Option<u32>) -> Result<usize, String> {
         let response = self.open(code)?;
         self.run_until_idle();
         outcome(&response)
     }
 
-    /// Of what is on the disk now.
+    /// The confirmation code for the disk's current contents.
     fn code(&self) -> u32 {
         let disk = &self.rig.disks[0];
         let back = disk.len() - gpt::BACKUP_SECTORS as usize * SECTOR_BYTES;
@@ -96,7 +95,7 @@ fn formatting_a_blank_disk_shows_a_plan_and_needs_the_code() {
     let damage = None;
     let ours = DiskState::Known(DiskContents::Ours { layout, damage });
     assert_eq!(fixture.layouts.state(0), ours);
-    // The code is used up: what is on the disk is another thing now.
+    // The code is no longer valid, because the contents have changed.
     assert!(fixture.format(Some(code)).is_err());
 }
 
@@ -180,7 +179,6 @@ fn a_disk_that_fails_during_formatting_is_unreadable() {
     assert!(!fixture.has_written());
 }
 
-/// Wherever the power goes, the disk is blank or whole, never half of each.
 #[test]
 fn a_power_cut_during_formatting_leaves_the_disk_blank_or_complete() {
     let mut whole = 0;
@@ -222,7 +220,7 @@ fn outcome(response: &rayos_base::oneshot::Receiver<FormatOutcome>) -> Result<us
     }
 }
 
-/// A wish with the right code that waits until somebody's request has ended.
+/// Starts a confirmed format that waits for another owner's request to complete.
 fn start_blocked_format(fixture: &mut Fixture) -> rayos_base::oneshot::Receiver<FormatOutcome> {
     fixture.run_until_idle();
     let code = fixture.code();
@@ -255,7 +253,7 @@ fn a_disk_unplugged_before_formatting_is_not_confused_with_its_replacement() {
     assert!(error.contains("unplugged"), "{error}");
     fixture.run_until_idle();
     assert_eq!(fixture.layouts.state(0), DiskState::Absent);
-    // Another one in its place is looked at, and that is all.
+    // A replacement disk is only probed.
     fixture
         .rig
         .disks
@@ -311,7 +309,7 @@ fn a_disk_with_large_blocks_is_unsupported_and_not_probed_again() {
 fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
     let mut fixture = Fixture::new();
     fixture.run_until_idle();
-    // While an edge is read, and while others are waited for.
+    // Cancel during the probe, and while waiting for other requests.
     let code = fixture.code();
     let id = fixture.open(Some(code)).unwrap();
     fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
@@ -325,7 +323,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
         fixture.layouts.state(0),
         DiskState::Known(DiskContents::Blank)
     );
-    // Later it is laid out to the end.
+    // After a later cancellation the format completes.
     let id = fixture.open(Some(code)).unwrap();
     for _ in 0..4 {
         fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
@@ -340,7 +338,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
 }
 
 impl Fixture {
-    /// With a disk of another system, and so many sticks with a BIOS image of 600 sectors.
+    /// A foreign disk, and `count` sticks with a BIOS image of 600 sectors.
     fn with_sticks(count: usize) -> Self {
         let mut fixture = Self::new();
         fixture.rig.disks[0].resize(100 << 20, 0);

@@ -14,7 +14,7 @@ use crate::status::SafetyViolation;
 use crate::{BFT_WINDOW, Sequence};
 use alloc::sync::Arc;
 
-/// So many batches are proposed before the first of them is executed; others fill up meanwhile.
+/// Maximum number of proposed but unexecuted batches; further requests accumulate meanwhile.
 const PIPELINE_DEPTH: usize = BFT_WINDOW / 2;
 
 impl Bft {
@@ -25,14 +25,14 @@ impl Bft {
         }
         let leader = self.leader();
         if from == request.author && leader != self.me {
-            // Else the author could make this node impatient with a leader who knows nothing.
+            // Forward it, or the author could make this node time out on a leader that never saw the request.
             let message = BftMessage::Request(request.clone());
             self.outbox.send_now(Recipients::One(leader), &message);
         }
         self.requests.add(request, self.now, self.now);
     }
 
-    /// What the leader proposes, maybe handed on by somebody else.
+    /// Handles the leader's proposal, which another member may have relayed.
     pub(crate) fn on_proposal(
         &mut self,
         from: Signer,
@@ -73,7 +73,7 @@ impl Bft {
 
     fn choose(&mut self, sequence: Sequence, batch: &Arc<RequestBatch>) {
         let now = self.now;
-        // Lost votes are asked for long before patience ends.
+        // Request lost votes well before the view times out.
         self.next_status = self
             .next_status
             .min(now + self.start.settings.status_interval);
@@ -84,7 +84,7 @@ impl Bft {
         }
     }
 
-    /// What a chosen digest stands for.
+    /// Stores the batch if it matches the slot's chosen digest.
     pub(crate) fn on_batch(&mut self, sequence: Sequence, batch: Arc<RequestBatch>) {
         if let Some(slot) = self.slot(sequence)
             && slot.chosen == Some(batch.digest())
@@ -143,7 +143,7 @@ impl Bft {
         }
     }
 
-    /// Takes every step for which enough has come.
+    /// Advances every slot that has enough votes.
     pub(crate) fn advance(&mut self) {
         if matches!(self.phase, crate::view_change::ViewPhase::Normal) {
             for index in 0..self.slots.len() {
@@ -243,7 +243,7 @@ impl Bft {
         true
     }
 
-    /// The first open number joins the ledger when a quorum has signed the state behind it.
+    /// Moves the first slot to the ledger once a quorum has signed the resulting state.
     fn maybe_certify(&mut self) -> bool {
         let quorum = self.sizes.quorum;
         let Some(slot) = self.slots.front() else {
@@ -277,7 +277,7 @@ impl Bft {
         self.slots.push_back(SequenceSlot::new(self.sizes.members));
     }
 
-    /// The leader gives the next number to what waits.
+    /// As the leader, proposes pending requests under the next sequence numbers.
     pub(crate) fn maybe_propose(&mut self) {
         while self.leader() == self.me && self.is_in_view(self.view) {
             let mut numbers = self.state.numbers.clone();
@@ -296,7 +296,7 @@ impl Bft {
                         next = Some(sequence);
                         break;
                     }
-                    // What comes before it is not known yet.
+                    // An earlier batch is still unknown.
                     (None, _) => return,
                 }
             }

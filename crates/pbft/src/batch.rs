@@ -1,4 +1,4 @@
-//! Entries as their authors sign them, and batches with one number.
+//! Signed requests, and batches of them.
 
 use crate::statement::{MemberKeys, Signature, Signer, Statement, StatementKind};
 use crate::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, Sequence};
@@ -7,14 +7,14 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, sha256};
 
-/// What a request takes beside its text.
+/// Encoded size of a request without its text.
 const FRAME_BYTES: usize = 1 + 8 + 4 + 64;
 
-/// An entry that its author wants in the ledger.
+/// A signed request to append an entry to the ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerRequest {
     pub author: Signer,
-    /// The author counts its entries from 1 on; each is executed once, and in that order.
+    /// Per-author number, starting at 1; requests are executed once each, in this order.
     pub number: u64,
     pub text: Arc<[u8]>,
     pub signature: Signature,
@@ -35,12 +35,12 @@ impl LedgerRequest {
         statement(self.number, &self.text)
     }
 
-    /// What the ledger's chain of digests is made of.
+    /// The digest that goes into the ledger's hash chain.
     pub fn digest(&self) -> Digest {
         entry_digest(self.author, self.number, &self.text)
     }
 
-    /// Counts it in the numbers of the members' last entries, if it is its author's next one.
+    /// Advances the author's counter in `numbers` if this is its next request; returns whether it was.
     pub fn advance_number(&self, numbers: &mut [u64]) -> bool {
         let last = numbers.get_mut(self.author.index());
         let last = last.filter(|last| **last + 1 == self.number);
@@ -84,7 +84,7 @@ pub fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {
     sha256(&[&[author.0], &number.to_le_bytes(), &text])
 }
 
-/// Requests that are agreed on together; an empty one fills a gap.
+/// Requests that are agreed on together; an empty batch fills a sequence gap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestBatch {
     requests: Vec<LedgerRequest>,
@@ -133,7 +133,7 @@ impl RequestBatch {
     }
 }
 
-/// A batch with the number that it has or may get.
+/// A batch with its assigned or proposed sequence number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SequencedBatch {
     pub sequence: Sequence,

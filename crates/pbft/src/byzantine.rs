@@ -1,7 +1,7 @@
-//! A member that lies: what it really says goes through here first.
+//! Byzantine fault injection: rewrites a member's outgoing messages.
 //!
-//! For tests of the others, in the simulator and with `bft inject`. It has the keys of its member, so what it says is
-//! signed as well as anything.
+//! Used to test the other members, in the simulator and with `bft inject`. The injector holds its member's keys, so its
+//! messages are validly signed.
 
 use crate::batch::{LedgerRequest, RequestBatch};
 use crate::message::BftMessage;
@@ -21,22 +21,22 @@ use rayos_base::prng::Prng;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ByzantineFault {
-    /// Half of the others get another batch with the same number, and votes for that one.
+    /// Half of the others get a different batch for the same sequence number, and votes for it.
     Equivocate,
-    /// Everybody gets both.
+    /// All members get both batches.
     ProposeTwice,
-    /// Half of the others get votes for something that nobody has proposed.
+    /// Half of the others get votes for a batch that was never proposed.
     Contradict,
     /// Half of the others get nothing.
     Withhold,
     Silence,
     Delay,
     Replay,
-    /// It asks for new leaders, says wrongly what was prepared, and begins views that nobody wants.
+    /// Forges view changes and prepare certificates, and announces unrequested views.
     ForgeViews,
-    /// It signs states that do not exist, shows them to others, and tells readers that the ledger is empty.
+    /// Signs and sends fabricated states, and reports an empty ledger to readers.
     ForgeCheckpoints,
-    /// It also votes in the name of the others.
+    /// Also votes in the name of other members.
     Impersonate,
     Flood,
 }
@@ -60,7 +60,7 @@ impl ByzantineFault {
 #[derive(Clone, Debug)]
 pub struct ByzantineConfig {
     pub faults: Vec<ByzantineFault>,
-    /// Numbers of the nodes that lie with it.
+    /// IDs of the colluding nodes.
     pub colluders: Vec<u8>,
     pub seed: u64,
 }
@@ -68,13 +68,13 @@ pub struct ByzantineConfig {
 pub struct ByzantineInjector {
     me: Signer,
     sizes: QuorumSizes,
-    /// Members that lie with it, by their bits.
+    /// Bitmap of the colluding members.
     colluders: u32,
     pub config: ByzantineConfig,
     keys: Arc<dyn MemberKeys>,
     first: Arc<LedgerCheckpoint>,
     prng: Prng,
-    /// Batches and what half of the others are told instead. All accomplices think of the same.
+    /// Batch digests and the substitutes sent to half of the others. All colluders derive the same ones.
     substitutes: VecDeque<(Digest, Arc<RequestBatch>)>,
     held: VecDeque<Arc<[u8]>>,
     received: VecDeque<Arc<[u8]>>,
@@ -101,7 +101,7 @@ impl ByzantineInjector {
         }
     }
 
-    /// Learns from what its member gets.
+    /// Observes an incoming message.
     pub fn observe(&mut self, bytes: &[u8]) {
         remember(&mut self.received, bytes.into());
         if let Ok(BftMessage::Proposal(_, batch)) = BftMessage::parse(bytes) {
@@ -109,7 +109,7 @@ impl ByzantineInjector {
         }
     }
 
-    /// What that member is told instead.
+    /// Returns the messages to send to `to` instead of `bytes`.
     pub fn rewrite(&mut self, to: Signer, bytes: Arc<[u8]>) -> Vec<Arc<[u8]>> {
         let mut messages = vec![bytes];
         for fault in self.config.faults.clone() {
@@ -167,7 +167,7 @@ impl ByzantineInjector {
         }
     }
 
-    /// Every second one of those that do not lie.
+    /// Selects every second honest member.
     fn is_other_half(&self, to: Signer) -> bool {
         let is_colluder = |signer: u8| self.colluders >> signer & 1 == 1;
         let before = (0..to.0).filter(|signer| !is_colluder(*signer)).count();
@@ -197,7 +197,7 @@ impl ByzantineInjector {
         SignedStatement::new(self.me, statement, &*self.keys)
     }
 
-    /// The same about the other batch.
+    /// Rewrites a message to refer to the substitute batch.
     fn equivocate(&mut self, message: BftMessage) -> BftMessage {
         match message {
             BftMessage::Proposal(vote, batch) if vote.signer == self.me => {
@@ -238,7 +238,7 @@ impl ByzantineInjector {
         }
     }
 
-    /// Signatures that a quorum would have given, if it had.
+    /// A fake quorum certificate, signed only with this member's key.
     fn forged_proof(&self, statement: &Statement) -> QuorumCertificate {
         let signers = (0..self.sizes.quorum as u8).map(Signer);
         QuorumCertificate(signers.map(|it| (it, self.keys.sign(statement))).collect())
@@ -255,7 +255,7 @@ impl ByzantineInjector {
             BftMessage::ViewChange(Arc::new(change)).bytes()
         };
         match message {
-            // Nothing was prepared, it says.
+            // Claim that nothing was prepared.
             BftMessage::ViewChange(it) if it.signer == self.me => {
                 vec![change(it.view, Vec::new())]
             }
@@ -275,7 +275,7 @@ impl ByzantineInjector {
                 let others = || (0..members as u8).map(Signer);
                 let wanted = others().map(|it| change_of(it, status.view + 1));
                 let wanted = wanted.map(|it| BftMessage::ViewChange(it).bytes());
-                // The next but one that it would lead.
+                // The next view but one that this member would lead.
                 let later =
                     status.view - status.view % members + 2 * members + u64::from(self.me.0);
                 let changes = others().take(self.sizes.quorum);
@@ -310,7 +310,7 @@ impl ByzantineInjector {
         ]
     }
 
-    /// The same vote, or the same entry, in everybody's name.
+    /// Copies a vote or request in the name of every member.
     fn impersonate(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
         let bytes = message.bytes();
         let signers = (0..self.sizes.members as u8).map(Signer);

@@ -1,7 +1,7 @@
-//! What was lost on the way, or happened while a member was away.
+//! Retransmission and state transfer for lagging members.
 //!
-//! Nobody waits for an answer. Members say how far they are, and who sees that another one gets no further sends it
-//! what it lacks. What is long comes only from the one that was asked; if that one lies, the next one is asked.
+//! No member waits for a response. Each broadcasts its status, and others send a stalled member the data it lacks.
+//! Large messages come only from a designated replier, which rotates in case it is faulty.
 
 use crate::batch::RequestBatch;
 use crate::ledger::DecidedBatch;
@@ -20,11 +20,11 @@ use alloc::sync::Arc;
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 
-/// How often a member with nothing to do says how far it is.
+/// Interval between status messages while idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Who has got something asks for more soon.
+/// Delay before requesting more after making progress.
 pub const FOLLOW_UP_DELAY: Duration = Duration::from_millis(5);
-/// Batches, or reasons for a view, in one answer.
+/// Maximum number of batches or view changes per response.
 const LARGE_REPLIES_MAX: usize = 4;
 
 impl Bft {
@@ -40,7 +40,7 @@ impl Bft {
             return;
         }
         if self.sizes.members == 1 {
-            // There is nobody to ask.
+            // No other members to contact.
             self.next_status = Instant::FAR_FUTURE;
             return;
         }
@@ -77,7 +77,7 @@ impl Bft {
         self.resend_reads();
     }
 
-    /// Whose reasons for which view are here.
+    /// A view, and a bitmap of the members whose view changes for it are not missing.
     fn known_changes(&self) -> (u64, u32) {
         let bits = |signers: &mut dyn Iterator<Item = Signer>| {
             signers.fold(0, |bits, signer| bits | 1_u32 << (signer.0 & 31))
@@ -127,7 +127,7 @@ impl Bft {
         }
     }
 
-    /// Why there is another view.
+    /// Sends the messages that justify the current view.
     fn send_view(&mut self, to: Signer, status: &StatusMessage) {
         let has = |signer: Signer, view| {
             view == status.changes_view && status.has_changes >> (signer.0 & 31) & 1 == 1
@@ -152,7 +152,7 @@ impl Bft {
         }
     }
 
-    /// Own votes again, and what they are for.
+    /// Resends this member's votes, and any batches that the peer lacks.
     fn send_votes(&mut self, to: Signer, status: &StatusMessage) {
         let (me, leader, view) = (self.me, self.leader(), self.view);
         let is_replier = status.replier == me || leader == me;
@@ -200,7 +200,7 @@ impl Bft {
         }
     }
 
-    /// The next batch, which a quorum has executed long ago.
+    /// Handles the next batch, which a quorum has already executed.
     pub(crate) fn on_decided(
         &mut self,
         batch: Arc<RequestBatch>,
@@ -226,9 +226,9 @@ impl Bft {
         self.next_status = self.next_status.min(self.now + FOLLOW_UP_DELAY);
     }
 
-    /// A later state, if the batches up to it are to be had from nobody.
+    /// Skips to a later checkpoint when the batches before it are no longer available.
     pub(crate) fn on_checkpoint(&mut self, from: Signer, checkpoint: Arc<LedgerCheckpoint>) {
-        // Whoever is asked may lie and leave out what it has. All keep so many batches at least.
+        // A faulty replier may withhold batches; every member retains at least `BFT_WINDOW`.
         let missed = (checkpoint.state.sequence).saturating_sub(self.ledger.sequence());
         let is_from_replier = from.0 == self.replier || self.is_second_pass();
         let is_needed = match checkpoint.state.agreed_change {
@@ -252,7 +252,7 @@ impl Bft {
             && self.verify_or_defer(|keys, sizes| checkpoint.is_valid(keys, sizes))
     }
 
-    /// Goes on from a state that a quorum has signed, unless this member knows better.
+    /// Adopts a state signed by a quorum, unless it conflicts with local execution.
     fn adopt(&mut self, checkpoint: &LedgerCheckpoint) -> bool {
         let (sequence, digest) = (
             checkpoint.state.sequence,

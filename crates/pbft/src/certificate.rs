@@ -1,4 +1,4 @@
-//! Proof that an entry is in the ledger, for whoever knows the members' keys.
+//! Inclusion proofs for entries, verifiable with the members' public keys.
 
 use crate::batch::entry_digest;
 use crate::ledger::DecidedBatch;
@@ -11,11 +11,11 @@ use core::fmt;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 
-/// An entry, and how the chain leads from before it to a head that a quorum has signed.
+/// An entry, and the hash chain that links it to a head signed by a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EntryCertificate {
     pub author: Signer,
-    /// Among the author's entries.
+    /// The author's request number.
     pub number: u64,
     pub text: Arc<[u8]>,
     before: Digest,
@@ -23,13 +23,13 @@ pub struct EntryCertificate {
     pub checkpoint: Arc<LedgerCheckpoint>,
 }
 
-/// Why a certificate proves nothing.
+/// Why a certificate is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProofError {
     Signatures,
-    /// The entry does not lead to what was signed.
+    /// The entry does not hash to the signed head.
     Entry,
-    /// A change of the members lacks signatures.
+    /// A membership change lacks signatures.
     Members,
 }
 
@@ -60,7 +60,7 @@ impl EntryCertificate {
         certificate
     }
 
-    /// The entry's place in the ledger, from 1 on.
+    /// The entry's index in the ledger, starting at 1.
     pub fn entry(&self) -> u64 {
         (self.checkpoint.state.entries).saturating_sub(self.following.len() as u64)
     }

@@ -1,4 +1,4 @@
-//! A change of the members, and the entry with which a member agrees to it.
+//! Membership changes, and the entries by which members consent to them.
 
 use crate::members::{LedgerMember, LedgerMembers};
 use crate::{BFT_MEMBERS_MAX, BftError, EpochNumber};
@@ -14,7 +14,7 @@ pub enum LedgerMemberChange {
 }
 
 impl LedgerMemberChange {
-    /// The members after it.
+    /// Returns the members after the change.
     pub fn apply(&self, members: &LedgerMembers) -> Result<LedgerMembers, BftError> {
         let mut list = members.list().to_vec();
         match *self {
@@ -63,10 +63,10 @@ impl fmt::Display for LedgerMemberChange {
     }
 }
 
-/// An entry that people can read, too. It replaces its author's earlier ones.
+/// A human-readable entry that consents to a change. It supersedes its author's earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Consent {
-    /// One that is late does not count for the next change.
+    /// Keeps a late consent from counting in the next epoch.
     pub epoch: EpochNumber,
     pub change: Option<LedgerMemberChange>,
 }

@@ -1,4 +1,4 @@
-//! What goes from node to node, and its bytes.
+//! The outer framing of messages between nodes.
 
 use crate::statement::MacTag;
 use crate::{EpochNumber, Sequence};
@@ -10,11 +10,11 @@ const VERSION: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BftEnvelope<'a> {
-    /// A message between members of an era, with its MAC.
+    /// A message between members of an epoch, with its MAC.
     Authenticated(EpochNumber, MacTag, &'a [u8]),
-    /// The sender is in that era, and has the ledger up to that batch.
+    /// The sender's epoch and last certified sequence number.
     Position(EpochNumber, Sequence),
-    /// A batch or the last state of a past era. It has signatures, so anybody may send it.
+    /// A batch or the final checkpoint of a past epoch. It is signed, so any node may send it.
     History(EpochNumber, &'a [u8]),
 }
 

@@ -1,7 +1,7 @@
-//! Who the members were, from the founders on.
+//! The history of the membership, starting with the founders.
 //!
-//! An era is a time with the same members. Its last state names a change, and a quorum has signed it like any other
-//! state. So whoever knows the founders can work out the members of every era.
+//! An epoch is a period with fixed members. Its final state names a change and is signed by a quorum like any other
+//! state, so the members of every epoch can be derived from the founders.
 
 use crate::members::{LedgerMember, LedgerMembers};
 use crate::state::{LedgerCheckpoint, LedgerState};
@@ -16,9 +16,9 @@ use rayos_base::digest::{Digest, sha256};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerEpoch {
     pub members: LedgerMembers,
-    /// Is in all signatures, so that none counts in another era or ledger.
+    /// Part of every signed statement, so that no signature is valid in another epoch or ledger.
     pub domain: Digest,
-    /// Everybody works it out alone, so it has no signatures.
+    /// The initial checkpoint; unsigned, since each node derives it.
     pub first: Arc<LedgerCheckpoint>,
 }
 
@@ -36,7 +36,7 @@ impl LedgerEpoch {
         self.first.state.epoch
     }
 
-    /// A node with another key is a stranger.
+    /// The member's index; `NON_MEMBER` unless both node ID and key match.
     pub fn signer(&self, member: &LedgerMember) -> Signer {
         let index = self.members.list().iter().position(|it| it == member);
         index.map_or(Signer::NON_MEMBER, |index| Signer(index as u8))
@@ -64,7 +64,7 @@ impl LedgerEpoch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochChain {
     epochs: Vec<LedgerEpoch>,
-    /// The last state of each era but the present one.
+    /// The final checkpoint of each past epoch.
     handovers: Vec<Arc<LedgerCheckpoint>>,
 }
 
@@ -90,7 +90,7 @@ impl EpochChain {
         &self.epochs[self.handovers.len()]
     }
 
-    /// The present one for one that has not begun.
+    /// Falls back to the current epoch if `number` has not begun.
     pub fn epoch(&self, number: EpochNumber) -> &LedgerEpoch {
         self.epochs
             .get(usize::from(number))
@@ -101,7 +101,7 @@ impl EpochChain {
         &self.handovers
     }
 
-    /// As it was in that era.
+    /// The chain up to and including `epoch`.
     pub fn until(&self, epoch: EpochNumber) -> Self {
         let mut earlier = self.clone();
         earlier.handovers.truncate(usize::from(epoch));
@@ -109,7 +109,7 @@ impl EpochChain {
         earlier
     }
 
-    /// Have the members of each era agreed to those of the next?
+    /// Whether the members of each epoch have approved those of the next.
     pub fn is_valid(&self, keyring: &dyn Keyring) -> bool {
         self.epochs
             .iter()

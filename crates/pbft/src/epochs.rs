@@ -1,7 +1,7 @@
-//! Other members take over.
+//! Reconfiguration: the transition from one epoch to the next.
 //!
-//! When a quorum has agreed to the same change, nothing more is executed in that era. The next one goes on from its
-//! last state, in view 0 and without any votes. So no batch is ever voted on by two lists of members.
+//! Once a quorum has consented to the same change, nothing more is executed in that epoch. The next epoch continues
+//! from its final state, in view 0 and with no votes. Two memberships therefore never vote on the same batch.
 
 use crate::consent::{Consent, LedgerMemberChange};
 use crate::ledger::Ledger;
@@ -17,11 +17,11 @@ use core::mem;
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
 
-/// Who lacks more of a past era skips it: the others may be waiting for its vote.
+/// A node that lacks more batches of a past epoch skips them: others may be waiting for its vote.
 const HISTORY_BATCHES: u64 = 64;
 
 impl Bft {
-    /// Agrees to a change of the members, or to none; answers like `append`.
+    /// Consents to a membership change, or withdraws consent with `None`. Returns the same as `append`.
     pub fn consent(
         &mut self,
         now: Instant,
@@ -42,12 +42,12 @@ impl Bft {
         self.ledger.newest().state.agreed_change.is_some()
     }
 
-    /// Does it vote?
+    /// Whether this member votes.
     pub(crate) fn is_active(&self) -> bool {
         self.error.is_none() && self.me != Signer::NON_MEMBER && !self.has_epoch_ended()
     }
 
-    /// Its last votes of the old era leave first: others may need them.
+    /// Starts the next epoch once the outbox is empty: others may need the last votes of the old one.
     pub(crate) fn maybe_begin_epoch(&mut self) -> bool {
         if !self.has_epoch_ended() || !self.outbox.is_empty() {
             return false;
@@ -72,7 +72,7 @@ impl Bft {
         true
     }
 
-    /// What brings a node further that is still in a past era.
+    /// The next catch-up message for a node that is still in a past epoch.
     pub(crate) fn history(&self, epoch: EpochNumber, certified: Sequence) -> Option<BftMessage> {
         let last = self.epochs.handovers().get(usize::from(epoch))?;
         let remaining = last.state.sequence.checked_sub(certified + 1)?;
@@ -83,7 +83,8 @@ impl Bft {
         })
     }
 
-    /// Moves handovers that are before that record to the end of the log; `true` when all are safely behind it.
+    /// Rewrites handover records older than `oldest` at the end of the WAL. Returns `true` once all are durable and
+    /// none is older.
     pub(crate) fn relocate_handovers(&mut self, oldest: Lsn, durable: Durable) -> bool {
         let old = self.handover_records.extract_if(.., |_, it| *it < oldest);
         for (epoch, _) in old.collect::<Vec<_>>() {

@@ -1,4 +1,4 @@
-//! The newest agreed batches, for members that were away and for certificates.
+//! The latest decided batches, retained for catch-up and certificates.
 
 use crate::batch::RequestBatch;
 use crate::state::{LedgerCheckpoint, LedgerState};
@@ -7,7 +7,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use rayos_wal::Lsn;
 
-/// A batch with the states around it, the latter signed by a quorum.
+/// A batch with the states before and after it, the latter signed by a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecidedBatch {
     pub before: LedgerState,
@@ -25,17 +25,17 @@ impl DecidedBatch {
 
 pub struct Ledger {
     newest: Arc<LedgerCheckpoint>,
-    /// In their order; some are missing where this member was away.
+    /// In sequence order, with holes where this member skipped to a checkpoint.
     batches: VecDeque<Retained>,
     bytes: usize,
     pub bytes_max: usize,
-    /// What was handed over to the layer above.
+    /// Last sequence number delivered to the application.
     delivered: Sequence,
 }
 
 struct Retained {
     decided: Arc<DecidedBatch>,
-    /// Its record, once it was written.
+    /// LSN of the batch's record, once written.
     lsn: Option<Lsn>,
 }
 
@@ -66,7 +66,7 @@ impl Ledger {
         self.newest = decided.checkpoint.clone();
         self.bytes += decided.bytes();
         self.batches.push_back(Retained { decided, lsn });
-        // So many stay whatever their length: records of open numbers are not older than they are.
+        // Retain this many regardless of size, so that no record of an open slot is older than the first.
         while self.batches.len() > BFT_WINDOW + 1
             && (self.bytes > self.bytes_max || self.batches.len() > BFT_LEDGER_BATCHES_MAX)
         {
@@ -75,12 +75,12 @@ impl Ledger {
         }
     }
 
-    /// Goes on from there; what is between is missing here.
+    /// Continues from `checkpoint`, without the batches in between.
     pub fn skip_to(&mut self, checkpoint: Arc<LedgerCheckpoint>) {
         self.newest = checkpoint;
     }
 
-    /// Where that batch is, or the next one.
+    /// Index of the batch, or `Err` with the index of the next one.
     fn index(&self, sequence: Sequence) -> Result<usize, usize> {
         let of = |retained: &Retained| retained.decided.checkpoint.state.sequence;
         self.batches.binary_search_by_key(&sequence, of)
@@ -90,7 +90,7 @@ impl Ledger {
         Some(&self.batches[self.index(sequence).ok()?].decided)
     }
 
-    /// The next batch for the layer above.
+    /// The next batch to deliver to the application.
     pub fn next(&mut self) -> Option<Arc<DecidedBatch>> {
         if self.delivered == self.sequence() {
             return None;
@@ -107,9 +107,9 @@ impl Ledger {
         }
     }
 
-    /// The oldest record that is needed, if there are older ones that are not.
+    /// The oldest record still needed, if earlier ones may be discarded.
     pub fn oldest_record(&self) -> Option<Lsn> {
-        // A number is open together with so many before it: what was voted for it may stand before these.
+        // Votes for an open slot may precede the records of the last `BFT_WINDOW` batches.
         let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)
     }

@@ -1,15 +1,16 @@
-//! Agreement among members of which some may lie (PBFT).
+//! Byzantine fault-tolerant consensus (PBFT).
 //!
-//! `Bft` is one member, and `Party` its way to the others. Like `Raft` they do no I/O and have no clock: in each tick
-//! they are given messages and entries, then `step`; then `persist` gives records for the log on the disk, `next_check`
-//! signatures to check, `next_message` messages for other nodes, and `next_decided` what was agreed on.
+//! `Bft` is one replica, and `BftNode` connects it to the others. Like `Raft`, they do no I/O and have no clock. In
+//! each tick, the caller feeds them messages and entries, and calls `step`. Then `persist` yields records for the
+//! write-ahead log (WAL), `next_verification` signatures to verify, `next_message` messages for other nodes, and
+//! `next_decided` the agreed batches.
 //!
-//! Of `n` members, `(n - 1) / 3` may do anything at all, together. Nothing is promised before it is on the disk: a
-//! message waits in the `Outbox` until all records that were written before it are durable, and even a member's own vote
-//! counts only then.
+//! Of `n` members, `(n - 1) / 3` may behave arbitrarily and collude. Nothing is promised before it is durable: a
+//! message waits in the `BftOutbox` until all earlier records are durable, and even a member's own vote counts only
+//! then.
 //!
-//! Invariants: no two honest members execute different batches with the same number; whatever one member sends costs
-//! the others bounded memory, and bounded work for each signature that is wrong.
+//! Invariants: no two honest members execute different batches at the same sequence number; a member's messages cost
+//! the others bounded memory, and bounded work per invalid signature.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -99,19 +100,19 @@ limits! {
     BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
 }
 
-/// Counts who leads: member `view % n`.
+/// View number; member `view % n` is the leader.
 pub type ViewNumber = u64;
-/// The number of a batch, from 1 on.
+/// Sequence number of a batch, starting at 1.
 pub type Sequence = u64;
-/// How often the members have changed.
+/// Number of membership changes so far; shown to users as the "era".
 pub type EpochNumber = u8;
 
-/// How many members there are, how many of them may lie, and how many must agree.
+/// Member count, number of tolerated faulty members, and quorum size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuorumSizes {
     pub members: usize,
     pub faulty: usize,
-    /// Any two have an honest member in common, and the honest ones are enough for one.
+    /// Any two quorums share an honest member, and the honest members alone form one.
     pub quorum: usize,
 }
 
@@ -132,15 +133,15 @@ impl QuorumSizes {
 
 #[derive(Clone, Copy, Debug)]
 pub struct BftConfig {
-    /// So long an entry may take before another member is to lead; twice as long after each failure.
+    /// How long an entry may be pending before a view change; doubles with each failed view.
     pub view_timeout: Duration,
-    /// So long it may take before all members are told of it, in case the leader hides it.
+    /// How long an entry may be pending before it is broadcast, in case the leader censors it.
     pub broadcast_delay: Duration,
-    /// How often a member asks for what it misses.
+    /// Interval of the status messages that request missing data.
     pub status_interval: Duration,
-    /// Memory of the agreed batches.
+    /// Memory limit of the decided batches.
     pub ledger_bytes_max: usize,
-    /// The quorum of so many members.
+    /// Computes the quorum sizes for a member count.
     pub sizes: fn(usize) -> QuorumSizes,
 }
 
@@ -156,7 +157,7 @@ impl Default for BftConfig {
     }
 }
 
-/// Why an entry, a read or a change of the members is not accepted.
+/// Why an entry, a read or a membership change is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BftError {
     Full,

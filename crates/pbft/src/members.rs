@@ -1,11 +1,11 @@
-//! Who belongs to a ledger, and their keys.
+//! The members of a ledger and their public keys.
 
 use crate::{BFT_MEMBERS_MAX, QuorumSizes, Signer};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, Hex};
 
-/// So long that nobody finds other members with the same name.
+/// Long enough that finding another membership with the same name is infeasible.
 pub const NAME_BYTES: usize = 16;
 
 pub type PublicKey = [u8; 32];
@@ -16,7 +16,7 @@ pub struct LedgerMember {
     pub key: PublicKey,
 }
 
-/// In the order of their numbers.
+/// A list of members, sorted by node ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerMembers {
     list: Vec<LedgerMember>,
@@ -43,7 +43,7 @@ impl LedgerMembers {
         &self.digest
     }
 
-    /// What a ledger is called that they found.
+    /// The name of the ledger that these members bootstrap.
     pub fn name(&self) -> Hex<'_> {
         Hex(&self.digest[..NAME_BYTES])
     }

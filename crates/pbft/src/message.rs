@@ -1,4 +1,4 @@
-//! Messages between members, and their bytes.
+//! PBFT messages and their wire format.
 
 use crate::batch::{LedgerRequest, RequestBatch};
 use crate::new_view::{NewView, ViewChange};
@@ -14,36 +14,36 @@ const VERSION: u8 = 1;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BftMessage {
     Request(LedgerRequest),
-    /// The leader's vote, and what it is for.
+    /// The leader's prepare vote and its batch (PBFT's pre-prepare).
     Proposal(SignedStatement, Arc<RequestBatch>),
     Vote(SignedStatement),
     ViewChange(Arc<ViewChange>),
     NewView(Arc<NewView>),
     StatusMessage(StatusMessage),
-    /// What a member misses of a number that was chosen.
+    /// The batch chosen for a sequence number, for a member that lacks it.
     Batch(Sequence, Arc<RequestBatch>),
-    /// The next batch for who was away, with the state behind it.
+    /// The next batch and the resulting checkpoint, for a lagging member.
     Decided(Arc<RequestBatch>, Arc<LedgerCheckpoint>),
-    /// The same for who was away too long for that.
+    /// The latest checkpoint, for a member that lags too far for batches.
     Checkpoint(Arc<LedgerCheckpoint>),
-    /// How far may the ledger go? With the number of the read.
+    /// Requests the highest sequence number that may be decided; holds the read's ID.
     Read(u64),
     ReadIndex(u64, Sequence),
 }
 
-/// How far a member is, so that others can send what it misses.
+/// A member's progress, so that others can send the data it lacks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StatusMessage {
-    /// It takes part in this view, or wants it.
+    /// The current view, or the requested one if `is_changing`.
     pub view: ViewNumber,
     pub is_changing: bool,
     pub certified: Sequence,
-    /// Numbers behind that of which it has no content, by their bits.
+    /// Bitmap of the slots after `certified` whose batch is missing.
     pub missing_batches: u8,
-    /// Members whose changes to a view it has, by their bits, and that view.
+    /// Bitmap of the members whose view changes for `changes_view` have arrived.
     pub has_changes: u32,
     pub changes_view: ViewNumber,
-    /// Only this member sends it what is long.
+    /// The member designated to send large messages.
     pub replier: Signer,
 }
 

@@ -1,4 +1,4 @@
-//! What members say for another leader, and what its view begins with.
+//! View-change and new-view messages, and the initial state of a view.
 
 use crate::batch::RequestBatch;
 use crate::state::LedgerCheckpoint;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, sha256};
 
-/// A quorum was ready to give that number to that batch.
+/// Proof that a quorum prepared a batch at a sequence number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PreparedCertificate {
     pub view: ViewNumber,
@@ -45,7 +45,7 @@ impl PreparedCertificate {
     }
 }
 
-/// A member wants that view, and shows what may have been decided before.
+/// A member's request for a view, with proof of all batches that may have been decided.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ViewChange {
     pub signer: Signer,
@@ -96,7 +96,7 @@ impl ViewChange {
         }
     }
 
-    /// Is all of it proved, in the era that began with `first`?
+    /// Verifies all signatures and proofs, for the epoch that began with `first`.
     pub fn is_valid(
         &self,
         keys: &dyn StatementVerifier,
@@ -147,7 +147,7 @@ impl ViewChange {
     }
 }
 
-/// The new leader names a quorum of view changes. What follows from them, everybody works out alone.
+/// The new leader's list of a quorum of view changes. Each member derives the `ViewStart` from them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewView {
     pub signer: Signer,
@@ -220,16 +220,16 @@ impl NewView {
     }
 }
 
-/// The numbers that a new view begins with.
+/// The sequence numbers already assigned when a view begins.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ViewStart {
-    /// The new leader proposes what comes behind it.
+    /// The new leader's proposals start after this sequence number.
     pub through: Sequence,
     pub chosen: Vec<(Sequence, Digest)>,
 }
 
 impl ViewStart {
-    /// What may have been decided keeps its number, and gaps are filled with nothing.
+    /// Batches that may have been decided keep their sequence numbers; empty batches fill the holes.
     pub fn of(changes: &[Arc<ViewChange>]) -> Self {
         let base = changes.iter().map(|it| it.checkpoint.state.sequence);
         let base = base.max().unwrap_or_default();

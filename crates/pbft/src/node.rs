@@ -1,7 +1,8 @@
-//! A node among others: who has sent a message, and in which era.
+//! Authenticates messages and routes them by epoch.
 //!
-//! The transport's word is not enough, because all owners know the cluster key. So each message has a MAC with a key of
-//! its two members. Nodes in different eras have no such key; the earlier one is sent what proves itself.
+//! The transport's authentication is not enough, because every node's owner knows the cluster key. Each message
+//! therefore has a MAC under a pairwise key. Nodes in different epochs share no such key; the lagging one is sent
+//! self-certifying messages.
 
 use crate::byzantine::{ByzantineConfig, ByzantineInjector};
 use crate::envelope::BftEnvelope;
@@ -18,23 +19,23 @@ use rayos_base::codec::DecodeError;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Durable;
 
-/// Members say every second how far they are.
+/// Members send their status every second.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct BftNode {
     pub bft: Bft,
     injector: Option<ByzantineInjector>,
-    /// When each node's last message with a right MAC came.
+    /// Time of each node's last message with a valid MAC.
     last_seen: BTreeMap<u8, Instant>,
-    /// Of nodes in other eras, by their numbers.
+    /// Budgets of nodes in other epochs, by node ID.
     budgets: BTreeMap<u8, PeerBudget>,
-    /// Who has brought this node further in a past era, and is asked for the next one.
+    /// The node that supplied a past epoch's history, and is asked for the next.
     history_source: Option<u8>,
     ready: VecDeque<(u8, Vec<u8>)>,
 }
 
 impl BftNode {
-    /// `recovery` has learnt all records of the log on the disk.
+    /// `recovery` must have replayed every record of the WAL.
     pub fn new(
         recovery: BftRecovery,
         start: BftStartup,
@@ -50,7 +51,7 @@ impl BftNode {
         })
     }
 
-    /// Has a member lie from now on, or tell the truth again.
+    /// Starts injecting Byzantine faults, or stops with `None`.
     pub fn inject_faults(&mut self, config: Option<ByzantineConfig>) {
         let config = config.filter(|_| self.bft.me != Signer::NON_MEMBER);
         self.injector = config.map(|config| ByzantineInjector::new(&self.bft, config));
@@ -60,14 +61,14 @@ impl BftNode {
         self.injector.is_some()
     }
 
-    /// Is that member this node, or was it heard just now?
+    /// Whether `node` is this node or has sent a message recently.
     pub fn is_alive(&self, now: Instant, node: u8) -> bool {
         let last_seen = self.last_seen.get(&node);
         node == self.bft.start.own.node
             || last_seen.is_some_and(|at| now.since(*at) < LIVENESS_TIMEOUT)
     }
 
-    /// Takes what the transport says is from that node.
+    /// Handles a message that the transport attributes to `from`.
     pub fn receive(&mut self, now: Instant, from: u8, bytes: &[u8]) -> Result<(), DecodeError> {
         self.bft.now = now;
         let opened = self.open(from, bytes);
@@ -107,7 +108,7 @@ impl BftNode {
         let Some(from) = from.filter(|from| *from != bft.me && bft.is_active()) else {
             return Ok(());
         };
-        // As one number, so that the time does not tell how much of it is right.
+        // Compare as one integer, so that timing does not reveal how many bytes match.
         let expected = u128::from_le_bytes(bft.keys.tag(from, bft.me, bytes));
         if u128::from_le_bytes(*tag) != expected {
             bft.counters.forged += 1;
@@ -167,7 +168,7 @@ impl BftNode {
         is_allowed
     }
 
-    /// Does what is due, and what waited for the disk.
+    /// Handles expired timers and work that was waiting for the disk.
     pub fn step(&mut self, now: Instant, durable: Durable) {
         self.bft.step(now, durable);
         while let Some((to, bytes)) = self.bft.outbox.next(self.bft.me, self.bft.sizes.members) {
@@ -196,7 +197,7 @@ impl BftNode {
             .extend(epoch.members.node(to).zip(Some(envelope)));
     }
 
-    /// The next message to send, and to which node. What does not arrive is asked for again.
+    /// The next message to send, with its destination. Receivers request lost messages again.
     pub fn next_message(&mut self) -> Option<(u8, Vec<u8>)> {
         self.ready.pop_front()
     }

@@ -1,7 +1,7 @@
-//! Records for the disk, and messages that wait for them.
+//! Pending WAL records, and the messages that wait for them.
 //!
-//! Invariant: a message leaves, and a member's own vote counts, only when every record that was queued before it is
-//! durable. So a member never says anything that a power cut could make it forget.
+//! Invariant: a message is sent, and a member's own vote counts, only once every record queued before it is durable. A
+//! power cut therefore cannot make a member forget anything it has sent.
 
 use crate::message::BftMessage;
 use crate::record::BftRecord;
@@ -15,7 +15,7 @@ use rayos_wal::{Durable, Lsn};
 #[derive(Default)]
 pub struct BftOutbox {
     records: VecDeque<BftRecord>,
-    /// How many were queued since the start, and how many of them are durable.
+    /// Number of records queued since start-up, and how many of them are durable.
     queued: u64,
     durable: u64,
     written: VecDeque<(u64, Lsn)>,
@@ -33,10 +33,10 @@ struct Waiting {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Recipients {
-    /// And to itself.
+    /// All members, including this one.
     All,
     One(Signer),
-    /// Those from that one on.
+    /// All members from this index on.
     From(u8),
 }
 
@@ -46,12 +46,12 @@ impl BftOutbox {
         self.queued += 1;
     }
 
-    /// Is everything written and said?
+    /// Whether all records are durable and all messages sent.
     pub fn is_empty(&self) -> bool {
         self.durable == self.queued && self.waiting.is_empty() && self.ready.is_empty()
     }
 
-    /// Says something once all records so far are durable.
+    /// Sends a message once all records queued so far are durable.
     pub fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
         let records_needed = self.queued;
         self.waiting.push_back(Waiting {
@@ -61,7 +61,7 @@ impl BftOutbox {
         });
     }
 
-    /// Says what promises nothing new. Where too much waits, it is as if it was lost on the way.
+    /// Sends a message that promises nothing new. It is dropped if the queue is full.
     pub fn send_now(&mut self, to: Recipients, message: &BftMessage) {
         match self.ready.len() < BFT_REPLIES_MAX {
             true => self.ready.push_back((to, message.bytes())),
@@ -69,7 +69,7 @@ impl BftOutbox {
         }
     }
 
-    /// Hands records to the log, as long as it takes them.
+    /// Passes pending records to `append` until it returns `None`.
     pub fn persist(
         &mut self,
         append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
@@ -96,7 +96,7 @@ impl BftOutbox {
         }
     }
 
-    /// The next message whose records are durable; it leaves, and if it is for all, this member hears it, too.
+    /// Releases messages whose records are durable. Returns the next broadcast, for local delivery.
     pub fn release(&mut self) -> Option<BftMessage> {
         while let Some(first) = self.waiting.front()
             && first.records_needed <= self.durable

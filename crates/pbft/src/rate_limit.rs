@@ -1,4 +1,4 @@
-//! What one member may cost another one, whatever it sends.
+//! Limits the work that one member can cause another.
 
 use crate::{BFT_MEMBERS_MAX, BFT_WINDOW, QuorumSizes};
 use rayos_base::time::Instant;
@@ -6,22 +6,22 @@ use rayos_base::token_bucket::TokenBucket;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerCost {
-    /// Somebody asks what it misses.
+    /// A request for missing data.
     Query,
     Read,
-    /// Somebody wants another leader, which is a lot of arithmetic even if all of it is right.
+    /// A view change, which is expensive to verify even if valid.
     ViewChange,
-    /// Signatures in a message. What turns out to be right is given back.
+    /// Signatures in a message; refunded if they are valid.
     Signatures(usize),
 }
 
-/// What can be had in a second, and at once.
+/// Rate per second and burst size.
 const QUERIES: (u64, u64) = (50, 200);
 const READS: (u64, u64) = (1000, 64);
 const VIEW_CHANGES: (u64, u64) = (5, 64);
 const SIGNATURES: (u64, u64) = (50, 256);
 
-/// A wish for another leader has its own signature, and those of a quorum under a state and under each open batch.
+/// A view change carries its own signature, plus a quorum's for the checkpoint and for each open batch.
 const _: () = {
     let quorum = QuorumSizes::of(BFT_MEMBERS_MAX).quorum;
     assert!(quorum * (1 + BFT_WINDOW) < SIGNATURES.1 as usize);
@@ -47,7 +47,7 @@ impl Default for PeerBudget {
 }
 
 impl PeerBudget {
-    /// Is there enough left for it?
+    /// Deducts `charge`; returns `false` if the budget is exhausted.
     pub fn try_charge(&mut self, now: Instant, charge: PeerCost) -> bool {
         let (bucket, amount) = self.bucket(charge);
         bucket.take(now, amount).is_ok()

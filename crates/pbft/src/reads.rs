@@ -1,7 +1,7 @@
-//! Reads: a quorum confirms that this member's ledger lacks nothing.
+//! Linearisable reads: a quorum confirms that the local ledger is current.
 //!
-//! Each member answers with the last batch that may have been decided with its vote. A decided batch has the votes of a
-//! quorum, so any quorum of answers has an honest one that names it. Nothing is signed or written for a read.
+//! Each member responds with the last batch that may have been decided with its vote. A decided batch has a quorum of
+//! votes, so any quorum of responses includes an honest one that covers it. Reads need no signatures or disk writes.
 
 use crate::message::BftMessage;
 use crate::outbox::Recipients;
@@ -13,12 +13,12 @@ use crate::{BFT_READS_MAX, BftError, Sequence};
 use alloc::collections::BTreeMap;
 use rayos_base::time::Instant;
 
-/// The others' answers, by the number of the read.
+/// Responses from other members, by read ID.
 #[derive(Default)]
 pub struct QuorumReads(BTreeMap<u64, BTreeMap<Signer, Sequence>>);
 
 impl QuorumReads {
-    /// Other members have to be asked.
+    /// Discards all responses, because the membership has changed.
     pub fn restarted(mut self) -> Self {
         self.0.values_mut().for_each(BTreeMap::clear);
         self
@@ -30,7 +30,7 @@ impl QuorumReads {
 }
 
 impl Bft {
-    /// Begins a read with a random number, so that no earlier answer counts for it.
+    /// Starts a read. `id` must be random, so that no earlier response counts for it.
     pub fn read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
         self.check_membership()?;
         if self.reads.0.len() == BFT_READS_MAX {
@@ -44,7 +44,7 @@ impl Bft {
         Ok(())
     }
 
-    /// Has the ledger here everything that was decided when that read began?
+    /// Whether the local ledger holds everything decided before the read began.
     pub fn is_read_ready(&self, id: u64) -> bool {
         let others = self.reads.0.get(&id).into_iter().flatten();
         let responses = others.map(|(_, it)| *it).chain([self.read_index()]);
@@ -79,7 +79,7 @@ impl Bft {
 
     fn read_index(&self) -> Sequence {
         let prepared = self.slots.iter().filter_map(|it| it.prepared.as_ref());
-        // What a later view has left out was not decided.
+        // A batch that a later view omitted was not decided.
         let possible = prepared.filter(|it| {
             let is_changing = matches!(self.phase, ViewPhase::Changing { .. });
             is_changing || it.view == self.view || it.sequence <= self.view_start.through

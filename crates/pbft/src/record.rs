@@ -1,4 +1,4 @@
-//! Records of the log on the disk, and their bytes.
+//! PBFT's WAL records and their encoding.
 
 use crate::ViewNumber;
 use crate::batch::{LedgerRequest, RequestBatch, SequencedBatch};
@@ -12,22 +12,22 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 const VERSION: u8 = 1;
 
-/// Each is on the disk before anybody hears of it.
+/// A WAL record; durable before any message that depends on it is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BftRecord {
-    /// An own entry, which is sent until it is in the ledger.
+    /// A local request, which is resent until it is in the ledger.
     Request(LedgerRequest),
-    /// This member takes part in no earlier view any more; with an opening, in this one.
+    /// This member has left all earlier views; with a `ViewStart`, it has entered this one.
     View(ViewNumber, Option<ViewStart>),
-    /// It votes for that batch in that view.
+    /// This member votes for the batch in this view.
     Accepted(ViewNumber, SequencedBatch),
     Prepared(PreparedCertificate),
     Decided(Arc<DecidedBatch>),
-    /// It was away too long, and goes on from there.
+    /// This member lagged too far and skipped to this checkpoint.
     Checkpoint(Arc<LedgerCheckpoint>),
-    /// The last state of an era; it is written again before the log gives it up.
+    /// The final checkpoint of an epoch; rewritten before the WAL is truncated past it.
     Handover(Arc<LedgerCheckpoint>),
-    /// The first state of the next one, and this node's place in it.
+    /// The first checkpoint of a new epoch, and this node's index in it.
     Epoch(Arc<LedgerCheckpoint>, Signer),
 }
 

@@ -1,4 +1,4 @@
-//! What a member knew when the power went, from its log.
+//! Replays the WAL to restore a member's state after a restart.
 
 use crate::batch::{LedgerRequest, SequencedBatch};
 use crate::epoch_chain::EpochChain;
@@ -19,7 +19,7 @@ use rayos_wal::Lsn;
 
 pub struct BftRecovery {
     view: ViewNumber,
-    /// Of the view that was entered last.
+    /// Initial assignments of `view`, if it was entered.
     view_start: Option<ViewStart>,
     ledger: Ledger,
     accepted: Vec<(ViewNumber, SequencedBatch)>,
@@ -41,7 +41,7 @@ pub struct RecoveredReplica {
 }
 
 impl RecoveredReplica {
-    /// A member that has said nothing in its era.
+    /// The state of a member that has sent nothing in the current epoch.
     pub fn new(epochs: EpochChain, ledger: Ledger) -> Self {
         let members = epochs.current().members.list().len();
         Self {
@@ -62,7 +62,7 @@ impl RecoveredReplica {
 
 impl Default for BftRecovery {
     fn default() -> Self {
-        // A log that has given up its first records begins anywhere.
+        // A placeholder: a truncated WAL may begin at any state.
         let first = Arc::new(LedgerCheckpoint::first(0));
         let settings = BftConfig::default();
         Self {

@@ -1,4 +1,4 @@
-//! One member: what it gets, what it gives, and who handles it.
+//! A PBFT replica: its inputs, outputs and message dispatch.
 
 use crate::batch::LedgerRequest;
 use crate::consent::Consent;
@@ -39,22 +39,22 @@ pub struct Bft {
     pub(crate) verify_queue: VerifyQueue,
     pub(crate) reads: QuorumReads,
     pub(crate) now: Instant,
-    /// The view that it takes part in, or wants.
+    /// The current view, or the requested one during a view change.
     pub(crate) view: ViewNumber,
     pub(crate) phase: ViewPhase,
-    /// What the view that it entered last began with.
+    /// Initial assignments of the last view entered.
     pub(crate) view_start: ViewStart,
-    /// Convinces others of that view; a restart forgets it.
+    /// Proof of that view for other members; not persisted.
     pub(crate) installed_view: Option<InstalledView>,
     pub(crate) pending_view: Option<PendingView>,
-    /// The newest that each member has said.
+    /// The latest view change from each member.
     pub(crate) view_changes: Vec<Option<Arc<ViewChange>>>,
     /// Views that have failed since the last entry.
     pub(crate) failed_views: u32,
-    /// Behind the last batch that it has executed.
+    /// The state after the last executed batch.
     pub(crate) state: LedgerState,
     pub(crate) ledger: Ledger,
-    /// The numbers behind the ledger's last one.
+    /// Slots for the sequence numbers after the ledger's last.
     pub(crate) slots: VecDeque<SequenceSlot>,
     pub(crate) requests: RequestPool,
     pub(crate) outbox: BftOutbox,
@@ -65,10 +65,10 @@ pub struct Bft {
     /// The view change timer counts from no earlier than this; pauses of the node move it.
     pub(crate) timer_start_min: Instant,
     pub(crate) replier: u8,
-    /// How far each member was when it last asked.
+    /// Each member's progress, from its last status message.
     pub(crate) peer_progress: Vec<(Sequence, ViewNumber, bool)>,
     pub(crate) error: Option<SafetyViolation>,
-    /// Members that have signed two different votes, by their bits.
+    /// Bitmap of the members that have signed conflicting votes.
     pub(crate) equivocators: u32,
     pub(crate) counters: BftCounters,
 }
@@ -121,7 +121,7 @@ impl Bft {
             counters: BftCounters::default(),
         };
         for request in recovered.requests {
-            // It may have been signed in an earlier era.
+            // Sign again: the signature may be from an earlier epoch.
             let request = LedgerRequest::new(me, request.number, request.text, &*bft.keys);
             let broadcast_at = now + bft.start.settings.status_interval;
             if bft.requests.can_accept(&request, &bft.state.numbers) {
@@ -133,10 +133,10 @@ impl Bft {
         bft
     }
 
-    /// Wants an entry in the ledger; its number tells it from this member's other ones.
+    /// Submits an entry to the ledger and returns this member's request number for it.
     pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
         match Consent::parse(text) {
-            // It may come from a stranger, through an application that runs on all nodes.
+            // An outsider could submit the text through an application that runs on all nodes.
             Some(_) => Err(BftError::Reserved),
             None => self.request(now, text),
         }
@@ -192,7 +192,7 @@ impl Bft {
         }
     }
 
-    /// Does what is due, and what waited for the disk.
+    /// Handles expired timers and work that was waiting for the disk.
     pub(crate) fn step(&mut self, now: Instant, durable: Durable) {
         self.now = now;
         self.outbox.on_durable(durable);
@@ -226,7 +226,7 @@ impl Bft {
         others.map_or(self.next_status, |at| at.min(self.next_status))
     }
 
-    /// Gives `append` the records that are to be written, as long as it takes them.
+    /// Passes pending records to `append` until it returns `None`.
     pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
         let (ledger, requests) = (&mut self.ledger, &mut self.requests);
         let (view_record, handovers) = (&mut self.view_record, &mut self.handover_records);
@@ -244,12 +244,12 @@ impl Bft {
             });
     }
 
-    /// What is before it in the log on the disk is not needed any more.
+    /// The first WAL record still needed.
     pub fn needed_from(&mut self, durable: Durable) -> Option<Lsn> {
         let oldest = self.ledger.oldest_record()?;
         let view = self.view_record.filter(|view| durable.covers(*view))?;
         if view < oldest {
-            // It moves to the end, and the rest can go next time.
+            // Rewrite the view record at the end, so that the next call can truncate.
             self.view_record = None;
             self.record_view();
             return None;
@@ -265,22 +265,22 @@ impl Bft {
         &self.epochs
     }
 
-    /// Of the present era.
+    /// The keys of the current epoch.
     pub fn keys(&self) -> Arc<dyn MemberKeys> {
         self.keys.clone()
     }
 
-    /// What the last batch has led to that this member has executed.
+    /// The state after the last batch that this member executed.
     pub const fn state(&self) -> &LedgerState {
         &self.state
     }
 
-    /// The next batch of the ledger, for the layer above.
+    /// The next decided batch to deliver to the application.
     pub fn next_decided(&mut self) -> Option<Arc<DecidedBatch>> {
         self.ledger.next()
     }
 
-    /// Who has no credit left is not answered.
+    /// Charges a member's budget; on `false`, its message is to be ignored.
     pub(crate) fn try_charge(&mut self, from: Signer, charge: PeerCost) -> bool {
         let budget = self.budgets.get_mut(from.index());
         let is_allowed = budget.is_some_and(|budget| budget.try_charge(self.now, charge));
@@ -301,7 +301,7 @@ impl Bft {
         self.slots.get_mut(usize::try_from(index).ok()?)
     }
 
-    /// Votes, once its records are on the disk.
+    /// Builds this member's vote, which counts once its records are durable.
     pub(crate) fn vote(
         &mut self,
         kind: StatementKind,

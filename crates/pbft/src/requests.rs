@@ -1,4 +1,4 @@
-//! Entries that are not in the ledger yet, of this member and of others.
+//! Requests of all members that are not in the ledger yet.
 
 use crate::batch::LedgerRequest;
 use crate::statement::Signer;
@@ -9,15 +9,15 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
 pub struct RequestPool {
-    /// By their authors and numbers.
+    /// Indexed by author, then by request number.
     waiting: Vec<BTreeMap<u64, Waiting>>,
 }
 
 struct Waiting {
     request: LedgerRequest,
-    /// Since then, this leader should have proposed it.
+    /// Since when the current leader could have proposed the request.
     since: Instant,
-    /// An own one is sent to everybody then.
+    /// When a local request is next broadcast.
     broadcast_at: Instant,
     lsn: Option<Lsn>,
 }
@@ -29,7 +29,7 @@ impl RequestPool {
         }
     }
 
-    /// May it wait here? The numbers are those of the last entries.
+    /// Whether the request is new and within its author's window. `numbers` holds each author's last executed number.
     pub fn can_accept(&self, request: &LedgerRequest, numbers: &[u64]) -> bool {
         let author = request.author.index();
         let (Some(last), Some(own)) = (numbers.get(author), self.waiting.get(author)) else {
@@ -51,7 +51,7 @@ impl RequestPool {
         }
     }
 
-    /// Was exactly this one checked before?
+    /// Whether an identical request is pending, and thus already verified.
     pub fn contains(&self, request: &LedgerRequest) -> bool {
         let own = self.waiting.get(request.author.index());
         let known = own.and_then(|own| own.get(&request.number));
@@ -72,7 +72,7 @@ impl RequestPool {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
-    /// These have become entries.
+    /// Removes the requests up to each author's number in `numbers`.
     pub fn remove_executed(&mut self, numbers: &[u64]) {
         for (own, last) in self.waiting.iter_mut().zip(numbers) {
             while let Some(first) = own.first_entry()
@@ -83,20 +83,20 @@ impl RequestPool {
         }
     }
 
-    /// Another member leads and has as much time as the one before.
+    /// Restarts the timers, so that the new leader gets a full timeout.
     pub fn begin_view(&mut self, now: Instant) {
         let all = self.waiting.iter_mut().flat_map(BTreeMap::values_mut);
         all.for_each(|waiting| waiting.since = now);
     }
 
-    /// Since when the oldest has waited that could have been executed.
+    /// Since when the oldest executable request has been waiting.
     pub fn waiting_since(&self, numbers: &[u64]) -> Option<Instant> {
         let next = self.waiting.iter().zip(numbers);
         let next = next.filter_map(|(own, last)| own.get(&(last + 1)));
         next.map(|waiting| waiting.since).min()
     }
 
-    /// Own ones that take long: everybody should know of them, in case the leader hides them.
+    /// Local requests that are due for broadcast, in case the leader censors them.
     pub fn overdue(&mut self, me: Signer, now: Instant, interval: Duration) -> Vec<LedgerRequest> {
         let own = self.waiting.get_mut(me.index());
         let own = own.into_iter().flat_map(BTreeMap::values_mut);
@@ -114,7 +114,7 @@ impl RequestPool {
         own.values().map(|waiting| waiting.broadcast_at).min()
     }
 
-    /// What can be executed next, one of each author in turn, as much as fits.
+    /// Fills a batch with executable requests, round-robin across authors.
     pub fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<LedgerRequest> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         loop {
@@ -142,7 +142,7 @@ impl RequestPool {
         }
     }
 
-    /// Records of own requests that a restart would need.
+    /// The oldest record of a local request that a restart would need.
     pub fn oldest_record(&self, me: Signer) -> Option<Lsn> {
         let own = self.waiting.get(me.index())?;
         own.values().filter_map(|waiting| waiting.lsn).min()

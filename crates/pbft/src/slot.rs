@@ -1,4 +1,4 @@
-//! One number of the ledger: what it may hold, and who has said so.
+//! The candidate batches and votes for one sequence number.
 
 use crate::batch::RequestBatch;
 use crate::new_view::PreparedCertificate;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::time::Instant;
 
-/// The first vote of each member; later ones that differ show that it lies.
+/// The first vote of each member; a different later vote proves equivocation.
 pub struct Votes(Vec<Option<(Digest, Signature)>>);
 
 impl Votes {
@@ -41,10 +41,10 @@ impl Votes {
         self.0.iter().any(Option::is_some)
     }
 
-    /// What as many as a quorum have said.
+    /// The digest that a quorum has voted for, if any.
     pub fn agreed(&self, quorum: usize) -> Option<Digest> {
         let votes = self.0.iter().flatten();
-        // One of that quorum is among these.
+        // Any quorum includes one of the first `candidates` votes.
         let candidates = (votes.clone().count() + 1).saturating_sub(quorum);
         let mut digests = votes.take(candidates).map(|(digest, _)| *digest);
         digests.find(|digest| self.count(digest) >= quorum)
@@ -69,16 +69,16 @@ impl Votes {
 }
 
 pub struct SequenceSlot {
-    /// What this member has voted for, in whatever view: another one may have to propose it again.
+    /// Batches that this member voted for in any view; a new leader may have to propose them again.
     batches: Vec<Arc<RequestBatch>>,
-    /// What it holds in the present view, if it becomes anything.
+    /// Digest of the batch assigned in the current view.
     pub chosen: Option<Digest>,
     pub chosen_at: Instant,
-    /// This member has voted for it.
+    /// This member has voted for the chosen batch.
     pub is_accepted: bool,
     pub prepares: Votes,
     pub commits: Votes,
-    /// Of the latest view in which a quorum was ready.
+    /// Certificate from the latest view in which a quorum prepared.
     pub prepared: Option<PreparedCertificate>,
     pub executed: Option<ExecutedBatch>,
     pub executions: Votes,
@@ -119,7 +119,7 @@ impl SequenceSlot {
         self.batches.iter().find(|it| it.digest() == *digest)
     }
 
-    /// What is chosen, if its content is known.
+    /// The chosen batch, if it has been received.
     pub fn batch(&self) -> Option<&Arc<RequestBatch>> {
         self.find_batch(self.chosen.as_ref()?)
     }
@@ -137,7 +137,7 @@ impl SequenceSlot {
         self.prepared.as_ref().is_some_and(|it| it.view == view)
     }
 
-    /// Another view: votes of the old one count no more. What was prepared and executed stays.
+    /// Discards the old view's votes; the prepared and executed state remains.
     pub fn begin_view(&mut self) {
         self.chosen = None;
         self.is_accepted = false;
@@ -145,7 +145,7 @@ impl SequenceSlot {
         self.commits.clear();
     }
 
-    /// Has anybody said anything about it?
+    /// Whether the slot has a proposal or any vote.
     pub fn is_open(&self) -> bool {
         self.chosen.is_some() || self.prepares.any() || self.commits.any() || self.executions.any()
     }

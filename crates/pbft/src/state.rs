@@ -1,4 +1,4 @@
-//! What the ledger comes to after each batch, and a quorum's word for it.
+//! The ledger state after each batch, and quorum-signed checkpoints.
 
 use crate::batch::{LedgerRequest, RequestBatch};
 use crate::consent::{Consent, LedgerMemberChange};
@@ -9,24 +9,24 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, sha256};
 
-/// In the count of the members. Without it a state is written as before there were eras, so its signatures stay valid.
+/// Flag in the member count. Without it, a state is encoded as before epochs existed, so old signatures stay valid.
 const HAS_EPOCH: u8 = 0x80;
 
-/// It says all that a member needs to go on; the texts themselves are history.
+/// All that a member needs to continue; the entries' texts are not part of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerState {
     /// The last batch.
     pub sequence: Sequence,
-    /// How many entries there are.
+    /// Total number of entries.
     pub entries: u64,
-    /// The end of the chain of their digests.
+    /// Head of the entries' hash chain.
     pub head: Digest,
     /// The number of each member's last entry.
     pub numbers: Vec<u64>,
     pub epoch: EpochNumber,
-    /// Members that agree to a change, each once.
+    /// Consents to membership changes, at most one per member.
     pub consents: Vec<(Signer, LedgerMemberChange)>,
-    /// A quorum has agreed to it, and so this state is the last one of its era.
+    /// The change that a quorum consented to; if set, this state ends its epoch.
     pub agreed_change: Option<LedgerMemberChange>,
 }
 
@@ -48,7 +48,7 @@ impl LedgerState {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 
-    /// Executes the next batch. A request that is not its author's next one is left out, as everybody does.
+    /// Executes the next batch. Every member skips requests that are not their author's next.
     pub fn apply(&mut self, batch: &RequestBatch) {
         self.sequence += 1;
         for request in batch.requests() {
@@ -56,7 +56,7 @@ impl LedgerState {
         }
     }
 
-    /// Says whether it became an entry.
+    /// Returns whether the request became an entry.
     pub fn apply_request(&mut self, request: &LedgerRequest) -> bool {
         if self.agreed_change.is_some() || !request.advance_number(&mut self.numbers) {
             return false;
@@ -142,12 +142,12 @@ impl LedgerState {
     }
 }
 
-/// The head of the chain behind one more entry.
+/// The head of the hash chain after appending `entry`.
 pub fn chain(head: &Digest, entry: &Digest) -> Digest {
     sha256(&[head, entry])
 }
 
-/// A state that a quorum has signed. The first one of an era has no signatures.
+/// A state signed by a quorum. An epoch's first checkpoint is unsigned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerCheckpoint {
     pub state: LedgerState,

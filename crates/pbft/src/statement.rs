@@ -1,4 +1,4 @@
-//! What members sign, and signatures of a whole quorum.
+//! Signed statements and quorum certificates.
 
 use crate::{BFT_MEMBERS_MAX, LedgerEpoch, Sequence, ViewNumber};
 use alloc::sync::Arc;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 
-/// A member by its place in the list of an era's members.
+/// A member's index in the member list of an epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Signer(pub u8);
 
@@ -21,7 +21,7 @@ impl Signer {
 
 /// An Ed25519 signature.
 pub type Signature = [u8; 64];
-/// A MAC: it convinces the receiver, and nobody else.
+/// A MAC; unlike a signature, it proves nothing to third parties.
 pub type MacTag = [u8; 16];
 
 const DOMAIN: &[u8; 12] = b"rayos ledger";
@@ -29,21 +29,21 @@ const STATEMENT_BYTES: usize = DOMAIN.len() + 32 + 1 + 8 + 8 + 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StatementKind {
-    /// An entry of its author; the sequence is the author's own.
+    /// A request; `sequence` is the author's request number.
     Request = 1,
-    /// The batch may get that number in this view.
+    /// The batch may take this sequence number in this view.
     Prepare,
-    /// A quorum has said so. This is never shown to a third member, so the MAC of its message is enough.
+    /// A quorum has prepared the batch. Never relayed, so the message's MAC is enough.
     Commit,
-    /// With that batch, the ledger is in this state.
+    /// The digest is that of the ledger state after this batch.
     Executed,
-    /// Another member is to lead; the digest is that of what was prepared before.
+    /// Requests a new leader; the digest covers the batches prepared so far.
     ViewChange,
-    /// A quorum wants that, and so the view begins.
+    /// Starts a view that a quorum has requested.
     NewView,
 }
 
-/// All that is ever signed has this form.
+/// The common form of everything that members sign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Statement {
     pub kind: StatementKind,
@@ -53,7 +53,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// What is signed, in that ledger.
+    /// The bytes to sign, bound to `ledger`.
     pub fn bytes(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
         let (view, sequence) = (self.view.to_le_bytes(), self.sequence.to_le_bytes());
@@ -65,25 +65,25 @@ impl Statement {
     }
 }
 
-/// The public keys of an era's members.
+/// The public keys of an epoch's members.
 pub trait StatementVerifier {
-    /// `false` for who is no member, too.
+    /// Also returns `false` if `signer` is not a member.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool;
 }
 
-/// The same with a member's secrets.
+/// A verifier that also holds one member's secret keys.
 pub trait MemberKeys: StatementVerifier + Send + Sync {
     fn sign(&self, statement: &Statement) -> Signature;
-    /// Of a message between two members, of which this is one.
+    /// The MAC of a message between this member and another.
     fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> MacTag;
 }
 
-/// A node's keys in any era.
+/// Provides a node's keys for any epoch.
 pub trait Keyring {
     fn keys(&self, era: &LedgerEpoch) -> Arc<dyn MemberKeys>;
 }
 
-/// A statement of one member.
+/// A statement with one member's signature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SignedStatement {
     pub signer: Signer,
@@ -115,7 +115,7 @@ impl SignedStatement {
         out.u64(*sequence).bytes(digest).bytes(&self.signature);
     }
 
-    /// Only votes travel alone.
+    /// Accepts only votes; other statements are never sent on their own.
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             signer: Signer(reader.u8()?),
@@ -135,7 +135,7 @@ impl SignedStatement {
     }
 }
 
-/// Different members' signatures under one statement, in the order of the members.
+/// Signatures of distinct members on one statement, sorted by member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuorumCertificate(pub Vec<(Signer, Signature)>);
 

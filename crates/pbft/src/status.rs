@@ -1,4 +1,4 @@
-//! What a member shows of itself.
+//! Status of a replica, its members and its entries.
 
 use crate::batch::LedgerRequest;
 use crate::ledger::DecidedBatch;
@@ -29,10 +29,10 @@ counters! {
     }
 }
 
-/// Why a member has stopped. It never goes on by itself.
+/// Why a member has stopped. It never resumes automatically.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SafetyViolation {
-    /// A quorum has signed another state behind that batch.
+    /// A quorum has signed a different state after this batch.
     Fork(Sequence),
 }
 
@@ -50,12 +50,12 @@ pub struct BftStatus {
     pub head: Digest,
     pub requests: usize,
     pub error: Option<SafetyViolation>,
-    /// Members that were caught, by their bits.
+    /// Bitmap of the members caught signing conflicting votes.
     pub equivocators: u32,
     pub counters: BftCounters,
 }
 
-/// A number that is not in the ledger yet.
+/// Progress of a sequence number that is not in the ledger yet.
 #[derive(Clone, Copy, Debug)]
 pub struct BftSlotStatus {
     pub sequence: Sequence,
@@ -65,22 +65,21 @@ pub struct BftSlotStatus {
     pub executions: usize,
 }
 
-/// What is known of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct LedgerMemberStatus {
     pub signer: Signer,
     pub member: LedgerMember,
     pub agrees_to: Option<LedgerMemberChange>,
     pub entries: u64,
-    /// The last view that it has asked for.
+    /// The latest view that the member has requested.
     pub requested_view: Option<ViewNumber>,
-    /// It has signed two different votes.
+    /// The member has signed conflicting votes.
     pub has_equivocated: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct LedgerEntry {
-    /// Its place in the ledger, from 1 on.
+    /// Index in the ledger, starting at 1.
     pub entry: u64,
     pub node: u8,
     pub request: LedgerRequest,
@@ -129,12 +128,12 @@ impl Bft {
         })
     }
 
-    /// Agreed batches that are still here, the newest last.
+    /// The retained decided batches, newest last.
     pub fn decided(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
         self.ledger.batches()
     }
 
-    /// Entries from that one on, as far as they are still here.
+    /// The retained entries from index `first` on.
     pub fn entries(&self, first: u64) -> Vec<LedgerEntry> {
         let mut entries = Vec::new();
         for decided in self.ledger.batches() {

@@ -1,7 +1,8 @@
-//! Signatures are checked elsewhere, many at a time.
+//! Batched signature verification on other cores.
 //!
-//! A message is heard twice. The first time shows whether it says anything new, and on which signatures that rests. It
-//! waits until these are checked, and then it is heard again. So what is old or repeated costs no arithmetic.
+//! A message is handled twice. The first pass finds out whether it holds anything new, and which signatures that
+//! depends on. Once these are verified, the second pass applies it. Stale and duplicate messages thus cost no
+//! verification.
 
 use crate::message::BftMessage;
 use crate::rate_limit::PeerCost;
@@ -14,13 +15,13 @@ use core::cell::RefCell;
 use core::mem;
 use rayos_base::time::Instant;
 
-/// More go to the next core.
+/// Further signatures go into another job, for another core.
 const SIGNATURES_PER_JOB: usize = 16;
 
 #[derive(Default)]
 pub struct VerifyQueue {
     waiting: VecDeque<Unverified>,
-    /// Of the message that is being heard.
+    /// Signatures of the message being handled.
     verified: Vec<SignedStatement>,
     unverified: Vec<SignedStatement>,
 }
@@ -31,13 +32,13 @@ struct Unverified {
     claims: Vec<SignedStatement>,
 }
 
-/// Work for any core.
+/// A verification job that can run on any core.
 pub struct VerifyJob {
     epoch: EpochNumber,
     messages: Vec<Unverified>,
 }
 
-/// Only `Check::run` makes one.
+/// Result of a job; only `VerifyJob::run` constructs it.
 pub struct VerifiedMessages {
     epoch: EpochNumber,
     valid: Vec<Unverified>,
@@ -65,7 +66,7 @@ pub fn are_valid(claims: &[SignedStatement], keys: &dyn StatementVerifier) -> bo
     claims.iter().all(is_valid)
 }
 
-/// Believes every signature, and notes it.
+/// A verifier that accepts and records every signature.
 #[derive(Default)]
 struct RecordingVerifier(RefCell<Vec<SignedStatement>>);
 
@@ -81,7 +82,7 @@ impl StatementVerifier for RecordingVerifier {
 }
 
 impl Bft {
-    /// Is that true? If it takes signatures to know, the answer is no until they are checked.
+    /// Evaluates `test`. Returns `false` while any signature that it depends on is unverified.
     pub(crate) fn verify_or_defer(
         &mut self,
         test: impl FnOnce(&dyn StatementVerifier, &QuorumSizes) -> bool,
@@ -103,7 +104,7 @@ impl Bft {
         !self.verify_queue.verified.is_empty()
     }
 
-    /// Hears a message of which these signatures are right; says which others it needs.
+    /// Handles a message given its `verified` signatures; returns those still to be verified.
     pub(crate) fn handle_with(
         &mut self,
         from: Signer,
@@ -115,7 +116,8 @@ impl Bft {
         mem::take(&mut self.verify_queue.unverified)
     }
 
-    /// The sender pays for signatures that have to be checked, and gets back what was right.
+    /// Handles a message or queues it for verification. The sender is charged per signature, and refunded for valid
+    /// ones.
     pub(crate) fn handle_or_defer(
         &mut self,
         from: Signer,
@@ -154,7 +156,7 @@ impl Bft {
         }
     }
 
-    /// To be run with `keys`, and given to `on_checked`. If it is lost, it is as if its messages were.
+    /// The next job; run it with `keys` and pass the result to `on_verified`. Dropping it amounts to message loss.
     pub fn next_verification(&mut self) -> Option<VerifyJob> {
         let mut job = VerifyJob {
             epoch: self.state.epoch,
@@ -180,7 +182,7 @@ impl Bft {
         }
     }
 
-    /// Checks what waits on this core.
+    /// Runs all pending verification on the current core.
     pub fn verify_inline(&mut self) {
         while let Some(job) = self.next_verification() {
             self.on_verified(self.now, job.run(&*self.keys));

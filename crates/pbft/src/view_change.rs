@@ -1,7 +1,7 @@
-//! Another member is to lead, because the present one seems not to.
+//! View changes: replacing a leader that makes no progress.
 //!
-//! A member that has asked for a view takes part in no earlier one any more. If it is alone with that, it waits: the
-//! others need it no more than one that is silent, and its next chance comes with the next view.
+//! A member that has requested a view no longer takes part in earlier ones. If no others follow, it waits for the next
+//! view change; until then the others treat it like a silent member.
 
 use crate::catch_up::FOLLOW_UP_DELAY;
 use crate::message::BftMessage;
@@ -17,24 +17,24 @@ use alloc::vec::Vec;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 
-/// Patience doubles with each view that has failed, up to 16 times the first one.
+/// The timeout doubles with each failed view, up to 16 times its initial value.
 const DOUBLINGS_MAX: u32 = 4;
 
 pub enum ViewPhase {
     Normal,
     Changing {
-        /// Since when enough others want this view or a later one, too.
+        /// Since when a quorum has requested this view or a later one.
         quorum_since: Option<Instant>,
     },
 }
 
-/// A view that has begun, with what convinces others of it.
+/// An installed view, with the messages that prove it to others.
 pub struct InstalledView {
     pub new: Arc<NewView>,
     pub changes: Vec<Arc<ViewChange>>,
 }
 
-/// A view whose reasons are not all here yet.
+/// An announced view for which some view-change messages are still missing.
 pub struct PendingView {
     pub new: Arc<NewView>,
     pub found: Vec<Option<Arc<ViewChange>>>,
@@ -49,12 +49,12 @@ impl PendingView {
 }
 
 impl Bft {
-    /// When this member wants another leader, if nothing happens.
+    /// When this member starts a view change, unless there is progress.
     pub(crate) fn view_change_deadline(&self) -> Option<Instant> {
         self.timer_start().map(|since| since + self.view_timeout())
     }
 
-    /// Takes a pause of this node out of the view change timer.
+    /// Excludes a pause of this node from the view-change timer.
     pub fn on_pause(&mut self, pause: Pause) {
         if let Some(since) = self.timer_start() {
             self.timer_start_min = since;
@@ -65,7 +65,7 @@ impl Bft {
     fn timer_start(&self) -> Option<Instant> {
         let since = match self.phase {
             ViewPhase::Normal => {
-                // Also one that was executed here: without a new view, it may never get its certificate.
+                // Include slots executed locally: without a new view, they may never be certified.
                 let waits = |slot: &&SequenceSlot| slot.chosen.is_some();
                 let slots = self.slots.iter().filter(waits).map(|slot| slot.chosen_at);
                 let request = self.requests.waiting_since(&self.state.numbers);
@@ -112,7 +112,7 @@ impl Bft {
         self.outbox.send_when_durable(Recipients::All, message);
     }
 
-    /// A restart says again what was said before it, in case nobody has heard that.
+    /// Resends this view's messages after a restart, in case they were lost.
     pub(crate) fn resume_view(&mut self) {
         self.record_view();
         if matches!(self.phase, ViewPhase::Changing { .. }) {
@@ -129,7 +129,7 @@ impl Bft {
         }
     }
 
-    /// Could this member enter that view?
+    /// Whether this member may still enter `view`.
     fn is_ahead(&self, view: ViewNumber) -> bool {
         match self.phase {
             ViewPhase::Normal => view > self.view,
@@ -160,7 +160,7 @@ impl Bft {
         self.store_view_change(change);
     }
 
-    /// One that was checked, or an own one that is on the disk.
+    /// Stores a verified view change, or this member's own once it is durable.
     pub(crate) fn store_view_change(&mut self, change: Arc<ViewChange>) {
         let known = &mut self.view_changes[change.signer.index()];
         if known.as_ref().is_none_or(|known| known.view < change.view) {
@@ -177,7 +177,7 @@ impl Bft {
         }
     }
 
-    /// If more want a later view than can lie, an honest member is among them.
+    /// Joins a view change requested by more than `faulty` members, as one of them is honest.
     fn maybe_join(&mut self) {
         let wanted = self.view_changes.iter().flatten().map(|it| it.view);
         let later = || wanted.clone().filter(|view| *view > self.view);
@@ -215,7 +215,7 @@ impl Bft {
         let wanted = wanted.filter(|it| it.view >= new.view).count();
         if is_known
             || !self.is_ahead(new.view)
-            // Else a liar could name a view that comes long after the next one, and this member would wait for that.
+            // Otherwise a faulty member could announce a far later view, and this member would wait for it.
             || wanted <= self.sizes.faulty
             || !self.verify_or_defer(|keys, sizes| new.is_valid(keys, sizes))
         {
@@ -230,7 +230,7 @@ impl Bft {
         self.maybe_enter();
     }
 
-    /// Enters the new view when all that it rests on is here.
+    /// Enters the pending view once all its view changes have arrived.
     fn maybe_enter(&mut self) {
         let Some(pending) = &self.pending_view else {
             return;

@@ -1,7 +1,7 @@
-//! Lets machines in that have a token instead of the cluster key.
+//! Admits machines that have a join token instead of the cluster key.
 //!
-//! Invariant: the key leaves only after the replicated data has given the token up, so it is good once. A question that
-//! comes again gets the same answer.
+//! Invariant: the key is sent only after the token has been consumed in the replicated store, so a token works once. A
+//! repeated request gets the same response.
 
 use crate::datagram::{ANY_NODE, DatagramBody, PeerRejection};
 use crate::handshake::prologue;
@@ -10,7 +10,7 @@ use crate::{ClusterTransport, noise};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// A machine that still asks after that starts anew.
+/// Lifetime of a join attempt; a later request starts a new one.
 const JOIN_LIFETIME: Duration = Duration::from_secs(30);
 
 pub type JoinId = u64;
@@ -27,9 +27,9 @@ pub struct PendingJoin {
 
 enum Stage {
     Received,
-    /// It is being found out whether the token is good.
+    /// The token is being validated.
     Validating,
-    /// With the answer, which is computed only for a good token.
+    /// Holds the response, which is computed only for a valid token.
     Admitted(noise::NoiseMessage),
 }
 
@@ -80,7 +80,7 @@ impl ClusterTransport {
             initiation: copy,
             stage: Stage::Received,
         };
-        // One that finds no room asks again.
+        // If the table is full, the machine retries.
         let _ = self.joins.push(join);
     }
 
@@ -95,7 +95,7 @@ impl ClusterTransport {
         self.log_rejection(self.now, node, at, reason);
     }
 
-    /// A token that somebody has shown, and that has to be given up before he gets in.
+    /// The next presented token, which must be consumed before its machine is admitted.
     pub fn next_presented_token(&mut self) -> Option<(JoinId, TokenId)> {
         let mut guests = self.joins.iter_mut();
         let join = guests.find(|join| matches!(join.stage, Stage::Received))?;
@@ -103,7 +103,7 @@ impl ClusterTransport {
         Some((join.id, join.token))
     }
 
-    /// `was_good` is `None` if that could not be found out; then the machine may ask again.
+    /// `was_valid` is `None` if validation was inconclusive; the machine may then retry.
     pub fn on_token_checked(&mut self, now: Instant, join: JoinId, was_valid: Option<bool>) {
         let Some(index) = self.joins.iter().position(|it| it.id == join) else {
             return;

@@ -1,4 +1,4 @@
-//! Sealing and opening of bytes: ChaCha20-Poly1305 (RFC 8439).
+//! Authenticated encryption with ChaCha20-Poly1305 (RFC 8439).
 
 use chacha20poly1305::aead::AeadInOut;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
@@ -7,7 +7,7 @@ pub type Key = [u8; 32];
 
 pub const TAG_BYTES: usize = 16;
 
-/// Encrypts `text` in its place; the tag vouches for `header` too.
+/// Encrypts `text` in place; the tag also authenticates `header`.
 ///
 /// No number may be used twice with the same key.
 pub fn seal(key: &Key, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
@@ -17,7 +17,7 @@ pub fn seal(key: &Key, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_
     tag.map(Into::into).unwrap_or_default()
 }
 
-/// Decrypts what `seal` has made and its tag behind it; `None` if a bit of anything differs.
+/// Decrypts a ciphertext followed by its tag; `None` if authentication fails.
 pub fn open<'s>(key: &Key, number: u64, header: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
     let (text, tag) = sealed.split_last_chunk_mut::<TAG_BYTES>()?;
     let cipher = ChaCha20Poly1305::new(key.into());
@@ -27,7 +27,7 @@ pub fn open<'s>(key: &Key, number: u64, header: &[u8], sealed: &'s mut [u8]) -> 
     opened.ok().map(|()| &*text)
 }
 
-/// As Noise writes it (12.3): four zero bytes, then the number.
+/// Noise's nonce format (12.3): four zero bytes, then the counter.
 fn nonce(number: u64) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&number.to_le_bytes());

@@ -1,7 +1,7 @@
-//! The datagrams of the cluster, as they stand on the wire.
+//! Wire format of the cluster's datagrams.
 //!
-//! Magic, version, kind, sender and receiver stay where they are in every version, and so
-//! does a refusal; so a node can say that it does not understand a newer one.
+//! Magic, version, kind, sender, receiver and the reject message have the same layout in every version, so a node can
+//! report that it does not support a newer one.
 //!
 //! Every datagram outside of a session ends with a MAC, like WireGuard's `mac1`, so that junk costs only a hash.
 
@@ -13,9 +13,9 @@ use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
 pub const VERSION: u8 = 2;
-/// What every path carries in one piece: 1280 bytes (RFC 8200 5) without IPv6 and UDP headers.
+/// Fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
-/// What stands before the content of a sealed datagram.
+/// Header length of a sealed datagram.
 pub const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 
 const MAGIC: [u8; 2] = *b"RN";
@@ -25,13 +25,13 @@ const MAC_BYTES: usize = 16;
 pub const CONTROL_BYTES_MAX: usize =
     HEADER_BYTES + size_of::<Cookies>() + noise::MESSAGE_BYTES_MAX + MAC_BYTES;
 
-/// The receiver of what is for every node, or for one whose number is not known.
+/// Destination for all nodes, or for a node whose ID is unknown.
 pub const ANY_NODE: u8 = 0;
 
-/// A point in a node's life. A datagram that echoes it was created later.
+/// A freshness token: a datagram that echoes it was created after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cookie {
-    /// The random number of the node's boot.
+    /// Random ID of the node's boot.
     pub boot_id: u64,
     /// Counts the handshake steps of that boot.
     pub epoch: u64,
@@ -53,15 +53,15 @@ pub struct ClusterDatagram<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DatagramBody<'a> {
-    /// Here is a node.
+    /// Announces the sender's presence.
     Announce(Cookie),
     /// Answers an announcement, and asks for a handshake.
     Offer(Cookies),
     /// The first message of a handshake.
     Hello(Cookies, &'a [u8]),
-    /// The second one.
+    /// The second message of a handshake.
     Welcome(Cookies, &'a [u8]),
-    /// What only the two nodes can read; the session's name says with which keys.
+    /// Encrypted session data; the session ID selects the keys.
     Sealed {
         session: u32,
         number: u64,
@@ -73,11 +73,11 @@ pub enum DatagramBody<'a> {
         token: TokenId,
         initiation: &'a [u8],
     },
-    /// The answer to it, with the key.
+    /// Response to `Join`, carrying the cluster key.
     Admit(&'a [u8]),
 }
 
-/// Why a node does not talk with another one. Nobody vouches for it, so it is only shown.
+/// Why a node rejects another. Between nodes it is unauthenticated, so it is only logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerRejection {
     KeyMismatch,
@@ -89,9 +89,9 @@ pub enum PeerRejection {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterDatagramError {
-    /// No datagram of a cluster, or a damaged one.
+    /// Not a cluster datagram, or a corrupt one.
     Malformed,
-    /// One of another version.
+    /// A datagram of another protocol version.
     Version { from: u8, version: u8 },
 }
 
@@ -152,7 +152,7 @@ impl<'a> ClusterDatagram<'a> {
         bytes
     }
 
-    /// Appends it to `bytes`, which must have room, without a MAC.
+    /// Appends the datagram, without a MAC, to `bytes`, which must have enough capacity.
     pub fn emit<const N: usize>(&self, bytes: &mut Vec<u8, N>) {
         let mut put = |part: &[u8]| {
             let appended = bytes.extend_from_slice(part);
@@ -236,7 +236,7 @@ fn cookies(bytes: &[u8]) -> Option<(Cookies, &[u8])> {
     Some((Cookies { sender, echo }, rest))
 }
 
-/// A later version may say more.
+/// Ignores trailing bytes, which a later version may add.
 fn reject(rest: &[u8]) -> Option<DatagramBody<'_>> {
     let reason = PeerRejection::ALL.get(usize::from(*rest.first()?))?;
     Some(DatagramBody::Reject(*reason))

@@ -1,4 +1,4 @@
-//! Messages between nodes that have agreed on keys.
+//! Sends and receives messages over established sessions.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
 use crate::payload::{MessageFragment, SessionFrame, SessionPayload};
@@ -11,7 +11,7 @@ use crate::{
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 
-/// Takes a datagram on its way, or says that no more can leave now.
+/// Sends a datagram; returns `false` if no more can be sent now.
 pub type DatagramSink<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
 
 impl ClusterTransport {
@@ -44,20 +44,19 @@ impl ClusterTransport {
         Ok(())
     }
 
-    /// Messages that are on their way to a node.
+    /// Number of messages queued or in flight to a node.
     pub fn backlog(&self, node: u8) -> usize {
         let peer = self.peers.iter().find(|peer| peer.node == node);
         peer.map_or(0, |peer| peer.send_queue.backlog())
     }
 
-    /// Those of them that take more than one datagram.
+    /// Like `backlog`, but counts only messages longer than one datagram.
     pub fn long_backlog(&self, node: u8) -> usize {
         let peer = self.peers.iter().find(|peer| peer.node == node);
         peer.map_or(0, |peer| peer.send_queue.long_backlog())
     }
 
-    /// Shows the oldest message of a channel with the number of its sender; the next call
-    /// forgets it.
+    /// The oldest message of a channel, with its sender's ID; valid until the next call.
     pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         self.reassembler.take(channel)
     }
@@ -138,7 +137,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Says whether it may be confirmed.
+    /// Returns whether the fragment may be acknowledged.
     fn on_fragment(&mut self, now: Instant, index: usize, fragment: &MessageFragment<'_>) -> bool {
         let peer = &mut self.peers[index];
         peer.must_ack = true;
@@ -157,7 +156,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Hands over what is to leave, each node in turn, until the wire takes no more.
+    /// Passes outgoing datagrams to `sink`, round-robin across peers, until it is full.
     pub fn transmit(&mut self, now: Instant, sink: &mut DatagramSink<'_>) {
         self.now = now;
         let is_done = self.transmit_control(sink) && self.transmit_to_all(now, sink);

@@ -1,4 +1,4 @@
-//! How nodes find each other and agree on keys.
+//! Peer discovery and session handshakes.
 //!
 //! ```text
 //! lower number              higher number
@@ -22,14 +22,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
 const HELLO_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// Doubled with each try up to 4 s.
+/// The interval doubles with each attempt, up to 4 s.
 const HELLO_DOUBLINGS_MAX: u32 = 4;
 const ANNOUNCE_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// Doubled with each time up to 8 s.
+/// The interval doubles with each announcement, up to 8 s.
 const ANNOUNCE_DOUBLINGS_MAX: u32 = 5;
 
 impl ClusterTransport {
-    /// Says where it is, to the whole network and to the nodes that it was told of.
+    /// Announces this node by broadcast and to the configured peers.
     pub(crate) fn maybe_announce(&mut self, now: Instant, lan: Option<IpAddr>) {
         if lan != self.lan {
             self.lan = lan;
@@ -42,7 +42,7 @@ impl ClusterTransport {
         let doublings = self.announced.min(ANNOUNCE_DOUBLINGS_MAX);
         let wait = ANNOUNCE_INITIAL_INTERVAL.as_nanos() << doublings;
         self.announced += 1;
-        // Nodes that started together must not go on together.
+        // Jitter keeps nodes that started together from staying in step.
         let jitter = self.prng.below(wait / 4);
         self.announce_at = now + Duration::from_nanos(wait + jitter);
         let known = self.config.peers.clone();
@@ -70,7 +70,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Makes everything stale that the peer has sent so far.
+    /// Invalidates all cookies that the peer has echoed so far.
     fn expire_cookies(&mut self, index: usize) {
         self.epoch += 1;
         self.peers[index].epoch_min = self.epoch;
@@ -101,7 +101,7 @@ impl ClusterTransport {
             self.counters.late += 1;
             return None;
         }
-        // The boot that the current one has replaced is still running.
+        // The boot that the current one replaced is still running: two machines share the ID.
         let is_duplicate =
             |peer: &TransportPeer| peer.has_joined && peer.previous_boot_id == Some(sender.boot_id);
         if node == self.config.node || peer.is_some_and(is_duplicate) {
@@ -121,7 +121,7 @@ impl ClusterTransport {
         self.maybe_send_hello(index);
     }
 
-    /// The index of a node in the table. If that is full, a new node replaces one that never joined.
+    /// Returns the node's index, inserting it if new. In a full table, it replaces a peer that never joined.
     fn find_or_insert_peer(
         &mut self,
         now: Instant,
@@ -143,8 +143,8 @@ impl ClusterTransport {
         Some(self.peers.len() - 1)
     }
 
-    /// Begins a handshake with the next node that needs one. Only one at a time, because
-    /// that takes long, and there may be many nodes.
+    /// Starts a handshake with the next peer that needs one. Only one per call, since it is expensive and there may be
+    /// many peers.
     pub(crate) fn maybe_initiate(&mut self, now: Instant) {
         let own = self.config.node;
         let needs_one = |peer: &TransportPeer| {
@@ -164,7 +164,7 @@ impl ClusterTransport {
         });
     }
 
-    /// Says the first message of a handshake, and again while it has no answer.
+    /// Sends the first handshake message, and retries until there is a response.
     pub(crate) fn maybe_retry_handshake(&mut self, now: Instant, index: usize) {
         let peer = &mut self.peers[index];
         let (node, to) = (peer.node, peer.address);
@@ -219,7 +219,7 @@ impl ClusterTransport {
         };
         self.expire_cookies(index);
         let mut copy = noise::NoiseMessage::new();
-        // One that was understood is not longer than that.
+        // Cannot fail: a valid message fits.
         let _ = copy.extend_from_slice(initiation);
         self.send_control(at, node, DatagramBody::Welcome(reply, &response.message));
         self.peers[index].accepted = Some(AcceptedHandshake {
@@ -252,11 +252,11 @@ impl ClusterTransport {
             index,
             PeerSession::new(now, keys, cookies.sender.boot_id, at),
         );
-        // The other side uses the session once it has seen that we do.
+        // The responder switches to the session once it receives a datagram in it.
         self.peers[index].must_ping = true;
     }
 
-    /// The other side has proved that it knows the key of a new session.
+    /// Switches to a new session, whose key the peer has proved to know.
     pub(crate) fn install_session(&mut self, now: Instant, index: usize, session: PeerSession) {
         let peer = &mut self.peers[index];
         let before = peer.session.as_ref().map(|before| before.boot_id);
@@ -285,7 +285,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Tells the other side and our log why nothing passes.
+    /// Sends the reason for a rejection, and logs it.
     pub(crate) fn reject_peer(
         &mut self,
         now: Instant,
@@ -294,13 +294,13 @@ impl ClusterTransport {
         reason: PeerRejection,
     ) {
         if self.reject_limiter.take(now, 1).is_ok() {
-            // A MAC with the cluster key would let the stranger test guesses offline.
+            // A MAC with the cluster key would let the unknown peer test guesses offline.
             self.send_control_with_key([0; 32], at, node, DatagramBody::Reject(reason));
         }
         self.log_rejection(now, node, at, reason);
     }
 
-    /// Anybody can send a refusal, so it is only logged.
+    /// Rejections are unauthenticated, so they are only logged.
     pub(crate) fn log_rejection(
         &mut self,
         now: Instant,
@@ -329,7 +329,7 @@ pub(crate) fn notice(peer: &TransportPeer, event: PeerEvent) -> PeerNotice {
     }
 }
 
-/// What both sides must agree on: the protocol and who they are.
+/// The Noise prologue, which binds the protocol version and both node IDs.
 pub(crate) fn prologue(initiator: u8, responder: u8) -> [u8; 8] {
     let [a, b, c, d, e] = *b"rayos";
     [a, b, c, d, e, VERSION, initiator, responder]

@@ -1,7 +1,7 @@
-//! Tokens with which machines join that do not know the cluster key.
+//! Tokens that let a machine join without knowing the cluster key.
 //!
-//! A token follows from the key and a random ID, so every node can check any of them without being told. Whether it is
-//! still good is not decided here.
+//! A token is derived from the key and a random ID, so any node can verify it without stored state. Expiry and reuse
+//! are checked elsewhere.
 
 use crate::cipher::Key;
 use core::fmt;
@@ -9,7 +9,7 @@ use rayos_base::digest::{Hex, parse_hex, sha256};
 
 pub type TokenId = [u8; 4];
 
-/// `4f1c22a0.` and the secret, from which nobody learns the cluster key.
+/// Written as the ID (`4f1c22a0.`) followed by the secret, which does not reveal the cluster key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct JoinToken {
     pub id: TokenId,
@@ -39,7 +39,7 @@ impl JoinToken {
         Some(token)
     }
 
-    /// What the handshake is keyed with in place of the cluster key.
+    /// The handshake's pre-shared key, used instead of the cluster key.
     pub(crate) fn key(&self) -> Key {
         sha256(&[b"rayos join key", &self.secret])
     }

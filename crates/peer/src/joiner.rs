@@ -1,4 +1,4 @@
-//! A machine that has a token, and asks a node for the cluster key.
+//! The joining side: exchanges a token for the cluster key.
 
 use crate::cipher::Key;
 use crate::datagram::{
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Joiner {
     node: u8,
     token: JoinToken,
-    /// A node cannot authenticate its refusal of a wrong token, so that counts only at the timeout.
+    /// A rejection of a wrong token cannot be authenticated, so it is reported only at the timeout.
     unverified: Option<PeerRejection>,
     initiator: noise::Initiator,
     initiation: noise::NoiseMessage,
@@ -25,17 +25,16 @@ pub struct Joiner {
     deadline: Instant,
 }
 
-/// What became of it.
+/// Result of a join attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum JoinOutcome {
     Admitted(Key),
     Rejected(PeerRejection),
-    /// Nobody has answered.
     TimedOut,
 }
 
 impl Joiner {
-    /// `node` is the number that this machine wants to have, and `secret` must be random.
+    /// `node` is the requested node ID; `secret` must be random.
     pub fn new(now: Instant, node: u8, token: &JoinToken, secret: Key) -> Self {
         let prologue = prologue(node, ANY_NODE);
         let (initiator, initiation) = noise::Initiator::new(&token.key(), &prologue, secret, &[]);
@@ -50,7 +49,7 @@ impl Joiner {
         }
     }
 
-    /// What is to be sent now.
+    /// The join request, if it is due to be sent.
     pub fn next_datagram(&mut self, now: Instant) -> Option<Vec<u8, CONTROL_BYTES_MAX>> {
         if now < self.send_at {
             return None;
@@ -64,7 +63,7 @@ impl Joiner {
         Some(ClusterDatagram { from, to, body }.sign(&self.token.key()))
     }
 
-    /// Takes a datagram from the network, whatever it is.
+    /// Handles an untrusted datagram.
     pub fn receive(&mut self, datagram: &[u8]) -> Option<JoinOutcome> {
         let repr = ClusterDatagram::parse(datagram)
             .ok()

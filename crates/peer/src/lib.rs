@@ -1,12 +1,11 @@
 //! Authenticated, encrypted messages between the nodes of a cluster.
 //!
-//! `Transport` is one node. It is given datagrams by `receive` and the time by `step`, and
-//! `transmit` hands over what is to leave. Other subsystems `send` and `take` messages.
+//! `ClusterTransport` is one node. `receive` feeds it datagrams, `step` advances its timers, and `transmit` yields
+//! outgoing datagrams. Other subsystems `send` and `take` messages.
 //!
-//! Limits: those below; what finds no room is refused and counted, for each node on its own.
-//! Invariants: a message is taken at most once; nothing of it is taken from who does not know
-//! the cluster key; a node that does not answer costs the others nothing; a datagram that is not
-//! authentic changes only counters and the log.
+//! Limits: see below; excess messages are rejected and counted per node.
+//! Invariants: a message is delivered at most once, and only from a holder of the cluster key; an unresponsive node
+//! costs the others nothing; an unauthenticated datagram changes only counters and the log.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -87,21 +86,21 @@ limits! {
     CLUSTER_GUESTS_MAX = 4;
 }
 
-/// The UDP port at which nodes hear each other.
+/// The UDP port on which nodes listen.
 pub const CLUSTER_PORT: u16 = 7077;
 
-/// How long a wire that takes no more is left alone.
+/// Delay before transmitting again after the socket was full.
 const RESUME_AFTER: Duration = Duration::from_millis(1);
 
-/// Answers to datagrams that are not authentic, whose source address may be forged.
+/// Rate of replies to unauthenticated datagrams, whose source address may be forged.
 const REJECTS_PER_S: u64 = 16;
 
 const MEMORY_PER_LONG_MESSAGE: u64 = 16 << 20;
 
-/// Who takes a message at the other node; the place is the number on the wire.
+/// The subsystem that receives a message; the discriminant is the number on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterChannel {
-    /// Comes back to its sender, to measure the way.
+    /// Returned to the sender, to measure the round trip.
     Echo,
     Raft,
     Store,
@@ -131,35 +130,35 @@ impl ClusterChannel {
     }
 }
 
-/// What is known before the first node is met.
+/// Start-up parameters of the transport.
 pub struct TransportConfig {
     pub node: u8,
     pub key: Key,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
-    /// Random, and nobody else's to know.
+    /// Must be random and secret.
     pub seed: [u8; 32],
-    /// The machine's memory, from which the number of long messages follows.
+    /// The machine's memory, which determines the number of long message buffers.
     pub memory_bytes: u64,
 }
 
-/// Why a message was not taken.
+/// Why a message was not accepted for sending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterSendError {
-    /// This machine is no node.
+    /// This machine is not in a cluster.
     NoCluster,
-    /// No node with that number was ever heard.
+    /// No node with that ID has been seen.
     UnknownNode,
-    /// The node does not answer at present.
+    /// The node is not responding.
     Unreachable,
-    /// Too much is on its way already; some will have arrived soon.
+    /// Too many messages are in flight; retry shortly.
     Full,
     TooLong,
 }
 
 pub struct ClusterTransport {
     config: TransportConfig,
-    /// A random number of this boot.
+    /// Random ID of this boot.
     boot_id: u64,
     /// See `Cookie`.
     epoch: u64,
@@ -167,11 +166,11 @@ pub struct ClusterTransport {
     prng: Prng,
     now: Instant,
     peers: Table<TransportPeer, CLUSTER_PEERS_MAX>,
-    /// Whose turn to send was the last one.
+    /// Round-robin index of the peer that was served last.
     cursor: usize,
     outgoing: PacketPools,
     reassembler: MessageReassembler,
-    /// Datagrams outside of sessions; who misses one says something again.
+    /// Outgoing datagrams outside sessions; retries make up for lost ones.
     control_queue: Queue<(Endpoint, Vec<u8, CONTROL_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
     handshakes: TokenBucket,
     reject_limiter: TokenBucket,
@@ -179,14 +178,14 @@ pub struct ClusterTransport {
     spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
     joins: Table<PendingJoin, CLUSTER_GUESTS_MAX>,
     last_join_id: JoinId,
-    /// The datagram that came last belonged to a handshake, which is a lot of arithmetic.
+    /// The last datagram caused an expensive key exchange.
     was_expensive: bool,
     /// The broadcast address of the cluster's network.
     lan: Option<IpAddr>,
     announced: u32,
     announce_at: Instant,
     notices: PeerNotices,
-    /// When the wire, which took no more, is tried again.
+    /// When to retry after the socket was full.
     resume_at: Option<Instant>,
     counters: TransportCounters,
 }
@@ -221,7 +220,7 @@ counters! {
 }
 
 impl ClusterTransport {
-    /// Takes all the memory that it will ever use.
+    /// Allocates all memory up front.
     pub fn new(mut config: TransportConfig) -> Self {
         let mut rng = Csprng::new(core::mem::take(&mut config.seed));
         let boot_id = u64::from_le_bytes(rng.bytes());
@@ -264,8 +263,8 @@ impl ClusterTransport {
         self.rng.reseed(seed);
     }
 
-    /// Takes a datagram from the network; whatever it is, it does no harm. Says whether it
-    /// took long, so that the next one should wait for the next tick.
+    /// Handles an untrusted datagram. Returns whether that was expensive, in which case the next one should wait for
+    /// the next tick.
     pub fn receive(&mut self, now: Instant, from: Endpoint, datagram: &[u8]) -> bool {
         self.was_expensive = false;
         self.now = now;
@@ -298,7 +297,7 @@ impl ClusterTransport {
         match repr.body {
             DatagramBody::Sealed { .. } => self.on_sealed(from, datagram, &repr),
             DatagramBody::Reject(reason) => self.log_rejection(now, node, from, reason),
-            // For a machine that is no node yet.
+            // Meant only for a machine that is still joining.
             DatagramBody::Admit(_) => self.counters.late += 1,
             DatagramBody::Join { token, .. }
                 if !is_authentic(datagram, &self.join_token(token).key()) =>
@@ -324,14 +323,14 @@ impl ClusterTransport {
         }
     }
 
-    /// A peer is not gone because this node was paused.
+    /// Excludes a pause of this node from the peers' timeouts.
     pub fn on_pause(&mut self, pause: Pause) {
         for peer in self.peers.iter_mut() {
             pause.exclude(&mut peer.last_seen);
         }
     }
 
-    /// Does what its time has come for. `lan` is where a broadcast reaches other nodes.
+    /// Handles expired timers. `lan` is the broadcast address that reaches other nodes.
     pub fn step(&mut self, now: Instant, lan: Option<IpAddr>) {
         self.now = now;
         self.maybe_announce(now, lan);
@@ -353,7 +352,7 @@ impl ClusterTransport {
         }
     }
 
-    /// When it wants to be called again though nothing arrives.
+    /// When `step` must next run, even without input.
     pub fn next_deadline(&self) -> Option<Instant> {
         let (own, keepalive) = (self.config.node, PeerKeepalive::for_peers(self.peers.len()));
         let peers = self.peers.iter();
@@ -366,12 +365,12 @@ impl ClusterTransport {
         peers.chain(others.into_iter().flatten()).min()
     }
 
-    /// What the log should tell, once.
+    /// Takes the next event to log.
     pub fn take_notice(&mut self) -> Option<PeerNotice> {
         self.notices.take()
     }
 
-    /// Says something outside of a session.
+    /// Queues a datagram outside any session.
     fn send_control(&mut self, to: Endpoint, node: u8, body: DatagramBody<'_>) {
         self.send_control_with_key(self.config.key, to, node, body);
     }
@@ -384,7 +383,7 @@ impl ClusterTransport {
             body,
         }
         .sign(&key);
-        // What finds no room is said again, as if it were lost.
+        // Overflow is treated as loss, and a retry follows.
         let _ = self.control_queue.push((to, datagram));
     }
 

@@ -1,8 +1,7 @@
-//! Two nodes agree on keys: Noise_NNpsk0_25519_ChaChaPoly_SHA256, revision 34.
+//! Key agreement: Noise_NNpsk0_25519_ChaChaPoly_SHA256, revision 34.
 //!
-//! Only who knows the cluster key can take part. Both sides add a random secret that is
-//! forgotten afterwards, so whoever learns the cluster key later cannot read what was
-//! recorded before. A node that has the key can pretend to be any other node.
+//! Only holders of the cluster key can take part. Ephemeral keys provide forward secrecy: learning the cluster key
+//! later does not reveal recorded traffic. A node that has the key can impersonate any other node.
 
 use crate::cipher::{Key, TAG_BYTES, open, seal};
 use hkdf::Hkdf;
@@ -13,7 +12,7 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 const PROTOCOL: &[u8] = b"Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const PUBLIC_BYTES: usize = 32;
-/// A cluster key.
+/// Large enough for a cluster key.
 pub const PAYLOAD_BYTES_MAX: usize = 32;
 pub const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
 
@@ -21,30 +20,30 @@ pub const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTE
 pub type NoiseMessage = Vec<u8, MESSAGE_BYTES_MAX>;
 pub type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
 
-/// What both have in the end.
+/// The result of a handshake.
 #[derive(Clone, Debug)]
 pub struct NoiseKeys {
     pub sending: Key,
     pub receiving: Key,
-    /// The same on both sides, and no secret.
+    /// The session ID: public, and the same on both sides.
     pub id: u32,
 }
 
-/// The side that begins, as long as it waits for an answer.
+/// The initiator's state while it waits for the response.
 pub struct Initiator {
     state: SymmetricState,
     secret: Key,
 }
 
 impl Initiator {
-    /// `prologue` is what both must see alike; `secret` must be random.
+    /// `prologue` must be the same on both sides; `secret` must be random.
     pub fn new(psk: &Key, prologue: &[u8], secret: Key, payload: &[u8]) -> (Self, NoiseMessage) {
         let mut state = SymmetricState::new(psk, prologue);
         let message = state.write(&secret, None, payload);
         (Self { state, secret }, message)
     }
 
-    /// `None`: the answer is not one to this message, or was changed. The right one may follow.
+    /// Returns `None` for an unrelated or modified response; the right one may still follow.
     pub fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
         let mut state = self.state.clone();
         let (_, payload) = state.read(response, Some(&self.secret))?;
@@ -58,13 +57,13 @@ impl Initiator {
     }
 }
 
-/// The other side has all that it needs at once.
+/// The responder's session keys and its reply.
 pub struct NoiseResponse {
     pub keys: NoiseKeys,
     pub message: NoiseMessage,
 }
 
-/// `None`: the sender has another cluster key, or the message was changed.
+/// Returns `None` if the sender has another cluster key or the message was modified.
 pub fn respond(
     psk: &Key,
     prologue: &[u8],
@@ -86,7 +85,7 @@ pub fn respond(
     })
 }
 
-/// What was said so far, as the specification's `SymmetricState`.
+/// The handshake transcript, as defined by the specification.
 #[derive(Clone)]
 struct SymmetricState {
     chaining_key: Key,
@@ -138,7 +137,7 @@ impl SymmetricState {
         message
     }
 
-    /// The same from the other side, whose public key comes first.
+    /// The counterpart of `write`; returns the peer's public key and the payload.
     fn read(&mut self, message: &[u8], secret: Option<&Key>) -> Option<(Key, Payload)> {
         let (public, sealed) = message.split_first_chunk::<PUBLIC_BYTES>()?;
         self.mix_hash(public);
@@ -156,7 +155,7 @@ impl SymmetricState {
         Some((*public, payload))
     }
 
-    /// Keys of the initiator and of the other side, and the session's name.
+    /// Returns the initiator's key, the responder's key and the session ID.
     fn split(&self) -> (Key, Key, u32) {
         let [first, second, _] = derive(&self.chaining_key, &[]);
         let [a, b, c, d, ..] = self.hash;
@@ -164,7 +163,7 @@ impl SymmetricState {
     }
 }
 
-/// The specification's `HKDF`, which is that of RFC 5869 without further information.
+/// The specification's `HKDF`: RFC 5869 with empty `info`.
 fn derive(chaining_key: &Key, secret: &[u8]) -> [Key; 3] {
     let mut derived = [[0; 32]; 3];
     let expanded =
@@ -187,7 +186,7 @@ mod tests {
         hex(text).try_into().unwrap()
     }
 
-    /// Published with the Haskell implementation "cacophony", which other ones test with too.
+    /// The test vector of the Haskell implementation "cacophony", which others use too.
     #[test]
     fn matches_the_published_test_vector() {
         let psk = *b"This is my Austrian perspective!";

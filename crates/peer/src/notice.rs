@@ -1,4 +1,4 @@
-//! What the log should tell of other nodes.
+//! Peer events for the kernel log.
 
 use crate::CLUSTER_PEERS_MAX;
 use crate::datagram::{PeerRejection, VERSION};
@@ -8,9 +8,9 @@ use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// The same trouble with the same node is told again after that time.
+/// Minimum interval before the same rejection of the same node is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Refusals that are logged within that time; anybody can cause them.
+/// Rejections logged per interval; bounded because anyone can cause them.
 const REJECTIONS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,11 +24,11 @@ pub struct PeerNotice {
 pub enum PeerEvent {
     Joined,
     Gone,
-    /// No messages can pass, for this reason.
+    /// The nodes cannot communicate, for this reason.
     Rejected(PeerRejection),
 }
 
-/// What was not told yet, and which troubles were not long ago.
+/// Events waiting to be logged, and recently logged rejections.
 #[derive(Default)]
 pub struct PeerNotices {
     pending: Queue<PeerNotice, { 2 * CLUSTER_PEERS_MAX }>,
@@ -50,7 +50,7 @@ impl PeerNotices {
             }
             self.logged.push((now, notice.node, reason));
         }
-        // They are taken in every tick; what is too much for that, `cluster peers` shows.
+        // The queue is drained in every tick; on overflow, `cluster peers` still shows the state.
         let _ = self.pending.push(notice);
     }
 

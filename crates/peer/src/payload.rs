@@ -1,4 +1,4 @@
-//! What a sealed datagram says: what has arrived, and a piece of a message.
+//! Plaintext of a sealed datagram: acknowledgements and one frame.
 
 use crate::datagram::{DATAGRAM_BYTES_MAX, SEALED_HEADER_BYTES};
 use crate::window::ReplayWindow;
@@ -6,21 +6,21 @@ use crate::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, cipher};
 use rayos_base::fixed::Vec;
 
 const WINDOW_BYTES: usize = 8 + 16;
-/// The kind, and what stands before the bytes of a piece.
+/// The frame type and the fragment header.
 const FRAGMENT_HEADER_BYTES: usize = 1 + 1 + 8 + 1 + 4;
-/// All pieces of a message but the last have as many bytes.
+/// Size of every fragment of a message except the last.
 pub const FRAGMENT_BYTES: usize = DATAGRAM_BYTES_MAX
     - SEALED_HEADER_BYTES
     - WINDOW_BYTES
     - FRAGMENT_HEADER_BYTES
     - cipher::TAG_BYTES;
 
-// Sets of pieces are the bits of a `u64`.
+// Fragment sets are `u64` bitmaps.
 const _: () = assert!(CLUSTER_MESSAGE_BYTES_MAX <= 64 * FRAGMENT_BYTES);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionPayload<'a> {
-    /// The numbers of the datagrams that the sender has had in this session.
+    /// The datagram numbers that the sender has received in this session.
     pub received: ReplayWindow,
     pub frame: SessionFrame<'a>,
 }
@@ -28,17 +28,17 @@ pub struct SessionPayload<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionFrame<'a> {
     AckOnly,
-    /// Wants to be confirmed, and is nothing else.
+    /// Only elicits an acknowledgement.
     Ping,
     Fragment(MessageFragment<'a>),
-    /// Of a newer version, or for a channel that this one does not have.
+    /// A frame type or channel that this version does not know.
     Unknown,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageFragment<'a> {
     pub channel: ClusterChannel,
-    /// Counts the messages from node to node.
+    /// Message number, counted per sender and receiver.
     pub message: u64,
     pub index: u8,
     /// Bytes of the whole message.
@@ -46,19 +46,19 @@ pub struct MessageFragment<'a> {
     pub bytes: &'a [u8],
 }
 
-/// How many pieces a message has; an empty one has one, too.
+/// Number of fragments of a message; an empty message has one.
 pub fn fragment_count(message_bytes: usize) -> usize {
     message_bytes.div_ceil(FRAGMENT_BYTES).max(1)
 }
 
-/// Where a piece lies in its message.
+/// Byte range of a fragment within its message.
 pub fn fragment_range(message_bytes: usize, index: u8) -> core::ops::Range<usize> {
     let start = (usize::from(index) * FRAGMENT_BYTES).min(message_bytes);
     start..message_bytes.min(start + FRAGMENT_BYTES)
 }
 
 impl<'a> SessionPayload<'a> {
-    /// `None`: too short, or contradicts itself.
+    /// Returns `None` if the input is truncated or inconsistent.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (end, rest) = bytes.split_first_chunk()?;
         let (bits, rest) = rest.split_first_chunk()?;
@@ -76,7 +76,7 @@ impl<'a> SessionPayload<'a> {
         Some(Self { received, frame })
     }
 
-    /// Writes it behind what is in `bytes`, which must have room.
+    /// Appends the encoding to `bytes`, which must have enough capacity.
     pub fn emit(&self, bytes: &mut Vec<u8, DATAGRAM_BYTES_MAX>) {
         let mut put = |field: &[u8]| {
             let appended = bytes.extend_from_slice(field);

@@ -1,4 +1,4 @@
-//! What a node knows of another one: its address, keys and messages.
+//! Per-peer state: address, session and send queue.
 
 use crate::datagram::Cookie;
 use crate::noise;
@@ -8,18 +8,17 @@ use crate::window::ReplayWindow;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// A node that was not heard for so long may have lost its keys, and is asked for new ones.
+/// A peer that is silent for this long may have lost its keys, so a new handshake starts.
 const REKEY_AFTER_SILENCE: Duration = Duration::from_secs(15);
-/// Until the answer to a ping must have come.
+/// Interval between unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How patient a node is with silent ones. Where there are many, each is asked less often:
-/// else nodes that have nothing to say would never rest.
+/// Timeouts for silent peers. They grow with the cluster, or idle nodes would never sleep.
 #[derive(Clone, Copy)]
 pub struct PeerKeepalive {
-    /// A node that was not heard for so long is asked whether it is there.
+    /// Silence after which a peer is pinged.
     ping_after: Duration,
-    /// One that was not heard for so long is gone.
+    /// Silence after which a peer is considered gone.
     gone_after: Duration,
 }
 
@@ -35,23 +34,23 @@ impl PeerKeepalive {
 
 pub struct TransportPeer {
     pub node: u8,
-    /// Where it was last heard.
+    /// The peer's last known address.
     pub address: Endpoint,
-    /// Of the boot that was heard last.
+    /// ID of the peer's latest known boot.
     pub boot_id: u64,
     pub session: Option<PeerSession>,
-    /// We have asked for a session.
+    /// A handshake that this node has initiated.
     pub initiated: Option<InitiatedHandshake>,
-    /// It has asked for one, and did not use it yet.
+    /// A handshake that the peer has initiated, whose session it has not used yet.
     pub accepted: Option<AcceptedHandshake>,
-    /// The boot before this one; should it speak again, two machines have the number.
+    /// The previous boot; if it reappears, two machines share the node ID.
     pub previous_boot_id: Option<u64>,
     /// The source and the cookie of its last offer.
     pub offer: Option<(Endpoint, Cookie)>,
     /// Datagrams that echo an earlier epoch of this node are stale.
     pub epoch_min: u64,
     pub send_queue: PeerSendQueue,
-    /// Its messages that are complete.
+    /// Numbers of the messages received in full.
     pub completed: ReplayWindow,
     pub last_seen: Instant,
     pub has_joined: bool,
@@ -65,12 +64,12 @@ pub struct InitiatedHandshake {
     pub initiator: noise::Initiator,
     pub message: noise::NoiseMessage,
     pub tries: u32,
-    /// When it is sent again.
+    /// Time of the next retry.
     pub due: Instant,
 }
 
 pub struct AcceptedHandshake {
-    /// What was answered; the same question gets the same answer.
+    /// Retained so that a repeated initiation gets the same response.
     pub initiation: noise::NoiseMessage,
     pub response: noise::NoiseMessage,
     pub session: PeerSession,
@@ -116,13 +115,13 @@ impl TransportPeer {
         }
     }
 
-    /// Is the boot with that identity there and can be talked to?
+    /// Whether the peer is reachable through a session with that boot.
     pub fn is_joined_as(&self, boot_id: u64) -> bool {
         let session = self.session.as_ref();
         self.has_joined && session.is_some_and(|session| session.boot_id == boot_id)
     }
 
-    /// When a new session is better than what there is; the past is at once.
+    /// When a new session is due; a past time means immediately.
     pub fn renew_at(&self) -> Instant {
         match &self.session {
             Some(session) if session.boot_id == self.boot_id => {
@@ -132,7 +131,7 @@ impl TransportPeer {
         }
     }
 
-    /// Asks it for a sign of life when it was not heard for a while.
+    /// Schedules a ping if the peer has been silent for a while.
     pub fn maybe_ping(&mut self, now: Instant, keepalive: PeerKeepalive) {
         if self.ping_at(keepalive).is_some_and(|at| at <= now) {
             self.must_ping = true;
@@ -149,13 +148,13 @@ impl TransportPeer {
         Some((self.last_seen + keepalive.ping_after).max(self.pinged_at + interval))
     }
 
-    /// When it counts as gone if it stays silent.
+    /// When the peer is considered gone, if it stays silent.
     pub fn gone_at(&self, keepalive: PeerKeepalive) -> Option<Instant> {
         self.has_joined
             .then(|| self.last_seen + keepalive.gone_after)
     }
 
-    /// `begins`: is it we who begin handshakes with it?
+    /// `is_initiator` says whether this node starts the handshakes with this peer.
     pub fn next_deadline(&self, is_initiator: bool, keepalive: PeerKeepalive) -> Option<Instant> {
         let initiated = self.initiated.as_ref().map(|initiated| initiated.due);
         let renewal = (is_initiator && self.initiated.is_none()).then(|| self.renew_at());

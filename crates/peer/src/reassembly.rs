@@ -1,8 +1,8 @@
-//! Messages from other nodes: joined from their pieces, kept until taken.
+//! Reassembles incoming messages and queues them per channel.
 //!
-//! Limits: memory for `CLUSTER_LONG_MESSAGES_MAX` long ones at most and for
-//! `CLUSTER_SHORT_MESSAGES` short ones; `CLUSTER_INBOX_MAX` wait in each channel.
-//! Invariant: what finds no room is not confirmed, and so comes again.
+//! Limits: memory for at most `CLUSTER_LONG_MESSAGES_MAX` long and `CLUSTER_SHORT_MESSAGES` short messages;
+//! `CLUSTER_INBOX_MAX` per channel.
+//! Invariant: a fragment that does not fit is not acknowledged, and so is resent.
 
 use crate::payload::{MessageFragment, fragment_count, fragment_range};
 use crate::{CLUSTER_INBOX_MAX, CLUSTER_LONG_MESSAGES_MAX, ClusterChannel};
@@ -12,16 +12,16 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
 
-/// The sender gives a message up earlier.
+/// Longer than the sender's message lifetime.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct MessageReassembler {
     memory: PacketPools,
-    /// Only long ones stay here, so there is always a place for a short one.
+    /// Only long messages stay here, so one slot is always free for a short one.
     partial: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
-    /// By channel; together they would not fit on the stack.
+    /// One per channel; boxed, since together they would not fit on the stack.
     inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
-    /// What the last `take` has shown.
+    /// The message lent out by the last `take`.
     taken: Option<PacketBuffer>,
     dropped: u64,
 }
@@ -30,7 +30,7 @@ struct Incomplete {
     from: u8,
     number: u64,
     since: Instant,
-    /// Pieces by their bits.
+    /// Bitmap of the missing fragments.
     missing: u64,
     message: PacketBuffer,
 }
@@ -40,11 +40,11 @@ struct Received {
     message: PacketBuffer,
 }
 
-/// What became of a piece.
+/// Result of receiving a fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FragmentOutcome {
     Buffered,
-    /// It was the last one that its message had waited for.
+    /// The fragment completed its message.
     Completed,
     Dropped,
 }
@@ -60,7 +60,7 @@ impl MessageReassembler {
         }
     }
 
-    /// A piece that has not come before, of a message that is not complete.
+    /// Handles a new fragment of an incomplete message.
     pub fn on_fragment(
         &mut self,
         now: Instant,
@@ -74,7 +74,7 @@ impl MessageReassembler {
         outcome
     }
 
-    /// `None`: no room.
+    /// Returns `None` if there is no space.
     fn store(
         &mut self,
         now: Instant,
@@ -115,7 +115,7 @@ impl MessageReassembler {
         Some(FragmentOutcome::Completed)
     }
 
-    /// Shows the oldest message of a channel, which is forgotten with the next call.
+    /// The oldest message of a channel; its buffer is freed by the next call.
     pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         if let Some(taken) = self.taken.take() {
             self.memory.release(taken);
@@ -125,12 +125,12 @@ impl MessageReassembler {
         Some((received.from, message.bytes()))
     }
 
-    /// Forgets what a node has begun to send: it has started anew.
+    /// Drops the partial messages of a node that has restarted.
     pub fn forget(&mut self, from: u8) {
         self.drop_partial(|part| part.from == from);
     }
 
-    /// Forgets what will not be completed.
+    /// Drops partial messages that have timed out.
     pub fn step(&mut self, now: Instant) {
         self.drop_partial(|part| part.since + REASSEMBLY_TIMEOUT <= now);
     }

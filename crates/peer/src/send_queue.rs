@@ -1,8 +1,8 @@
-//! Messages on their way to one node: what is sent next, what was lost.
+//! Per-peer send queue, with loss recovery and congestion control.
 //!
-//! Limits: `CLUSTER_PEER_MESSAGES_MAX` wait, `CLUSTER_FLIGHT_MAX` datagrams are on their way.
-//! Invariant: a message is held until all of it was confirmed or its time has passed, so a
-//! node that does not answer costs no more than that.
+//! Limits: `CLUSTER_PEER_MESSAGES_MAX` queued messages, `CLUSTER_FLIGHT_MAX` datagrams in flight.
+//! Invariant: a message is held only until it is fully acknowledged or expires, which bounds the cost of an
+//! unresponsive node.
 
 use crate::payload::{MessageFragment, fragment_count, fragment_range};
 use crate::window::{ReplayWindow, WINDOW_SPAN};
@@ -13,16 +13,16 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
 use rayos_socket::rtt::RttEstimator;
 
-// The other side remembers as many messages, so that none is taken twice.
+// The receiver's duplicate detection must cover all queued messages.
 const _: () = assert!(CLUSTER_PEER_MESSAGES_MAX as u64 <= WINDOW_SPAN);
 
-/// Whoever sends something knows something newer after that time.
+/// After this long, the sender has newer information anyway.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(1);
-/// Until a round trip was measured.
+/// Retransmission timeout until a round trip has been measured.
 const INITIAL_RTO: Duration = Duration::from_millis(100);
-/// What a busy machine may need to answer.
+/// Allowance for a busy peer's response delay.
 const ACK_DELAY: Duration = Duration::from_millis(10);
-/// A datagram is lost when one that was sent so much later has arrived (RFC 9002 6.1.1).
+/// Reordering tolerated, in datagrams, before one is declared lost (RFC 9002 6.1.1).
 const REORDERED_MAX: u64 = 3;
 const INITIAL_WINDOW: usize = 16;
 const WINDOW_MIN: usize = 4;
@@ -30,17 +30,17 @@ const WINDOW_MIN: usize = 4;
 pub struct PeerSendQueue {
     queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
     next_message: u64,
-    /// In the order of their numbers.
+    /// Sorted by datagram number.
     in_flight: Vec<SentDatagram, CLUSTER_FLIGHT_MAX>,
-    /// How many datagrams may be on their way: fewer after losses.
+    /// Maximum number of datagrams in flight; shrinks on loss.
     congestion_window: usize,
-    /// Confirmed since `room` last grew.
+    /// Datagrams acknowledged since the window last grew.
     acked_in_window: usize,
-    /// Losses below this number have made `room` smaller already.
+    /// Losses below this datagram number have already shrunk the window.
     recovery_end: u64,
     timeouts: u32,
-    /// A datagram that was not confirmed in time, and when it was sent. If it still is, the way
-    /// has become longer; else nobody would ever know.
+    /// Number and send time of a datagram that timed out. A late acknowledgement of it is the only way to measure a
+    /// round trip that has grown.
     overdue: Option<(u64, Instant)>,
     pub round_trip: RttEstimator,
     pub resent: u64,
@@ -51,9 +51,9 @@ struct Outgoing {
     number: u64,
     channel: ClusterChannel,
     expires_at: Instant,
-    /// `None` once it is over; it leaves when those before it have.
+    /// `None` once acknowledged or expired; the entry is removed when it reaches the front.
     message: Option<PacketBuffer>,
-    /// Pieces by their bits.
+    /// Bitmaps of fragments.
     unsent: u64,
     unacked: u64,
 }
@@ -72,7 +72,7 @@ pub struct FragmentId {
 }
 
 impl Outgoing {
-    /// A piece was lost; says how many have to leave again.
+    /// Marks the fragments in `mask` as lost; returns how many must be resent.
     const fn mark_lost(&mut self, mask: u64) -> u64 {
         let missing = self.unacked & mask;
         self.unsent |= missing;
@@ -101,7 +101,7 @@ impl PeerSendQueue {
         self.queue.space() > 0
     }
 
-    /// Takes a message, for which there must be room.
+    /// Queues a message; the queue must not be full.
     pub fn push(&mut self, now: Instant, channel: ClusterChannel, message: PacketBuffer) {
         let all = u64::MAX >> (64 - fragment_count(message.bytes().len()));
         let pushed = self.queue.push(Outgoing {
@@ -116,7 +116,7 @@ impl PeerSendQueue {
         self.next_message += 1;
     }
 
-    /// The next piece that may leave now.
+    /// The next fragment to send, if the congestion window allows.
     pub fn next_fragment(&self) -> Option<MessageFragment<'_>> {
         if self.in_flight.len() >= self.congestion_window {
             return None;
@@ -133,7 +133,7 @@ impl PeerSendQueue {
         })
     }
 
-    /// Datagram `number` has left, with a piece or as a ping.
+    /// Records that datagram `number` was sent, with a fragment or as a ping.
     pub fn on_sent(&mut self, now: Instant, number: u64, fragment: Option<FragmentId>) {
         if let Some(fragment) = fragment
             && let Some(outgoing) = find(&mut self.queue, fragment.message)
@@ -141,7 +141,7 @@ impl PeerSendQueue {
             outgoing.unsent &= !(1 << fragment.index);
         }
         let at = now;
-        // A ping that finds no room is one of many.
+        // If the table is full, a ping need not be tracked.
         let _ = self.in_flight.push(SentDatagram {
             number,
             at,
@@ -149,7 +149,7 @@ impl PeerSendQueue {
         });
     }
 
-    /// The other side tells what it has received.
+    /// Processes the peer's acknowledgements.
     pub fn on_ack(&mut self, now: Instant, received: &ReplayWindow, memory: &mut PacketPools) {
         let (mut acked, mut newest, mut lost) = (0, None, None);
         let (queue, resent) = (&mut self.queue, &mut self.resent);
@@ -192,7 +192,7 @@ impl PeerSendQueue {
         self.release(memory);
     }
 
-    /// One more datagram for each time that as many as may fly have arrived.
+    /// Additive increase: one datagram per acknowledged window.
     fn grow(&mut self, acked: usize) {
         self.acked_in_window += acked;
         if self.acked_in_window >= self.congestion_window {
@@ -205,7 +205,7 @@ impl PeerSendQueue {
         self.congestion_window = (self.congestion_window / 2).max(WINDOW_MIN);
     }
 
-    /// Gives up what is too old, and sends again what was not confirmed for long.
+    /// Expires old messages and handles the retransmission timeout.
     pub fn step(&mut self, now: Instant, memory: &mut PacketPools) {
         for outgoing in self.queue.iter_mut() {
             if outgoing.expires_at <= now && outgoing.unacked != 0 {
@@ -224,7 +224,7 @@ impl PeerSendQueue {
         }
     }
 
-    /// Nothing that is on its way will be confirmed.
+    /// Treats all datagrams in flight as lost.
     pub fn resend_all(&mut self) {
         for sent in &self.in_flight {
             if let Some(fragment) = sent.fragment
@@ -237,7 +237,7 @@ impl PeerSendQueue {
         self.overdue = None;
     }
 
-    /// Forgets all messages: who they were for is gone.
+    /// Drops all messages, because their recipient is gone.
     pub fn clear(&mut self, memory: &mut PacketPools) {
         self.queue.iter_mut().for_each(Outgoing::end);
         self.in_flight.clear();

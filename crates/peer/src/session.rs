@@ -1,4 +1,4 @@
-//! A pair of keys between two nodes, and the numbers used with them.
+//! Session keys and datagram counters between two nodes.
 
 use crate::cipher;
 use crate::datagram::{ClusterDatagram, DATAGRAM_BYTES_MAX, DatagramBody, SEALED_HEADER_BYTES};
@@ -9,7 +9,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// New keys come after that time, or after so many datagrams.
+/// A session is rekeyed after this time, or after `DATAGRAMS_MAX` datagrams.
 const REKEY_AFTER: Duration = Duration::from_secs(15 * 60);
 const DATAGRAMS_MAX: u64 = 1 << 24;
 
@@ -17,9 +17,9 @@ pub type DatagramBytes = Vec<u8, DATAGRAM_BYTES_MAX>;
 
 pub struct PeerSession {
     keys: NoiseKeys,
-    /// The other side's boot.
+    /// The peer's boot ID.
     pub boot_id: u64,
-    /// Where its newest datagram came from.
+    /// Source of the peer's newest datagram.
     pub address: Endpoint,
     since: Instant,
     next: u64,
@@ -42,7 +42,7 @@ impl PeerSession {
         self.keys.id
     }
 
-    /// The next datagram with its number; it confirms what has come.
+    /// Builds the next datagram, including acknowledgements, and returns it with its number.
     pub fn seal(&mut self, from: u8, to: u8, frame: SessionFrame<'_>) -> (u64, DatagramBytes) {
         let number = self.next;
         self.next += 1;
@@ -62,13 +62,13 @@ impl PeerSession {
         (number, datagram)
     }
 
-    /// Decrypts a whole datagram in its place; `None` for one that the other side did not seal.
+    /// Decrypts a whole datagram in place; `None` if authentication fails.
     pub fn open<'b>(&self, number: u64, datagram: &'b mut [u8]) -> Option<&'b [u8]> {
         let (header, sealed) = datagram.split_at_mut_checked(SEALED_HEADER_BYTES)?;
         cipher::open(&self.keys.receiving, number, header, sealed)
     }
 
-    /// When new keys are needed; the past is at once.
+    /// When new keys are due; a past time means immediately.
     pub fn rekey_at(&self) -> Instant {
         match self.next.max(self.received.end) < DATAGRAMS_MAX {
             true => self.since + REKEY_AFTER,

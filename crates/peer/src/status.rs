@@ -1,4 +1,4 @@
-//! What can be seen of the other nodes.
+//! Status of the transport's peers.
 
 use crate::peer::{PeerCounters, TransportPeer};
 use crate::{ClusterTransport, TransportCounters};
@@ -7,11 +7,11 @@ use rayos_socket::packet::Endpoint;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerState {
-    /// Messages pass.
+    /// A session is established, and the peer responds.
     Joined,
-    /// They did, but it does not answer any more.
+    /// The peer has stopped responding.
     Gone,
-    /// It was announced, and keys are not agreed on yet.
+    /// The peer is discovered, but has no session yet.
     Handshaking,
 }
 
@@ -20,12 +20,12 @@ pub struct ClusterPeerStatus {
     pub node: u8,
     pub address: Endpoint,
     pub state: PeerState,
-    /// `None` until it was measured.
+    /// `None` until measured.
     pub round_trip: Option<Duration>,
     pub counters: PeerCounters,
     /// Datagrams that were sent more than once.
     pub resent: u64,
-    /// Messages that were given up because nobody confirmed them.
+    /// Messages that expired unacknowledged.
     pub expired: u64,
 }
 
@@ -48,7 +48,7 @@ impl PeerState {
 }
 
 impl ClusterTransport {
-    /// The number of this node.
+    /// This node's ID.
     pub const fn node(&self) -> u8 {
         self.config.node
     }
@@ -57,7 +57,7 @@ impl ClusterTransport {
         &self.counters
     }
 
-    /// How long a message to a node and back takes now; `None` for one that is not there.
+    /// The smoothed round-trip time; `None` for an unreachable node.
     pub fn round_trip(&self, node: u8) -> Option<Duration> {
         let peer = self.peers.iter().find(|peer| peer.node == node)?;
         let round_trip = peer.send_queue.round_trip.smoothed();

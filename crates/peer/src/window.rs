@@ -1,18 +1,18 @@
-//! Which numbers have come: against replays, and to confirm them.
+//! Sliding window for replay protection and acknowledgements.
 
-/// How far behind the highest number one can be told from the others.
+/// How many of the most recent numbers are tracked.
 pub const WINDOW_SPAN: u64 = u128::BITS as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplayWindow {
-    /// Behind the highest number that has come.
+    /// One past the highest number received.
     pub end: u64,
-    /// The lowest bit is that of the number before `end`.
+    /// Bit 0 stands for `end - 1`.
     pub bits: u128,
 }
 
 impl ReplayWindow {
-    /// Has the number come? `None`: too long ago to know.
+    /// Whether `number` was received; `None` if it is older than the window.
     pub fn contains(&self, number: u64) -> Option<bool> {
         if number >= self.end {
             return Some(false);

@@ -1,7 +1,7 @@
 //! The built-in policy.
 //!
-//! Operators may do everything, visitors may look at commands, and tenants may use the
-//! devices that they hold capabilities for. Everything else is denied.
+//! Operators may do everything, anonymous clients (`visitor`) may `look` at commands, and tenants may use the devices
+//! that they hold capabilities for. Everything else is denied.
 
 use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext};
 use crate::label::{Label, PermissionMode};
@@ -96,12 +96,12 @@ fn tenant(number: usize) -> SecurityContext {
     }
 }
 
-/// The context of a tenant that is not in the table: it follows from the tenant's number.
+/// The context of a tenant that is not in the table, derived from the tenant's number.
 pub fn implicit_context(id: ContextId) -> Option<SecurityContext> {
     id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
 
-/// The program of the loads; everyone may execute it whom a rule allows.
+/// Labels the load program so that any subject that a rule allows may execute it.
 pub fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
     let label = Label {
         level: SensitivityLevel::Internal,
@@ -115,8 +115,7 @@ pub fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
 
 /// The transitions from tenant contexts to `LOAD`.
 ///
-/// The kernel's own loads stay in the kernel's context, because the kernel goes on doing
-/// other things meanwhile.
+/// The kernel's own loads stay in the kernel's context, because the kernel does other work meanwhile.
 pub fn transitions() -> impl Iterator<Item = (ContextId, ObjectName)> {
     let from = (TENANT_1..CONTEXTS).map(ContextId::at);
     from.filter_map(|from| Some((from, load_program()?)))

@@ -128,7 +128,7 @@ impl Policy {
         self.search.rebuild(rules, self.contexts.slots());
     }
 
-    /// Can the serial console still repair the policy?
+    /// Whether the serial console can still repair the policy.
     pub(crate) fn can_be_administered(&self) -> bool {
         let Some(serial) = Subject::console(0) else {
             return false;

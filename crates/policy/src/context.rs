@@ -5,7 +5,7 @@ use crate::object::Name;
 use rayos_base::capability::CapabilitySet;
 use rayos_base::limits::POLICY_NAME_MAX;
 
-/// The index of a context in the table; beyond it are those of the further tenants.
+/// The index of a context in the table; larger values identify the implicit contexts of the remaining tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ContextId(u16);
 
@@ -69,7 +69,7 @@ impl core::fmt::Display for Owner {
     }
 }
 
-/// A decimal number without a sign or leading zeros, so that each has one spelling.
+/// Parses a decimal number without a sign.
 pub fn parse_id(word: &str) -> Option<u32> {
     let is_plain = word.bytes().all(|byte| byte.is_ascii_digit());
     is_plain.then(|| word.parse().ok())?

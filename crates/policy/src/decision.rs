@@ -101,7 +101,7 @@ impl Decision {
 pub struct Explanation {
     pub context: ContextId,
     pub label: Label,
-    /// Is the label its own, or the default of its class?
+    /// Whether the object has its own label rather than the default of its class.
     pub has_own_label: bool,
     pub levels: Result<(), DecisionReason>,
     /// The index of the first matching rule.

@@ -19,10 +19,9 @@ pub struct Label {
 impl Label {
     /// The default label of a class.
     ///
-    /// Everyone but the owner gets the permissions of others: commands can be looked at, and
-    /// devices can be used with the right capability. Devices and storage are private, because
-    /// they carry the data of tenants. Network addresses are internal: what is sent there has
-    /// left the tenant.
+    /// Everyone but the owner gets the permissions of others: commands allow `look`, and devices can be used with the
+    /// right capability. Devices and storage are private, because they carry tenant data. Network addresses are
+    /// internal, because data sent there has left the tenant.
     pub const fn of_class(class: ObjectClass) -> Self {
         let (level, mode) = match class {
             ObjectClass::Command => (SensitivityLevel::Internal, 0o775),
@@ -100,7 +99,7 @@ impl PermissionMode {
         }
     }
 
-    /// Does the mode allow the verb for this party?
+    /// Whether the mode allows the verb for this party.
     pub const fn allows(self, party: Party, verb: Verb) -> bool {
         let bit = match Self::letter(verb) {
             'r' => 0o4,

@@ -78,7 +78,7 @@ pub struct Policy {
     counts: PolicyCounts,
 }
 
-/// A rule, and how many counted checks it matched first.
+/// A rule, and the number of counted checks in which it was the first match.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RuleEntry {
     pub rule: Rule,
@@ -211,7 +211,7 @@ impl Policy {
         }
     }
 
-    /// The index and effect of the rule that allows it, or the denial.
+    /// Runs the mandatory stages; returns the index and effect of the allowing rule, or the denial.
     fn check_mandatory(
         &self,
         id: ContextId,

@@ -142,7 +142,7 @@ pub fn command_name(command: &str) -> Name {
     name
 }
 
-/// Excludes stars (patterns), commas (verb lists) and blanks (shell words).
+/// Whether `byte` may occur in a name: printable ASCII except stars (patterns) and blanks (shell separators).
 pub const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && byte != b'*'
 }

@@ -1,7 +1,7 @@
 //! Parses rules as typed in the shell.
 //!
-//! `[at NUMBER] EFFECT SUBJECT VERBS OBJECT`, such as `allow tenant-* read,write device:*`.
-//! The parser knows what may follow any number of words, which completion uses.
+//! `[at NUMBER] EFFECT SUBJECT VERBS OBJECT`, such as `allow tenant-* read,write device:*`. The parser also provides
+//! completions for a partial rule.
 
 use crate::builtin;
 use crate::context::{is_context_name, parse_id};
@@ -63,7 +63,7 @@ pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
     Parser::read(arguments)?.finish()
 }
 
-/// Offers the words that can follow, where they can be listed.
+/// Offers completions for the next argument, if they can be enumerated.
 pub fn offer_next(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if let Ok(parser) = Parser::read(arguments) {
         parser.offer_next(offer);

@@ -31,7 +31,6 @@ pub enum PolicyError {
     NotAContextName,
     ContextExists,
     NoSuchContext,
-    /// The context is built in.
     ContextIsBuiltin,
     ContextInUse,
     ContextIsReferenced,

@@ -58,7 +58,6 @@ impl RuleIndex {
         }
     }
 
-    /// Rebuilds the index.
     pub fn rebuild<'r>(
         &mut self,
         rules: impl Iterator<Item = &'r Rule> + Clone,

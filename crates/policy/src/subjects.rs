@@ -15,7 +15,7 @@ impl Policy {
         self.entered[subject.index()].unwrap_or(builtin::default_context(subject))
     }
 
-    /// Is the first rule that matches the access one that denies it?
+    /// Whether the first rule that matches the access denies it.
     pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
         let first = self.first_rule(self.context_of(subject), verb, object);
         first.is_some_and(|index| !self.rules[index].rule.effect.allows())
@@ -28,7 +28,7 @@ impl Policy {
         decision.is_allowed().then_some(to)
     }
 
-    /// Moves the subject along a transition until it leaves.
+    /// Moves the subject along a transition; it stays in the new context until `leave`.
     pub fn enter(&mut self, subject: Subject, to: ContextId) -> Result<(), PolicyError> {
         let from = self.context_of(subject);
         let mut all = self.transitions.entries().iter();
@@ -44,7 +44,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Moves the subject to where executing the object leads, if anywhere.
+    /// Applies the transition for executing the object, if there is one.
     pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transition(self.context_of(subject), object)?;
         self.entered[subject.index()] = Some(to);

@@ -29,7 +29,7 @@ pub enum PolicySyntaxError {
     TrailingArgument(Excerpt),
     /// Neither a subject nor a context.
     UnknownSubject(Excerpt),
-    /// A single object, not a pattern.
+    /// A single object is expected, not a pattern.
     NotAnObject(Excerpt),
     NotAnOwner(Excerpt),
     NotAMode(Excerpt),

@@ -1,6 +1,6 @@
 //! Domain transitions: executing an object moves a subject to another context.
 //!
-//! Invariant: no transition gains rights (`check_harm`).
+//! Invariant: no transition gains rights (`check_escalation`).
 
 use crate::context::{ContextId, SecurityContext};
 use crate::object::{Object, ObjectName};
@@ -36,7 +36,7 @@ impl Transitions {
         Some(self.entries[index].to)
     }
 
-    /// The caller has checked that it does not exist.
+    /// Adds a transition; the caller has checked that it is not a duplicate.
     pub fn add(&mut self, transition: Transition) -> Result<(), Full> {
         if self.entries.len() == POLICY_TRANSITIONS_MAX {
             return Err(Full);

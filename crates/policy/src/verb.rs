@@ -4,7 +4,7 @@ use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Verb {
-    /// Sees that the object exists, and what it shows to everyone.
+    /// Sees that the object exists, and its public information.
     Look,
     Read,
     Write,
@@ -51,7 +51,7 @@ impl Verb {
         self as usize
     }
 
-    /// Does information flow from the object to the subject? Otherwise it flows to the object.
+    /// Whether information flows from the object to the subject, rather than to the object.
     pub const fn observes(self) -> bool {
         matches!(
             self,

@@ -1,6 +1,6 @@
-//! Which back end a client was sent to, for as long as it comes again in time.
+//! Sticky sessions: remembers each client's back end for a limited time.
 //!
-//! Limits: `STICKY_CLIENTS_MAX`; the client that was silent longest makes room.
+//! Limits: `STICKY_CLIENTS_MAX`; the least recently seen client is evicted.
 
 use crate::STICKY_CLIENTS_MAX;
 use crate::backend::BackendId;

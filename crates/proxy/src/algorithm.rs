@@ -1,7 +1,7 @@
-//! Chooses one of several back ends. All algorithms go by their weights.
+//! Weighted algorithms for choosing a back end.
 //!
-//! `source` gives every back end as many lots as its weight and takes the highest one for the client. So each client
-//! always comes to the same back end, on every node, and when one of N is gone, only its own clients move.
+//! `source` is rendezvous hashing with one hash per unit of weight. A client maps to the same back end on every node,
+//! and when a back end is removed only its own clients move.
 
 use crate::backend::Backend;
 use core::net::IpAddr;
@@ -23,7 +23,7 @@ impl BalanceAlgorithm {
         Self::Random,
     ];
 
-    /// As HAProxy calls it.
+    /// The name that HAProxy uses.
     pub const fn name(self) -> &'static str {
         match self {
             Self::RoundRobin => "roundrobin",
@@ -34,7 +34,8 @@ impl BalanceAlgorithm {
     }
 }
 
-/// The place of the one chosen for this client. `share` is what a back end gets of all, and 0 if it may not be chosen.
+/// Returns the index of the back end for this client. `share` gives a back end's effective weight, or 0 if it is
+/// ineligible.
 pub fn choose(
     algorithm: BalanceAlgorithm,
     backends: &mut [Backend],
@@ -60,7 +61,7 @@ pub fn choose(
     }
 }
 
-/// One of them at random, each as often as its share of all.
+/// Picks a random index with a probability proportional to its share.
 pub fn weighted_random(
     shares: impl Iterator<Item = u64> + Clone,
     prng: &mut Prng,
@@ -73,8 +74,8 @@ pub fn weighted_random(
     })
 }
 
-/// The least busy; among those the one whose turn it is. Each gets credit by its share, and whoever is chosen pays for
-/// all, so that turns of unequal weights are spread evenly.
+/// Picks the least busy back end, breaking ties by smooth weighted round-robin: each gains its share as credit, and the
+/// chosen one pays the total.
 fn round_robin(
     backends: &mut [Backend],
     share: &dyn Fn(&Backend) -> u64,
@@ -99,7 +100,7 @@ fn round_robin(
     Some(index)
 }
 
-/// How busy it is for its share, in a unit of no meaning.
+/// Load relative to the share, in arbitrary units.
 fn load(busy: u64, share: u64) -> u64 {
     (busy << 32) / share.max(1)
 }
@@ -116,7 +117,7 @@ fn rendezvous(backends: &[Backend], share: &dyn Fn(&Backend) -> u64, client: u64
     best.map(|(index, _)| index)
 }
 
-/// A number that says nothing of the bytes, and is the same on every node.
+/// A well-mixed hash that is the same on every node.
 pub fn digest(bytes: &[u8]) -> u64 {
     let start = 0xcbf2_9ce4_8422_2325;
     let hash = bytes.iter().fold(start, |hash: u64, byte| {
@@ -132,7 +133,7 @@ pub fn digest_of_address(address: IpAddr) -> u64 {
     }
 }
 
-/// The end of MurmurHash3: every bit in changes half of the bits out.
+/// The MurmurHash3 finaliser: each input bit flips half of the output bits.
 const fn mix(mut word: u64) -> u64 {
     word = (word ^ (word >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     word = (word ^ (word >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
@@ -161,7 +162,7 @@ mod tests {
         backend.weight.into()
     }
 
-    /// Whom each client gets.
+    /// The index of the back end chosen for each client.
     fn choices(algorithm: BalanceAlgorithm, backends: &mut [Backend]) -> Vec<usize> {
         let prng = &mut Prng::new(1);
         let clients = 0..CLIENTS;

@@ -1,6 +1,6 @@
-//! A back end: where it is, whether it gets connections, and how they went.
+//! A back end: its address, state and counters.
 //!
-//! Invariant: it gets new ones only while checks have not found it unhealthy and nobody has taken it out of service.
+//! Invariant: a back end gets new connections only while it passes its health checks and is in service.
 
 use crate::algorithm::digest;
 use crate::breaker::{self, Breaker};
@@ -17,15 +17,15 @@ use rayos_socket::packet::Endpoint;
 
 pub const WEIGHT_MAX: u8 = 100;
 
-/// Names a back end of a group for good.
+/// Identifies a back end within its group; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackendId(pub u32);
 
-/// What a person wants of it.
+/// The state requested by the operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdminState {
     Active,
-    /// Connections that are open may end by themselves; then it is offline.
+    /// Open connections may finish; the back end then goes offline.
     Draining,
     Offline,
 }
@@ -84,21 +84,21 @@ pub struct Backend {
     pub admin_state: AdminState,
     pub health: BackendHealth,
     pub breaker: Breaker,
-    /// Why it is unhealthy.
+    /// Why the back end is unhealthy.
     pub problem: Text<48>,
-    /// Its state has changed, and the log does not say so yet.
+    /// A state change has not been logged yet.
     pub has_changed: bool,
-    /// Since when it gets more and more, after it was unhealthy.
+    /// When the back end recovered, which begins its slow start.
     recovered_at: Option<Instant>,
     pub check_at: Instant,
     pub probe: Option<HealthProbe>,
     /// Connections that are open or being opened.
     pub open: usize,
-    /// What it is owed by the others, in turns.
+    /// Credit for smooth weighted round-robin.
     pub credit: i64,
-    /// It is no longer wanted, and goes with its last connection.
+    /// The back end is removed when its last connection ends.
     pub is_leaving: bool,
-    /// The same number on every node.
+    /// Hash of the address; the same on every node.
     pub identity: u64,
     pub counters: BackendCounters,
     pub rate: EventRate,
@@ -146,12 +146,12 @@ impl Backend {
         (self.health.has_failed, self.is_remote)
     }
 
-    /// May it be asked when nobody else can? Failures count less than checks then.
+    /// Whether the back end may be used when no other is available. Ignores the circuit breaker.
     pub fn is_last_resort(&self) -> bool {
         self.admin_state == AdminState::Active && self.health.is_healthy
     }
 
-    /// What it gets of all connections: 0 while it may have none, and less than its weight while it warms up.
+    /// Effective weight: 0 while ineligible, and reduced during slow start.
     pub fn share(&self, now: Instant, slow_start: Duration) -> u64 {
         let is_open = self.breaker.state(now) == breaker::BreakerState::Open;
         if self.admin_state != AdminState::Active || !self.health.is_healthy || is_open {
@@ -164,18 +164,18 @@ impl Backend {
         if warm >= slow_start {
             return whole;
         }
-        // An hour of nanoseconds times the whole share still fits.
+        // Does not overflow for a slow start of up to an hour.
         (whole * warm.as_nanos() / slow_start.as_nanos()).max(1)
     }
 
-    /// It has been found well or unwell, by checks or by what it did with connections.
+    /// Records a change of health, found by checks or by real traffic.
     pub fn on_health_change(&mut self, now: Instant, problem: Option<&str>) {
         self.has_changed = true;
         self.problem.set_truncated(problem.unwrap_or_default());
         self.recovered_at = problem.is_none().then_some(now);
     }
 
-    /// Logs what has become of it, as a part of the named one.
+    /// Logs the current state under the name of the balancer or service.
     pub fn log_state(&self, now: Instant, name: &str, log: &mut LogFn<'_>) {
         let (address, state) = (self.address, self.state(now));
         let (level, why) = match state {
@@ -188,12 +188,12 @@ impl Backend {
         log(level, text);
     }
 
-    /// Were its connections told to end?
+    /// Whether open connections must be closed.
     pub fn is_offline(&self) -> bool {
         self.admin_state == AdminState::Offline
     }
 
-    /// An open connection is over.
+    /// Records that a connection has ended.
     pub fn on_end(&mut self) {
         invariant!(self.open > 0, "a connection of a back end has ended twice");
         self.open = self.open.saturating_sub(1);

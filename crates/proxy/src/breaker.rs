@@ -1,6 +1,7 @@
-//! A circuit breaker: who fails several times in a row gets a break.
+//! A circuit breaker that opens after consecutive failures.
 //!
-//! Behind the break it gets a single try. The first break is `WAIT_LEAST`; each try that fails doubles it, up to `WAIT_MOST`.
+//! After a back-off it allows a single attempt. The back-off starts at `BACKOFF_MIN` and doubles with each failed
+//! attempt, up to `BACKOFF_MAX`.
 
 use rayos_base::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 pub enum BreakerState {
     Closed,
     Open,
-    /// The next try decides.
+    /// The next attempt closes or reopens the breaker.
     HalfOpen,
 }
 
@@ -28,9 +29,9 @@ impl BreakerState {
 
 #[derive(Clone, Debug, Default)]
 pub struct Breaker {
-    /// In a row.
+    /// Consecutive failures.
     pub failures: u8,
-    /// Set while it is not closed.
+    /// End of the back-off; `None` while closed.
     until: Option<Instant>,
     backoff: Duration,
     is_trying: bool,
@@ -45,7 +46,7 @@ impl Breaker {
         }
     }
 
-    /// Something is given to it. Until that is answered, a half-open one gets nothing more.
+    /// Records an attempt. A half-open breaker reopens while the result is pending.
     pub fn on_attempt(&mut self, now: Instant) {
         if self.state(now) == BreakerState::HalfOpen {
             self.until = Some(now + self.backoff);
@@ -53,18 +54,18 @@ impl Breaker {
         }
     }
 
-    /// Says whether it has closed by that.
+    /// Returns whether this closed the breaker.
     pub fn on_success(&mut self) -> bool {
         let was_closed = self.until.is_none();
         *self = Self::default();
         !was_closed
     }
 
-    /// Says whether it has opened by that.
+    /// Returns whether this opened the breaker.
     pub fn on_failure(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);
         let was_closed = self.until.is_none();
-        // What had begun before it opened says nothing new.
+        // Ignore attempts that began before the breaker opened.
         let counts = was_closed || core::mem::take(&mut self.is_trying);
         if self.failures < FAILURES_MAX || !counts {
             return false;

@@ -1,4 +1,4 @@
-//! Back ends that stand for each other: who gets the next connection.
+//! A group of interchangeable back ends, with selection and health checks.
 
 use crate::affinity::Affinity;
 use crate::algorithm::{BalanceAlgorithm, choose};
@@ -16,7 +16,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
 
-/// How a group treats its back ends.
+/// Balancing and health check settings of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BalancePolicy {
     pub algorithm: BalanceAlgorithm,
@@ -24,9 +24,9 @@ pub struct BalancePolicy {
     pub protocol: UpstreamProtocol,
     pub interval: Duration,
     pub thresholds: HealthThresholds,
-    /// How long one that was unhealthy gets less than its share.
+    /// Time over which a recovered back end ramps up to its full share.
     pub slow_start: Duration,
-    /// How long a client that is silent stays with its back end; not at all if 0.
+    /// How long an idle client stays bound to its back end; 0 disables affinity.
     pub stick: Duration,
     pub tls_mode: Protection,
 }
@@ -109,13 +109,12 @@ impl BackendGroup {
         self.abandoned.extend(drained.filter_map(|it| it.probe));
     }
 
-    /// Has it given back all its connections?
+    /// Whether all back ends and health check connections are gone.
     pub fn is_empty(&self) -> bool {
         self.backends.is_empty() && self.abandoned.is_empty()
     }
 
-    /// Has these back ends from now on, each with its weight. Others get nothing new, and go with their last
-    /// connection.
+    /// Sets the back ends and their weights. All others are drained and then removed.
     pub fn sync(&mut self, wanted: &[(Endpoint, u8)]) {
         for backend in &mut self.backends {
             let weight = wanted
@@ -132,7 +131,7 @@ impl BackendGroup {
         }
         self.remove_drained();
         for (address, weight) in wanted {
-            // One that is known is as it should be; one too many is counted.
+            // Existing back ends were updated above; overflow is counted in `refused`.
             let _ = self.add(*address, *weight);
         }
     }
@@ -142,7 +141,7 @@ impl BackendGroup {
         backends.find(|it| it.address == address).ok_or(UNKNOWN)
     }
 
-    /// Takes it out of service, or brings it back.
+    /// Takes a back end out of service, or returns it to service.
     pub fn set_admin_state(
         &mut self,
         address: Endpoint,
@@ -175,7 +174,7 @@ impl BackendGroup {
             .count()
     }
 
-    /// What each back end gets of the connections that those in `tried` did not take.
+    /// Returns a function that gives each back end's share, excluding those in `tried`.
     pub fn shares<'a>(
         &self,
         now: Instant,
@@ -185,13 +184,13 @@ impl BackendGroup {
         move |backend| match best {
             _ if tried.contains(&backend.id) => 0,
             Some(best) if backend.rank() == best => backend.share(now, slow_start),
-            // A try costs less than a certain error, so failures count only while others are left.
+            // An attempt is better than a certain error, so breakers apply only while alternatives remain.
             None if backend.is_last_resort() => u64::from(backend.weight),
             _ => 0,
         }
     }
 
-    /// Who gets a connection of this client, which these did not take.
+    /// Chooses a back end for a client's connection, excluding those in `tried`.
     pub fn choose(&mut self, now: Instant, client: u64, tried: &[BackendId]) -> Option<BackendId> {
         let (algorithm, stick) = (self.policy.algorithm, self.policy.stick);
         let share = self.shares(now, tried);
@@ -217,7 +216,7 @@ impl BackendGroup {
         Some(id)
     }
 
-    /// Is there one that can answer, besides these?
+    /// Whether a back end outside `tried` is available.
     pub fn has_others(&self, now: Instant, tried: &[BackendId]) -> bool {
         self.best_rank(now, tried).is_some()
     }
@@ -228,7 +227,7 @@ impl BackendGroup {
         eligible.map(Backend::rank).min()
     }
 
-    /// It has taken a connection, or answered.
+    /// Records that a back end accepted a connection or responded.
     pub fn on_success(&mut self, now: Instant, id: BackendId) {
         if let Some(backend) = self.get(id)
             && backend.breaker.on_success()
@@ -237,7 +236,7 @@ impl BackendGroup {
         }
     }
 
-    /// It has not.
+    /// Records a failed connection or request.
     pub fn on_failure(&mut self, now: Instant, id: BackendId, problem: &str) {
         if let Some(backend) = self.get(id)
             && backend.breaker.on_failure(now)
@@ -246,7 +245,7 @@ impl BackendGroup {
         }
     }
 
-    /// Begins checks, and takes their results.
+    /// Starts due health checks and collects their results.
     pub fn check(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.remove_drained();
         if self.policy.check == HealthCheck::None {
@@ -296,7 +295,7 @@ impl BackendGroup {
         }
     }
 
-    /// Shows all of them.
+    /// Adds a table of all back ends to the report.
     pub fn report(&self, title: &'static str, now: Instant, report: &mut Report) {
         let columns = columns![
             server state weight open connections requests rate_per_s p50_ns p99_ns refused broken problem
@@ -350,7 +349,7 @@ impl BackendGroup {
         deadlines.min()
     }
 
-    /// What has changed since the log was told.
+    /// Visits the back ends whose state has changed since the last call.
     pub fn take_changes(&mut self, visit: &mut dyn FnMut(&Backend)) {
         for backend in self.backends.iter_mut().filter(|it| it.has_changed) {
             backend.has_changed = false;
@@ -414,7 +413,7 @@ mod tests {
         (0..3).for_each(|_| group.on_failure(at(50), first, "connection refused"));
         let second = group.choose(at(50), 7, &[]).expect("two are healthy");
         assert_ne!(second, first);
-        // The first one may be tried again, but not with this client.
+        // The first back end is eligible again, but the client stays with the second.
         assert_eq!(group.choose(at(52), 7, &[]), Some(second));
     }
 

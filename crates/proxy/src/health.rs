@@ -1,24 +1,24 @@
-//! What checks say of a back end: only several in a row change its state.
+//! Health of a back end, changed only by consecutive check results.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HealthThresholds {
-    /// Checks that have to succeed until it is healthy again.
+    /// Consecutive successes needed to become healthy.
     pub rise: u8,
-    /// Checks that have to fail until it is unhealthy.
+    /// Consecutive failures needed to become unhealthy.
     pub fall: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackendHealth {
     pub is_healthy: bool,
-    /// Was the last check a failure?
+    /// Whether the last check failed.
     pub has_failed: bool,
-    /// Results in a row that contradict that.
+    /// Consecutive results that contradict `is_healthy`.
     streak: u8,
 }
 
 impl BackendHealth {
-    /// It serves at once, and is out as soon as its first check fails.
+    /// Starts healthy, but a failure of the very first check is enough to change that.
     pub const fn new() -> Self {
         Self {
             is_healthy: true,
@@ -27,7 +27,7 @@ impl BackendHealth {
         }
     }
 
-    /// Takes the result of a check; says whether the state has changed.
+    /// Records a check result. Returns whether the state changed.
     pub const fn on_check(&mut self, has_passed: bool, thresholds: HealthThresholds) -> bool {
         self.has_failed = !has_passed;
         if has_passed == self.is_healthy {

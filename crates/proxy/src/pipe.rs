@@ -1,20 +1,20 @@
-//! Two connections as one: what happens to each reaches the other.
+//! Relays data, EOF and resets between two connections.
 //!
-//! Nothing is stored here. What one side does not take stays in the other's receive buffer, so that its sender slows
-//! down.
+//! Nothing is buffered here. Data that one side does not accept stays in the other's receive buffer, which applies
+//! backpressure.
 
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// So much goes each way before others have their turn.
+/// Bytes relayed in each direction before yielding to other sessions.
 const STEP_BYTES: usize = 256 * 1024;
-/// How long bytes that came before a failure may still take to arrive, and when that is looked at.
+/// Time allowed for delivering the bytes that preceded a failure.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub struct Pipe {
-    /// The client will write nothing more, and the server was told; and the other way round.
+    /// The client's EOF has been forwarded to the server; `is_down_finished` is the reverse.
     is_up_finished: bool,
     is_down_finished: bool,
     broken_at: Option<Instant>,
@@ -23,16 +23,16 @@ pub struct Pipe {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PipeState {
     Open,
-    /// There is more to do at once.
+    /// More work is ready.
     HasMore,
-    /// It is broken, and what is on its way is waited for.
+    /// One side has failed; data in transit to the other is still being delivered.
     Lingering(Instant),
     Ended,
-    /// One side has failed, which the other was told.
+    /// One side has failed, and the other has been reset.
     Broken,
 }
 
-/// Bytes that have moved on, and what becomes of it.
+/// Bytes relayed in one step, and the resulting state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PipeProgress {
     pub up: usize,
@@ -41,7 +41,7 @@ pub struct PipeProgress {
 }
 
 impl Pipe {
-    /// Has the server said all, and the client been told?
+    /// Whether the server's EOF has been forwarded to the client.
     pub const fn has_server_finished(&self) -> bool {
         self.is_down_finished
     }
@@ -98,7 +98,7 @@ impl Pipe {
     }
 }
 
-/// Says how many bytes have moved, and whether they were the last ones.
+/// Returns the number of bytes relayed, and whether `from` has reached EOF.
 fn relay(
     (from, is_finished): (StreamId, bool),
     to: StreamId,
@@ -114,7 +114,7 @@ fn relay(
     }
     let has_ended = match streams.state(from) {
         StreamState::Ended => true,
-        // A connection is over in good order only if both of its sides have said so.
+        // A close is orderly only if both sides have finished.
         StreamState::Closed => is_finished && streams.failure(from).is_none(),
         _ => false,
     };
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
     use rayos_socket::stream::memory::MemoryStreams;
 
-    /// A client and a server, each with the end that the pipe has.
+    /// Returns a client, the pipe's two ends, and a server.
     fn ends(streams: &mut MemoryStreams) -> [StreamId; 4] {
         let mut pair = |port| {
             let outer = streams.dial(port);

@@ -1,4 +1,4 @@
-//! A check of a back end: does it connect, and answer as it should?
+//! One TCP or HTTP health check of a back end.
 
 use crate::protocol::UpstreamProtocol;
 use alloc::boxed::Box;
@@ -10,14 +10,14 @@ use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// What is read of an answer: the expected text stands in it, or it does not count.
+/// The expected text must occur within this many bytes of the response.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HealthCheck {
     None,
     Connect,
-    /// A GET of this path is answered with 2xx or 3xx, and with this text somewhere.
+    /// A GET of `path` must return 2xx or 3xx and contain `expected`.
     Http {
         path: Box<str>,
         expected: Box<str>,
@@ -68,7 +68,7 @@ impl HealthProbe {
         self.begun + TIMEOUT
     }
 
-    /// The result, once there is one.
+    /// Returns `None` while the check is running.
     pub fn step(
         &mut self,
         now: Instant,
@@ -99,7 +99,7 @@ impl HealthProbe {
         Some(result)
     }
 
-    /// Nobody wants to know any more.
+    /// Cancels the check.
     pub fn abort(self, streams: &mut dyn Streams) {
         if let Some(stream) = self.stream {
             streams.abort(stream);
@@ -163,7 +163,7 @@ mod tests {
     use core::net::{IpAddr, Ipv4Addr};
     use rayos_socket::stream::memory::MemoryStreams;
 
-    /// What a check for `ok` says of a server that answers so; `None` while it waits.
+    /// Runs a check that expects `ok` against this response; `None` while it is undecided.
     fn result(response: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
         let check = HealthCheck::Http {
             path: "/health".into(),

@@ -1,4 +1,4 @@
-//! How a back end learns who the client is (PROXY protocol, version 2).
+//! PROXY protocol, version 2: passes the client's address to a back end.
 
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
@@ -6,12 +6,12 @@ use rayos_socket::packet::Endpoint;
 
 const HEADER_BYTES_MAX: usize = 52;
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, a connection on behalf of somebody.
+/// Version 2, command PROXY.
 const PROXY: u8 = 0x21;
 
 pub type ProxyHeader = Vec<u8, HEADER_BYTES_MAX>;
 
-/// What goes in front of the client's own bytes.
+/// Builds the header that precedes the client's bytes.
 pub fn header(client: Endpoint, local: Endpoint) -> ProxyHeader {
     let mut header = ProxyHeader::new();
     let mut add = |bytes: &[u8]| {

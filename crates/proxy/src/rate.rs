@@ -1,15 +1,15 @@
-//! How often something has happened a second, over the last ten whole seconds.
+//! Events per second, averaged over the last ten whole seconds.
 
 use rayos_base::time::Instant;
 
 const SECONDS: u64 = 10;
-/// And the one that has not ended.
+/// One extra bucket for the current second.
 const BUCKETS: usize = SECONDS as usize + 1;
 
 #[derive(Clone, Debug)]
 pub struct EventRate {
     counts: [u32; BUCKETS],
-    /// The second of the newest count, and that of the first one.
+    /// The seconds of the newest and of the first event.
     newest: u64,
     first: Option<u64>,
 }
@@ -42,7 +42,7 @@ impl EventRate {
         self.counts[(second % BUCKETS as u64) as usize] += 1;
     }
 
-    /// `None` until it was counted for a whole second.
+    /// Returns `None` until the second of the first event has ended.
     pub fn per_s(&self, now: Instant) -> Option<u64> {
         let second = second_of(now);
         let span = (second - self.first?).min(SECONDS);

@@ -1,4 +1,4 @@
-//! Clients, each looked at only when its connections have news.
+//! Client sessions, each polled only on an event or a timer.
 //!
 //! Limits: TCP's connections. Idle clients cost nothing but their memory.
 
@@ -7,29 +7,29 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, Streams};
 
-/// What serves one client.
+/// The state machine that serves one client.
 pub trait Session {
     /// The connection to a back end, while there is one.
     fn server(&self) -> Option<StreamId>;
 }
 
-/// When a session is to be looked at again.
+/// When to poll a session again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionPoll {
-    /// When something happens, and then at the latest.
+    /// On the next event, or at this time at the latest.
     Wait(Instant),
-    /// After the others.
+    /// After the other ready sessions.
     Again,
-    /// It has given back all that it had.
+    /// Never: the session has ended and released its resources.
     Done,
 }
 
 pub struct ProxySessions<S> {
-    /// By the client's connection.
+    /// Keyed by the client's connection.
     all: BTreeMap<StreamId, Slot<S>>,
-    /// The client for whom a connection to a back end is there.
+    /// Maps each back end connection to its client's connection.
     clients: BTreeMap<StreamId, StreamId>,
-    /// Who can go on, each once, in their turn.
+    /// FIFO queue of runnable sessions, without duplicates.
     ready: VecDeque<StreamId>,
     timers: BTreeSet<(Instant, StreamId)>,
 }
@@ -84,7 +84,7 @@ impl<S: Session> ProxySessions<S> {
         }
     }
 
-    /// Finds out who can go on, and lets each do so once.
+    /// Collects events and expired timers, then polls each ready session once.
     pub fn step(
         &mut self,
         now: Instant,
@@ -124,7 +124,7 @@ impl<S: Session> ProxySessions<S> {
         }
     }
 
-    /// A timer that comes too early costs a look; moving it each time would cost more.
+    /// Timers are only moved earlier: a spurious poll is cheaper than re-arming every time.
     fn arm(&mut self, client: StreamId, until: Instant) {
         if let Some(slot) = self.all.get_mut(&client)
             && slot.timer.is_none_or(|timer| timer > until)

@@ -1,4 +1,4 @@
-//! What somebody wants of a balancer or service: `--algorithm leastconn`.
+//! Options of a balancer or service, such as `--algorithm leastconn`.
 
 use crate::algorithm::BalanceAlgorithm;
 use crate::backend::WEIGHT_MAX;
@@ -17,7 +17,7 @@ pub const NAME_BYTES_MAX: usize = 32;
 
 pub type Name = Text<NAME_BYTES_MAX>;
 
-/// Letters, digits and dashes, so that it can be a part of a host's name.
+/// Accepts letters, digits and dashes, so that the name can be part of a host name.
 pub fn name(word: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let fits = !word.is_empty() && word.len() <= NAME_BYTES_MAX && word.bytes().all(is_valid);
@@ -27,19 +27,19 @@ pub fn name(word: &str) -> Option<Name> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProxySettings {
     pub policy: BalancePolicy,
-    /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
+    /// Idle timeout of a balancer, or response timeout of a service.
     pub timeout: Duration,
     /// A balancer takes datagrams instead of connections.
     pub is_udp: bool,
-    /// Back ends learn the client's address by the PROXY protocol.
+    /// Sends the client's address to back ends with the PROXY protocol.
     pub sends_proxy_header: bool,
-    /// Clients of a balancer speak TLS with it.
+    /// Clients connect to the balancer with TLS.
     pub terminates_tls: bool,
-    /// What a balancer offers in its TLS handshakes, on both sides.
+    /// The protocols that a balancer offers in its TLS handshakes, on both sides.
     pub alpn: Alpn,
-    /// What a service takes; everything if 0.
+    /// Rate limit of a service; 0 means unlimited.
     pub requests_per_s: u64,
-    /// The header or `cookie:NAME` that `source` goes by, instead of the client's address.
+    /// The header or `cookie:NAME` that `source` hashes instead of the client's address.
     pub hash_header: Box<str>,
 }
 
@@ -79,7 +79,8 @@ impl ProxySettings {
         Ok(())
     }
 
-    /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
+    /// Defaults for UDP: no check, as the server may not listen on TCP, and a short timeout, as only idleness ends a
+    /// flow.
     pub fn of_udp() -> Self {
         Self {
             policy: BalancePolicy {
@@ -279,7 +280,7 @@ pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = &[
     },
 ];
 
-/// Of a back end: its weight.
+/// A back end's only option is its weight.
 pub const BACKEND_OPTIONS: &[Choice<u8>] = &[Choice {
     name: "--weight",
     expected: COUNT,

@@ -1,18 +1,17 @@
-//! How long a node waits, and how much memory the log may take.
+//! Timeouts and memory limits of a Raft node.
 
 use rayos_base::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RaftConfig {
-    /// So long a follower hears nothing of its leader before it asks for votes: at least this,
-    /// at most twice; on slow networks longer (`Pace`). It is the same for all nodes.
+    /// A follower campaigns after one to two times this long without leader contact; longer on slow networks
+    /// (`RaftTiming`). It is the same on all nodes.
     pub election_timeout: Duration,
-    /// Reads without a round of messages. They are up to date only as long as no clock of a
-    /// voter runs more than a tenth faster than the leader's, and none jumps.
+    /// Serves reads without a heartbeat round. They are up to date only if no voter's clock jumps or runs more than 10%
+    /// faster than the leader's.
     pub has_lease_reads: bool,
-    /// Memory of the log; a snapshot is due when half of it is filled.
+    /// Memory limit of the log; a snapshot is due at half of it.
     pub log_bytes_max: usize,
-    /// The largest snapshot of the state.
     pub snapshot_bytes_max: usize,
 }
 
@@ -28,8 +27,8 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// What fits into a log on the disk with that room, and into that memory. Two snapshots are on
-    /// the disk while the second is written, and twice the entries.
+    /// Limits that fit the given WAL capacity and memory. While a snapshot is written, the disk holds two snapshots and
+    /// twice the entries.
     pub fn sized(log_capacity: u64, memory: usize) -> Self {
         let part = |eighths: u64| (log_capacity / 8 * eighths) as usize;
         Self {
@@ -39,13 +38,13 @@ impl RaftConfig {
         }
     }
 
-    /// The largest entry that is sure to find space: only a log that is half full is compacted.
+    /// The largest entry guaranteed to fit: the log is compacted only when half full.
     pub const fn entry_bytes_max(&self) -> usize {
         const HEADERS_BYTES_MAX: usize = 256;
         (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)
     }
 
-    /// No voter is more impatient than that, whatever it has measured.
+    /// Duration of the read lease; shorter than any voter's timeout, whatever it has measured.
     pub fn lease(&self) -> Duration {
         Duration::from_nanos(self.election_timeout.as_nanos() / 10 * 9)
     }

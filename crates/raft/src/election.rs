@@ -1,8 +1,7 @@
-//! Who leads: time-outs, candidates, votes.
+//! Leader election: timeouts, candidates and votes.
 //!
-//! A node asks first whether it would win (pre-vote), so one that was cut off disturbs nobody
-//! when it comes back. Who hears the leader votes for nobody else, unless the leader itself
-//! gives the lead away.
+//! A node first checks whether it would win (pre-vote), so rejoining after a partition does not disrupt the cluster. A
+//! node in contact with the leader rejects other candidates, except during a leadership transfer.
 
 use crate::follower::Follower;
 use crate::message::{CampaignKind, RaftMessageBody};
@@ -19,7 +18,7 @@ pub struct Candidate {
 }
 
 impl Raft {
-    /// The only voter need not wait for others.
+    /// Expires the election timer if this node is the only voter.
     pub(crate) fn expire_timer_if_sole_voter(&mut self) {
         let (_, members) = self.log.members();
         if quorum::has_majority(members, |member| member == self.me) {
@@ -27,7 +26,7 @@ impl Raft {
         }
     }
 
-    /// No leader was heard, or no election won, for long enough.
+    /// Starts a pre-vote: no leader has made contact, or the election was not won in time.
     pub(crate) fn on_election_timeout(&mut self, now: Instant) {
         if self.may_campaign() {
             self.elections.begin(now, ElectionReason::Timeout);
@@ -35,14 +34,14 @@ impl Raft {
         self.campaign(now, CampaignKind::PreVote);
     }
 
-    /// The leader has asked for it.
+    /// Campaigns immediately, at the leader's request.
     pub(crate) fn on_timeout_now(&mut self, now: Instant) {
         self.elections.begin(now, ElectionReason::Transfer);
         self.campaign(now, CampaignKind::Transfer);
     }
 
-    /// Until it is committed that a node leaves, the others may need it: perhaps nobody else has
-    /// the entry that says so.
+    /// Whether this node may campaign. A removed voter may until its removal is committed, since it might hold the only
+    /// copy of that entry.
     fn may_campaign(&self) -> bool {
         let (index, members) = self.log.members();
         let was_voter = || {
@@ -62,7 +61,7 @@ impl Raft {
             return self.probe_removal(now);
         }
         let (_, members) = self.log.members();
-        // The entries that a snapshot from the leader replaces cannot win.
+        // Do not campaign with a log that the leader's snapshot is about to replace.
         if self.is_removed || self.replaces_log() {
             return;
         }
@@ -82,7 +81,7 @@ impl Raft {
         self.maybe_win(now);
     }
 
-    /// Its own vote counts as others' do: once it is on the disk.
+    /// Counts this node's own vote once it is durable, like any other vote.
     pub(crate) fn count_own_vote(&mut self, now: Instant) {
         if let Role::Candidate(candidate) = &mut self.role
             && !candidate.granted.contains(&self.me)
@@ -93,8 +92,8 @@ impl Raft {
         }
     }
 
-    /// A request for a vote is sent once the own vote is on the disk. Else, after a crash, an
-    /// answer to it could count for a log that has lost entries.
+    /// Requests votes only once this node's own vote is durable. Otherwise, after a crash, a response could count for a
+    /// log that has lost entries.
     pub(crate) fn next_vote_request(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Candidate(candidate) = &mut self.role else {
             return None;
@@ -129,8 +128,8 @@ impl Raft {
             if term <= self.term() || !is_up_to_date {
                 return self.reject_vote(from);
             }
-            // Two candidates at the same time would split the votes. But one that hears no
-            // answers must not keep others waiting for ever.
+            // Yield to avoid a split vote, but only once: a candidate that receives no responses must not block the
+            // others for ever.
             if let Role::Follower(follower) = &mut self.role
                 && !core::mem::replace(&mut follower.has_yielded, true)
             {
@@ -195,21 +194,21 @@ impl Raft {
         }
     }
 
-    /// Somebody is in a later term; a leader or candidate of an earlier one is over.
+    /// Steps down if the rejection carries a later term.
     pub(crate) fn on_rejected(&mut self, now: Instant, term: Term) {
         if term > self.term() {
             self.become_follower(now, term);
         }
     }
 
-    /// A later term, whose leader is not known yet.
+    /// Becomes a follower in `term`, with no known leader.
     pub(crate) fn become_follower(&mut self, now: Instant, term: Term) {
         self.hard_state.enter_term(term);
         self.role = Role::Follower(Follower::default());
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
     }
 
-    /// Is `leader` the one to follow? It is, if its term is not over.
+    /// Accepts `leader`, unless `term` is stale or has another leader. Returns whether it did.
     pub(crate) fn follow(&mut self, now: Instant, leader: Member, term: Term) -> bool {
         if term < self.term() {
             self.reply(leader, RaftMessageBody::Rejected);

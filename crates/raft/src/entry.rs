@@ -1,4 +1,4 @@
-//! Entries of the log, with content that all who need it share.
+//! Log entries, with reference-counted payloads.
 
 use crate::Term;
 use crate::membership::Membership;
@@ -17,12 +17,12 @@ pub enum EntryPayload {
     /// The first entry of a leader: once it is committed, so is everything before it.
     Noop,
     Data(Arc<[u8]>),
-    /// In force as soon as a node has it, committed or not.
+    /// Takes effect as soon as it is appended, committed or not.
     Members(Arc<Membership>),
 }
 
 impl RaftEntry {
-    /// Its length in a message or record.
+    /// Encoded length in a message or record.
     pub fn encoded_bytes(&self) -> usize {
         9 + match &self.payload {
             EntryPayload::Noop => 0,
@@ -46,7 +46,7 @@ impl RaftEntry {
         }
     }
 
-    /// As many as there are before the end.
+    /// Parses entries until the end of the input.
     pub(crate) fn parse_all(reader: &mut WireReader<'_>) -> Result<Vec<Self>, DecodeError> {
         let mut entries = Vec::new();
         while !reader.is_empty() {

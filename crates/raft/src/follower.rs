@@ -1,4 +1,4 @@
-//! A follower takes the leader's entries and says how far its log is.
+//! The follower role: appends the leader's entries and reports progress.
 
 use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody};
 use crate::node::{Raft, Role};
@@ -8,18 +8,18 @@ use core::iter::once;
 #[derive(Default)]
 pub struct Follower {
     pub leader: Option<Member>,
-    /// A candidate waits until the vote for it is on the disk.
+    /// A vote is to be sent as soon as it is durable.
     pub has_unsent_vote: bool,
-    /// It has waited for another candidate, and does so only once.
+    /// Whether this node has delayed its campaign for another candidate; it does so only once.
     pub has_yielded: bool,
-    /// The own log is the leader's through this entry.
+    /// The local log matches the leader's up to and including this index.
     verified: Index,
-    /// What the leader was told of the disk.
+    /// Highest durable index reported to the leader.
     acked: Index,
     pending: Option<PendingResponse>,
 }
 
-/// An answer that does not wait for the disk.
+/// A response that is sent without waiting for the entries to be durable.
 #[derive(Clone, Copy, Default)]
 struct PendingResponse {
     stamp: u64,
@@ -48,12 +48,12 @@ impl Raft {
         {
             let pending = follower.pending.get_or_insert_default();
             pending.stamp = pending.stamp.max(stamp);
-            // The first gap is the one that matters.
+            // Keep the first rejection.
             pending.reject = pending.reject.or(reject);
         }
     }
 
-    /// Fails when the leader contradicts what is committed.
+    /// Fails if the leader contradicts committed entries.
     fn append_entries(&mut self, append: AppendEntries) -> Result<Option<AppendReject>, ()> {
         let previous = append.previous;
         let terms = append.entries.iter().map(|entry| entry.term);
@@ -69,7 +69,7 @@ impl Raft {
             if previous.index > self.commit {
                 return Ok(Some(self.mismatch(previous)));
             }
-            // What was dropped from memory cannot be compared.
+            // Compacted entries cannot be compared.
             if own.is_some() {
                 return Err(());
             }
@@ -103,7 +103,8 @@ impl Raft {
         Ok(reject)
     }
 
-    /// Behind the hint, the logs cannot be the same: the terms here are later there, or missing.
+    /// Builds the rejection for a log mismatch. The logs cannot match after the hint: local entries there have later
+    /// terms or are missing.
     fn mismatch(&self, previous: LogPosition) -> AppendReject {
         let limit = LogPosition {
             index: previous.index.min(self.log.last().index),
@@ -116,8 +117,8 @@ impl Raft {
         }
     }
 
-    /// Without its term on the disk it says nothing: after a crash, it could obey an earlier
-    /// leader, who replaces entries that it has confirmed to this one.
+    /// The next response, once the current term is durable. Otherwise, after a crash, an earlier leader could overwrite
+    /// entries acknowledged to this one.
     pub(crate) fn next_response(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Follower(follower) = &mut self.role else {
             return None;
@@ -130,7 +131,7 @@ impl Raft {
             ));
         }
         let leader = follower.leader?;
-        // What is committed is the same in every later leader's log.
+        // Committed entries match in every later leader's log.
         let verified = follower.verified.max(self.commit);
         let stored = self.log.stored(self.durable)?.at_most(verified);
         if follower.pending.is_none() && stored.get() <= follower.acked {

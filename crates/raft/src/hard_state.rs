@@ -1,10 +1,10 @@
-//! How this node votes; it says so only once the vote is on its disk.
+//! The current term and vote; a vote is sent only once it is durable.
 
 use crate::persisted::Persisted;
 use crate::{Member, Term};
 use rayos_wal::{Durable, Lsn};
 
-/// One vote a term.
+/// A term and the single vote cast in it, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Vote {
     pub term: Term,
@@ -14,7 +14,7 @@ pub struct Vote {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HardState {
     vote: Vote,
-    /// Where it is on the disk, once it was written.
+    /// LSN of the vote's record, once written.
     pub lsn: Option<Lsn>,
 }
 
@@ -32,7 +32,7 @@ impl HardState {
         self.vote.term
     }
 
-    /// Changes to a later term, in which it has not voted yet.
+    /// Moves to `term` and clears the vote, if that term is later.
     pub fn enter_term(&mut self, term: Term) {
         if term > self.vote.term {
             let candidate = None;
@@ -41,7 +41,7 @@ impl HardState {
         }
     }
 
-    /// Votes in the present term, which is only possible once.
+    /// Votes in the current term; only one candidate per term is allowed.
     pub fn vote_for(&mut self, candidate: Member) {
         let before = self.vote.candidate.replace(candidate);
         invariant!(
@@ -53,7 +53,7 @@ impl HardState {
         }
     }
 
-    /// What the message with the vote needs.
+    /// Proof that the vote is durable, required to send it.
     pub fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
         Persisted::prove((), self.lsn?, durable)
     }

@@ -1,4 +1,4 @@
-//! A follower receives a snapshot, part by part.
+//! Receives a snapshot from the leader, chunk by chunk.
 
 use crate::message::{RaftMessageBody, SnapshotChunk};
 use crate::node::Raft;
@@ -9,8 +9,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 
-/// It goes on where it was after a lost message, but begins anew with another leader, whose
-/// snapshot may have other bytes.
+/// A partly received snapshot. It resumes after a lost message, but restarts with a new leader, whose snapshot may have
+/// different bytes.
 pub struct IncomingSnapshot {
     term: Term,
     started_at: Instant,
@@ -28,12 +28,12 @@ impl Raft {
     pub(crate) fn on_chunk(&mut self, now: Instant, leader: Member, chunk: SnapshotChunk) {
         let at = chunk.at;
         if self.log.term_at(at.index) == Some(at.term) || at.index <= self.commit {
-            // It has all that is in the snapshot, and its next answer says so.
+            // The log already covers the snapshot; the next response reports that.
             self.commit = self.commit.max(at.index);
             self.snapshots.receiving = None;
             return;
         }
-        // One is already being written; the leader asks again.
+        // A received snapshot is still being saved; the leader will retry.
         if self.replaces_log() {
             return;
         }

@@ -1,4 +1,4 @@
-//! A leader: signs of life, new entries, and what is committed.
+//! The leader role: heartbeats, proposals and commits.
 
 use crate::entry::{EntryPayload, RaftEntry};
 use crate::leader_transfer::LeaderTransfer;
@@ -18,22 +18,21 @@ use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
 
 pub struct Leader {
-    /// The entry with which its term began. Once it is committed, so is all before it, and the
-    /// leader knows what it may answer.
+    /// Index of the term's first entry. Once it is committed, so are all earlier ones, and the leader's commit index is
+    /// current.
     pub term_start: Index,
     pub peers: Vec<PeerProgress>,
-    /// The newest sign of life: its time, but never the same twice.
+    /// Stamp of the latest heartbeat: its time, made strictly increasing.
     pub stamp: u64,
-    /// A majority has elected it then.
     elected_at: Instant,
-    /// One has answered it since; looked at again when that is too long ago.
+    /// Last known contact with a majority; refreshed only when it is too old.
     quorum_seen_at: Instant,
     pub next_heartbeat: Instant,
-    /// Whose turn it is to be sent something.
+    /// Round-robin index into `peers`, for sending.
     cursor: usize,
     pub reads: ReadIndexState,
     pub transfer: Option<LeaderTransfer>,
-    /// It has told a peer to take over, which may happen at any later time.
+    /// `TimeoutNow` was sent, so a peer may take over at any later time.
     pub has_sent_timeout_now: bool,
 }
 
@@ -44,7 +43,7 @@ impl Leader {
             .min(transfer.unwrap_or(self.next_heartbeat))
     }
 
-    /// `heard` is the newest heartbeat that a majority has answered.
+    /// `acked` is the time of the latest heartbeat acknowledged by a majority.
     pub fn on_pause(&mut self, pause: Pause, acked: Instant) {
         self.quorum_seen_at = self.quorum_seen_at.max(acked);
         pause.exclude(&mut self.quorum_seen_at);
@@ -57,19 +56,19 @@ impl Leader {
         self.peers.iter().find(|peer| peer.member == member)
     }
 
-    /// Whoever answered no later sign of life may be dead.
+    /// Peers that have acknowledged no heartbeat since this stamp may be dead.
     fn active_since(&self, pace: RaftTiming) -> u64 {
         let timeout = pace.quorum_timeout().as_nanos();
         self.stamp.saturating_sub(timeout)
     }
 
-    /// Has it had the time to answer, and has not?
+    /// Whether the peer has had time to respond and has not.
     pub fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
         let since = self.active_since(pace);
         self.elected_at.as_nanos() < since && !peer.is_active(since)
     }
 
-    /// Is it there, with all entries but the newest?
+    /// Whether the member is active and lacks at most the newest entries.
     pub fn has_caught_up(&self, member: Member, pace: RaftTiming) -> bool {
         let is_close = |peer: &PeerProgress| {
             matches!(peer.state, ProgressState::Replicate)
@@ -99,7 +98,7 @@ impl Raft {
         self.broadcast_heartbeat(now);
     }
 
-    /// Adds an entry to the own log; there must be room.
+    /// Appends an entry to the local log, which must have space.
     pub(crate) fn append(&mut self, payload: EntryPayload) -> LogPosition {
         let is_membership = matches!(payload, EntryPayload::Members(_));
         let term = self.term();
@@ -110,7 +109,7 @@ impl Raft {
         last
     }
 
-    /// Keeps a place for every other member.
+    /// Updates `peers` to match the membership.
     fn sync_peers(&mut self) {
         let (Role::Leader(leader), (_, members)) = (&mut self.role, self.log.members()) else {
             return;
@@ -124,7 +123,7 @@ impl Raft {
         }
     }
 
-    /// Sends all peers a sign of life, which they answer at once.
+    /// Schedules a heartbeat to all peers and returns its stamp. Peers respond immediately.
     pub(crate) fn broadcast_heartbeat(&mut self, now: Instant) -> u64 {
         let Role::Leader(leader) = &mut self.role else {
             return 0;
@@ -145,7 +144,7 @@ impl Raft {
                 return self.step_down(now, ElectionReason::NoMajority);
             }
             if let Role::Leader(leader) = &mut self.role {
-                // A single voter always hears itself, and others may come.
+                // Clamp: a sole voter yields `u64::MAX`, and more voters may join.
                 leader.quorum_seen_at = acked.min(now);
             }
         }
@@ -155,20 +154,20 @@ impl Raft {
         self.step_reads(now);
     }
 
-    /// Leads no longer, and knows no other leader.
+    /// Becomes a follower with no known leader.
     pub(crate) fn step_down(&mut self, now: Instant, reason: ElectionReason) {
         self.elections.begin(now, reason);
         self.become_follower(now, self.term());
         self.lease_until = now;
     }
 
-    /// The newest sign of life that a majority has answered.
+    /// Stamp of the latest heartbeat acknowledged by a majority.
     pub(crate) fn quorum_acked_stamp(&self) -> u64 {
         let Role::Leader(leader) = &self.role else {
             return 0;
         };
         quorum::agreed(self.log.members().1, |member| match member == self.me {
-            // It hears itself always.
+            // The leader acknowledges its own heartbeats implicitly.
             true => u64::MAX,
             false => leader.peer(member).map_or(0, |peer| peer.acked_stamp),
         })
@@ -213,8 +212,8 @@ impl Raft {
         }
     }
 
-    /// An entry is committed when a majority has it on the disk. One of an earlier term is so
-    /// only with one of the leader's own (Raft, 5.4.2).
+    /// Commits entries that are durable on a majority. Entries of earlier terms are committed only along with one of
+    /// the current term (Raft, 5.4.2).
     fn maybe_commit(&mut self, now: Instant) {
         let Role::Leader(leader) = &self.role else {
             return;
@@ -257,7 +256,7 @@ impl Raft {
         None
     }
 
-    /// Only a leader takes proposals, changes and reads.
+    /// The leader state; fails if this node is not the leader or is transferring leadership.
     pub(crate) fn leader(&self) -> Result<&Leader, RaftError> {
         match &self.role {
             Role::Leader(leader) if leader.transfer.is_none() => Ok(leader),
@@ -266,8 +265,8 @@ impl Raft {
         }
     }
 
-    /// Adds data to the log. It is committed when `next_committed` gives an entry of that term
-    /// and index, and lost when it gives another one of that index.
+    /// Appends `data` to the log. It is committed when `next_committed` yields the returned position, and lost when it
+    /// yields another term at that index.
     pub fn propose(&mut self, data: Arc<[u8]>) -> Result<LogPosition, RaftError> {
         self.leader()?;
         if data.len() > RAFT_ENTRY_BYTES_MAX {
@@ -281,8 +280,8 @@ impl Raft {
         let term = self.term();
         let entry = RaftEntry { term, payload };
         let bytes_max = self.settings.log_bytes_max;
-        // If these entries filled the memory of followers, no later leader could commit them: it
-        // has to add one first.
+        // Limit uncommitted entries. If they filled the followers' memory, a later leader could not append the entry
+        // that it needs to commit them.
         let (commit, last) = (self.commit, self.log.last().index);
         let is_backlogged = last - commit > RAFT_ENTRIES_MAX as u64 / 4
             || self.log.bytes_between(commit, last) > bytes_max as u64 / 4;

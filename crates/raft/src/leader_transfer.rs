@@ -1,4 +1,4 @@
-//! A leader gives the lead to another voter.
+//! Leadership transfer to another voter.
 
 use crate::message::RaftMessageBody;
 use crate::node::{Raft, Role};
@@ -6,17 +6,16 @@ use crate::status::ElectionReason;
 use crate::{Member, NodeId, RaftError};
 use rayos_base::time::Instant;
 
-/// Nothing new is accepted meanwhile, so that the successor can catch up.
+/// A transfer in progress. Proposals are rejected so that the successor can catch up.
 pub struct LeaderTransfer {
     to: Member,
     pub deadline: Instant,
-    /// The sign of life with which the successor was told last.
+    /// Heartbeat stamp at which `TimeoutNow` was last sent.
     sent_stamp: u64,
 }
 
 impl Raft {
-    /// Has `to` lead instead, or the voter that is the furthest. It has happened, or failed,
-    /// when the view says so.
+    /// Starts transferring leadership to `to`, or to the most up-to-date voter. The outcome shows in the node's status.
     pub fn transfer_leadership(
         &mut self,
         now: Instant,
@@ -47,7 +46,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Ends one that has taken too long.
+    /// Aborts a transfer that has timed out.
     pub(crate) fn step_transfer(&mut self, now: Instant) {
         let is_member = self.log.members().1.is_voter(self.me);
         if let Role::Leader(leader) = &mut self.role
@@ -58,7 +57,7 @@ impl Raft {
         }
     }
 
-    /// Tells the successor once it has all entries, and again with each sign of life.
+    /// Sends `TimeoutNow` once the successor has all entries, and again with each heartbeat.
     pub(crate) fn next_timeout_now(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Leader(leader) = &mut self.role else {
             return None;

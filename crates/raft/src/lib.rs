@@ -1,20 +1,19 @@
-//! Raft: nodes keep the same log of entries, whichever of them fail.
+//! Raft consensus: a replicated log that tolerates node failures.
 //!
-//! `Raft` is one node. It does no I/O: in each tick it is given messages, proposals and reads,
-//! then `step`; then `persist` gives records for the log on the disk, `next_message` messages
-//! for other nodes, and `next_committed` what the state above applies.
+//! `Raft` is one node and does no I/O. In each tick, the caller feeds it messages, proposals and reads, and calls
+//! `step`. Then `persist` yields records for the write-ahead log (WAL), `next_message` messages for other nodes, and
+//! `next_committed` input for the state machine.
 //!
-//! Nothing is promised before it is on the disk: votes, confirmations and the leader's own copy
-//! count only as `Kept`, which needs a token of the log.
+//! Nothing is promised before it is durable: votes, acknowledgements and the leader's own copy count only as
+//! `Persisted`, which requires a `Durable` token from the WAL.
 //!
-//! A node whose disk was lost must not vote twice. Each disk has a random identity; messages
-//! carry those of sender and receiver, and the members of the cluster are named by number *and*
-//! identity. So an empty disk is a stranger, whose vote nobody counts, until a change of the
-//! members adds it, first as a learner. An old copy of a disk would have its identity; never
-//! start one.
+//! A node that has lost its disk must not vote twice. Each disk has a random identity; messages carry the sender's and
+//! the receiver's, and members are identified by node ID *and* identity. A node with an empty disk is therefore
+//! unknown, and its vote is ignored, until a membership change adds it, first as a learner. An old copy of a disk has
+//! the same identity; never boot one.
 //!
-//! Invariants: one vote a term; what is committed never changes; a slow or dead peer costs no
-//! memory beyond its `Peer`.
+//! Invariants: one vote per term; committed entries never change; a slow or dead peer costs no memory beyond its
+//! `PeerProgress`.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -97,16 +96,16 @@ limits! {
     RAFT_ELECTIONS_SHOWN = 32;
 }
 
-/// Counts elections; at most one node leads in each.
+/// Election term; each has at most one leader.
 pub type Term = u64;
-/// The number of an entry, from 1 on.
+/// Index of a log entry, starting at 1.
 pub type Index = u64;
 
-/// The number of a machine in its cluster.
+/// Identifies a machine within its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct NodeId(pub u8);
 
-/// A machine with the disk that it has.
+/// A node together with the identity of its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Member {
     pub node: NodeId,
@@ -114,7 +113,7 @@ pub struct Member {
     pub identity: u64,
 }
 
-/// An entry. Of two logs, the one whose last entry is greater is the more complete one.
+/// Term and index of an entry. The log with the greater last position is the more up-to-date.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct LogPosition {
     pub term: Term,
@@ -124,19 +123,19 @@ pub struct LogPosition {
 /// Why a request is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftError {
-    /// The leader takes it, if one is known.
+    /// This node is not the leader; holds the leader's ID, if known.
     NotLeader(Option<NodeId>),
     TransferInProgress,
-    /// The log has no memory until more is committed or a snapshot is written.
+    /// The log is full until more entries are committed or a snapshot is written.
     Full,
     TooLong,
-    /// The members are changing already, or the leader is too new to know.
+    /// A membership change is in progress, or the leader is too new to know.
     ChangePending,
     Change(MembershipError),
     /// A learner that has not caught up.
     Lagging(NodeId),
     NoSuccessor,
-    /// It does not answer the leader.
+    /// The node does not respond to the leader.
     Unresponsive(NodeId),
     /// This disk belongs to a cluster already.
     NotEmpty,

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, who votes, and who did before a change.
+//! Cluster membership: voters, learners and joint configurations.
 
 use crate::{Member, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, quorum};
 use core::fmt;
@@ -8,7 +8,7 @@ use rayos_base::fixed::Vec;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberRole {
     Absent,
-    /// Gets all entries and has no vote.
+    /// Receives all entries but does not vote.
     Learner,
     Voter,
 }
@@ -17,12 +17,12 @@ pub enum MemberRole {
 pub struct MemberConfig {
     pub member: Member,
     pub role: MemberRole,
-    /// The same as `now`, except while a change is under way.
+    /// Equal to `role`, except during a membership change.
     pub old_role: MemberRole,
 }
 
-/// While a change is under way, it takes a majority of the voters before *and* of those now to
-/// elect a leader or to commit an entry (joint consensus).
+/// The members and their roles. During a change, elections and commits need majorities of both the old *and* the new
+/// voters (joint consensus).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
     configs: Vec<MemberConfig, RAFT_MEMBERS_MAX>,
@@ -30,7 +30,7 @@ pub struct Membership {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipChange {
-    /// A new learner. Whoever had its number before has lost its disk and leaves.
+    /// Adds a learner. An existing member with the same node ID has lost its disk and is removed.
     Add(Member),
     Promote(NodeId),
     Demote(NodeId),
@@ -46,7 +46,7 @@ pub enum MembershipError {
 }
 
 impl Membership {
-    /// `None` for none or too many.
+    /// Returns `None` if there are no voters or too many.
     pub fn of_voters(voters: &[Member]) -> Option<Self> {
         let mut configs = Vec::new();
         for member in voters.iter().copied() {
@@ -74,7 +74,7 @@ impl Membership {
             .any(|config| config.role != config.old_role)
     }
 
-    /// All whose vote counts.
+    /// The voters of both the old and the new configuration.
     pub fn voters(&self) -> impl Iterator<Item = Member> {
         let votes = |config: &&MemberConfig| {
             config.role == MemberRole::Voter || config.old_role == MemberRole::Voter
@@ -89,7 +89,7 @@ impl Membership {
         self.voters().any(|voter| voter == member)
     }
 
-    /// Are they enough to elect a leader?
+    /// Whether the members that agree are enough to elect a leader.
     pub fn has_majority(&self, agrees: impl Fn(Member) -> bool) -> bool {
         quorum::has_majority(self, agrees)
     }
@@ -98,7 +98,7 @@ impl Membership {
         self.configs.iter().any(|config| config.member == member)
     }
 
-    /// What is in force while the changes are under way.
+    /// The joint configuration that applies `changes`.
     pub fn change(&self, changes: &[MembershipChange]) -> Result<Self, MembershipError> {
         let mut next = self.clone();
         for change in changes {
@@ -121,7 +121,7 @@ impl Membership {
         }
     }
 
-    /// What is in force once the change is over.
+    /// The configuration after the change completes.
     pub fn leave_joint(&self) -> Self {
         let mut configs = self.configs.clone();
         configs.retain(|config| config.role != MemberRole::Absent);
@@ -137,7 +137,7 @@ impl Membership {
         if self.configs.iter().any(is_here) {
             return Ok(());
         }
-        // Unknown is usual here: a number that nobody had.
+        // `Unknown` is normal here: the node ID is new.
         let _ = self.set(member.node, MemberRole::Absent);
         let (role, old_role) = (MemberRole::Learner, MemberRole::Absent);
         let config = MemberConfig {

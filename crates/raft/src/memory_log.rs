@@ -1,7 +1,6 @@
-//! The part of the log that is in memory: all entries since the last snapshot.
+//! The in-memory log: all entries since the last snapshot.
 //!
-//! Invariant: terms never fall from one entry to the next, and neither do the numbers of the
-//! records on the disk, so both are found by bisection.
+//! Invariant: terms and LSNs never decrease from one entry to the next, so both can be found by binary search.
 
 use crate::entry::{EntryPayload, RaftEntry};
 use crate::membership::Membership;
@@ -12,27 +11,27 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_wal::{Durable, Lsn};
 
-/// What an entry needs besides its content.
+/// Memory overhead per entry.
 const SLOT_BYTES: usize = size_of::<Slot>() + 2 * size_of::<usize>();
 
 #[derive(Clone)]
 struct Slot {
     entry: RaftEntry,
-    /// Where it is on the disk, once it was written.
+    /// LSN of the entry's record, once written.
     lsn: Option<Lsn>,
-    /// Bytes of all entries through this one, those included that are gone.
+    /// Cumulative bytes up to and including this entry, counting compacted ones.
     end: u64,
 }
 
 #[derive(Default)]
 pub struct RaftLog {
-    /// The entry before the first one here.
+    /// Position of the entry before the first slot.
     base: LogPosition,
     base_lsn: Option<Lsn>,
     base_members: Arc<Membership>,
     base_end: u64,
     slots: VecDeque<Slot>,
-    /// The newest entry with members, and what it says.
+    /// Index and content of the latest membership entry.
     members: (Index, Arc<Membership>),
 }
 
@@ -48,12 +47,12 @@ impl RaftLog {
         LogPosition { term, index }
     }
 
-    /// The members that are in force, and the entry that says so.
+    /// The membership in effect, and the index of its entry.
     pub const fn members(&self) -> (Index, &Arc<Membership>) {
         (self.members.0, &self.members.1)
     }
 
-    /// Those of an earlier time.
+    /// The membership in effect at `index`, and the index of its entry.
     pub fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
         let through = index.saturating_sub(self.base.index) as usize;
         let slots = self.slots.iter().enumerate().take(through).rev();
@@ -88,8 +87,8 @@ impl RaftLog {
         Some(LogPosition { term, index })
     }
 
-    /// The last entry at or before `limit` whose term is not later: where another log that has
-    /// `limit` can be the same. It is in front of the base if nothing here can be.
+    /// The last index at or before `limit` whose term is not later, i.e. where a log containing `limit` may match this
+    /// one. Below the base if no entry can match.
     pub fn last_possible_match(&self, limit: LogPosition) -> Index {
         let Some(inside) = limit.index.checked_sub(self.base.index) else {
             return limit.index;
@@ -107,7 +106,7 @@ impl RaftLog {
         self.slot(index).map_or(self.base_end, |slot| slot.end)
     }
 
-    /// Memory of the entries behind `after`, through `through`.
+    /// Memory used by the entries in `after + 1..=through`.
     pub fn bytes_between(&self, after: Index, through: Index) -> u64 {
         self.end_at(through).saturating_sub(self.end_at(after))
     }
@@ -120,7 +119,7 @@ impl RaftLog {
         self.end_at(self.last().index) - self.base_end
     }
 
-    /// Makes room for an entry by dropping old ones through `dispensable`.
+    /// Frees space for `entry` by dropping entries up to `compactable`; returns whether it fits.
     pub fn reserve(&mut self, entry: &RaftEntry, bytes_max: usize, compactable: Index) -> bool {
         let bytes = (SLOT_BYTES + entry.encoded_bytes()) as u64;
         loop {
@@ -158,7 +157,7 @@ impl RaftLog {
         self.last()
     }
 
-    /// Drops the entry and all behind it, and the members that they have named.
+    /// Drops all entries from `index` on, reverting any membership changes among them.
     pub fn truncate_from(&mut self, index: Index) {
         let retained = index.saturating_sub(self.base.index + 1);
         self.slots.truncate(retained as usize);
@@ -167,8 +166,7 @@ impl RaftLog {
         }
     }
 
-    /// The entries through `base` are in a snapshot on the disk. Those behind it stay, unless
-    /// they do not follow it.
+    /// Drops the entries up to `base`, which a durable snapshot covers. Later entries stay only if `keeps_tail`.
     pub fn rebase(
         &mut self,
         base: LogPosition,
@@ -186,7 +184,7 @@ impl RaftLog {
         self.members = self.members_at(self.last().index);
     }
 
-    /// Entries from `from` on, as many as a message or a record takes.
+    /// Entries starting at `from`, as many as fit in one message or record.
     pub fn batch_from(&self, from: Index) -> Vec<RaftEntry> {
         let skipped = from.saturating_sub(self.base.index + 1) as usize;
         let mut remaining = RAFT_BATCH_BYTES;
@@ -200,13 +198,13 @@ impl RaftLog {
         batch.cloned().collect()
     }
 
-    /// The first entry that is not in the log on the disk yet.
+    /// Index of the first entry not yet written to the WAL.
     pub fn first_unwritten(&self) -> Option<Index> {
         let written = self.prefix_len(|slot| slot.lsn.is_some());
         (written < self.slots.len()).then_some(self.base.index + 1 + written as u64)
     }
 
-    /// How many are so, of which those in front are. Usually that is all.
+    /// Length of the prefix that satisfies `predicate`; usually the whole log.
     fn prefix_len(&self, predicate: impl Fn(&Slot) -> bool) -> usize {
         match self.slots.back() {
             Some(last) if predicate(last) => self.slots.len(),
@@ -225,13 +223,13 @@ impl RaftLog {
         self.slot(index)?.lsn
     }
 
-    /// The last entry that is on the disk with all before it.
+    /// Last index of the durable prefix.
     pub fn stored(&self, durable: Durable) -> Option<Persisted<Index>> {
         let is_stored = |slot: &Slot| slot.lsn.is_some_and(|lsn| durable.covers(lsn));
         let stored = self.prefix_len(is_stored);
         let index = self.base.index + stored as u64;
         let lsn = match stored {
-            // Nothing needs no proof: every token covers record 0.
+            // An empty log is trivially durable: every token covers LSN 0.
             0 if index == 0 => Lsn(0),
             0 => self.base_lsn?,
             _ => self.lsn_of(index)?,

@@ -1,4 +1,4 @@
-//! Messages between nodes, and their bytes.
+//! Raft messages and their wire format.
 
 use crate::entry::RaftEntry;
 use crate::membership::Membership;
@@ -10,8 +10,8 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 const VERSION: u8 = 1;
 
-/// Nodes know each other by the numbers that the transport vouches for. The identities are
-/// those of their disks: whoever has lost its disk is somebody else.
+/// A message between nodes. The transport authenticates node IDs; `from` and `to` are disk identities, so a node that
+/// has lost its disk is a different member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftMessage {
     pub from: u64,
@@ -27,69 +27,68 @@ pub enum RaftMessageBody {
         kind: CampaignKind,
         last: LogPosition,
     },
-    /// Would vote for the candidate.
+    /// The sender would vote for the candidate.
     PreVoteGranted,
     VoteGranted(Persisted<()>),
-    /// No vote, or no obedience to an old leader. The term is that of the sender.
+    /// Rejects a vote request or a stale leader. The term is the sender's.
     Rejected,
     AppendEntries(AppendEntries),
     AppendResponse(AppendResponse),
     SnapshotChunk(SnapshotChunk),
-    /// The answer to a chunk: the number of the one that is missing.
+    /// Response to a chunk, with the number of the next chunk needed.
     ChunkAck {
         index: Index,
         next: u32,
     },
-    /// The leader gives the lead to the receiver.
+    /// Transfers leadership: the receiver is to campaign immediately.
     TimeoutNow,
-    /// No vote either: the members that were committed through this entry do not include the
-    /// receiver.
+    /// Rejects a vote request: the membership committed at this index excludes the receiver.
     Removed(Index),
-    /// The answer to a message for the identity that the sender's number had before.
+    /// Response to a message addressed to a former disk identity of the sender.
     WrongIdentity,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CampaignKind {
-    /// Asks whether a vote would be won, and changes nothing.
+    /// Checks whether an election would be won, without changing any state.
     PreVote,
     Election,
-    /// The leader itself wants the candidate to win.
+    /// An election requested by the current leader.
     Transfer,
 }
 
-/// New entries, and the leader's sign of life.
+/// Replicates entries; also serves as the heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppendEntries {
     /// The entry before the new ones.
     pub previous: LogPosition,
     pub commit: Index,
-    /// When it was sent, by the leader's clock, if it is to be answered at once; else 0.
+    /// Send time on the leader's clock if an immediate response is required, otherwise 0.
     pub stamp: u64,
     pub entries: Vec<RaftEntry>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AppendResponse {
-    /// The sender's log is the leader's through this entry.
+    /// The sender's log matches the leader's up to and including this index.
     pub verified: Index,
-    /// The same, on its disk.
+    /// The durable part of `verified`.
     pub stored: Persisted<Index>,
-    /// That of the newest message, if it had one.
+    /// Echo of the latest request's stamp, or 0.
     pub stamp: u64,
     pub reject: Option<AppendReject>,
 }
 
-/// Why not all entries were taken.
+/// Why some entries were not appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendReject {
-    /// The entry before them is missing or different; at `hint`, the logs may be the same.
+    /// The previous entry is missing or differs; the logs may match at `hint`.
     Mismatch { previous: Index, hint: LogPosition },
-    /// No memory at the moment.
+    /// The follower's log is temporarily full.
     Full,
 }
 
-/// A part of a snapshot. One behind the last is empty and only asks what is missing.
+/// A snapshot chunk. An empty chunk after the last one only asks which chunk is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotChunk {
     /// The last entry that the snapshot contains.

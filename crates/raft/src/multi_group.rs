@@ -1,4 +1,4 @@
-//! What several groups need to share the disk and the memory of a node.
+//! Support for several Raft groups sharing a node's disk and memory.
 
 use crate::node::Raft;
 use crate::record::{RaftRecord, SnapshotEnd};
@@ -6,8 +6,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 impl Raft {
-    /// Records from which an empty `Recovery` learns all that this node has promised. They replace the group's earlier
-    /// ones if no snapshot is being saved, and `persist` is not called until the last of them is written.
+    /// Records from which an empty `RaftRecovery` restores all that this node has promised. They replace the group's
+    /// earlier records, provided that no snapshot is being saved and `persist` is not called until all are written.
     pub fn image(&self) -> Vec<RaftRecord> {
         let (identity, vote) = (self.me.identity, self.hard_state.vote());
         let mut records = vec![RaftRecord::Vote { identity, vote }];
@@ -31,7 +31,7 @@ impl Raft {
         records
     }
 
-    /// The caller keeps `uncommitted_bytes` below a quarter of the least value that any member uses.
+    /// The caller must keep `uncommitted_bytes` below a quarter of the smallest limit of any member.
     pub const fn set_log_bytes_max(&mut self, bytes: usize) {
         self.settings.log_bytes_max = bytes;
     }
@@ -48,7 +48,7 @@ impl Raft {
         self.log.bytes_between(self.commit, self.log.last().index)
     }
 
-    /// Is the last change of the members complete and committed?
+    /// Whether the last membership change is complete and committed.
     pub fn has_stable_membership(&self) -> bool {
         let (index, members) = self.log.members();
         index <= self.commit && !members.is_joint()

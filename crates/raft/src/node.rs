@@ -1,4 +1,4 @@
-//! One node: what it gets, what it gives, and who handles it.
+//! A Raft node: its inputs, outputs and message dispatch.
 
 use crate::config::RaftConfig;
 use crate::election::Candidate;
@@ -30,24 +30,24 @@ pub struct Raft {
     pub(crate) timing: RaftTiming,
     pub(crate) prng: Prng,
     pub(crate) hard_state: HardState,
-    /// The newest token of the log.
+    /// Latest durability token of the WAL.
     pub(crate) durable: Durable,
     pub(crate) log: RaftLog,
     pub(crate) snapshots: RaftSnapshots,
     pub(crate) commit: Index,
-    /// What was given to the state above.
+    /// Last index passed to the state machine.
     pub(crate) applied: Index,
     pub(crate) role: Role,
-    /// Who does not lead does something about that then.
+    /// When a follower or candidate starts the next election.
     pub(crate) election_deadline: Instant,
-    /// Until then it votes for nobody who wants to replace the leader.
+    /// Until then, votes that would replace the leader are rejected.
     pub(crate) lease_until: Instant,
-    /// Another member has said so. It asks for no votes until a leader is heard.
+    /// This node has learnt of its removal. It does not campaign until a leader contacts it.
     pub(crate) is_removed: bool,
     pub(crate) replies: Queue<(NodeId, RaftMessage), RAFT_REPLIES_MAX>,
     pub(crate) elections: ElectionHistory,
     pub(crate) counters: RaftCounters,
-    /// Where records are put together.
+    /// Buffer for encoding records.
     pub(crate) scratch: Vec<u8>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum Role {
     Leader(Box<Leader>),
 }
 
-/// What the machine gives a node when it starts.
+/// Start-up parameters of a node.
 pub struct RaftStartup {
     pub node: NodeId,
     /// A random number that becomes the identity of an empty disk.
@@ -66,16 +66,16 @@ pub struct RaftStartup {
     pub settings: RaftConfig,
 }
 
-/// What the state above is to do next.
+/// The next input for the state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Committed {
     Entry(LogPosition, EntryPayload),
-    /// Takes the place of all that was applied before.
+    /// Replaces all previously applied state.
     Snapshot(Arc<RaftSnapshot>),
 }
 
 impl Raft {
-    /// `recovery` has learnt all records of the log on the disk.
+    /// `recovery` must have replayed every record of the WAL.
     pub fn new(
         recovery: RaftRecovery,
         start: RaftStartup,
@@ -101,7 +101,7 @@ impl Raft {
             applied: 0,
             role: Role::Follower(Follower::default()),
             election_deadline: now + timing.random_timeout(&mut prng),
-            // It may have promised that before it was restarted.
+            // A lease granted before the restart may still be running.
             lease_until: now + timing.timeout(),
             prng,
             is_removed: false,
@@ -122,7 +122,7 @@ impl Raft {
         self.hard_state.term()
     }
 
-    /// What was given to the state above.
+    /// Last index passed to the state machine.
     pub const fn applied(&self) -> Index {
         self.applied
     }
@@ -132,12 +132,12 @@ impl Raft {
         self.applied < self.commit
     }
 
-    /// Does its disk belong to no cluster yet? It may have voted for a founder.
+    /// Whether the disk belongs to no cluster yet. It may hold a vote for a bootstrapping node.
     pub fn is_empty(&self) -> bool {
         self.log.last() == LogPosition::default()
     }
 
-    /// Takes a message that the transport says is from that node.
+    /// Handles a message whose sender the transport has authenticated as `from`.
     pub fn receive(&mut self, now: Instant, from: NodeId, bytes: &[u8]) -> Result<(), DecodeError> {
         let message = RaftMessage::parse(bytes).inspect_err(|_| self.counters.unreadable += 1)?;
         let RaftMessage { term, body, .. } = message;
@@ -184,7 +184,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Does what is due, and what waited for the disk.
+    /// Handles expired timers and work that was waiting for the disk.
     pub fn step(&mut self, now: Instant, durable: Durable) {
         self.durable = durable;
         self.finish_saving(now);
@@ -198,8 +198,8 @@ impl Raft {
         }
     }
 
-    /// Takes a pause of this node out of the election timeout and the quorum check. The lease
-    /// for reads is not extended: it counts from the stamps of the heartbeats.
+    /// Excludes a pause of this node from the election timeout and the quorum check. The read lease is not extended: it
+    /// runs from the heartbeat stamps.
     pub fn on_pause(&mut self, pause: Pause) {
         pause.postpone(&mut self.election_deadline);
         pause.postpone(&mut self.lease_until);
@@ -209,7 +209,7 @@ impl Raft {
         }
     }
 
-    /// When `step` has something to do even if nothing arrives.
+    /// When `step` must next run, even without input.
     pub fn next_deadline(&self) -> Instant {
         match &self.role {
             Role::Leader(leader) => leader.next_deadline(),
@@ -217,8 +217,8 @@ impl Raft {
         }
     }
 
-    /// The next message to send. All of them follow from the state, so nothing piles up for a
-    /// node that is slow or gone, and a message that is lost is soon sent again.
+    /// The next message to send. Messages are derived from the state, so none pile up for a slow or dead node, and lost
+    /// ones are soon resent.
     pub fn next_message(&mut self) -> Option<(NodeId, RaftMessage)> {
         if let Some(reply) = self.replies.pop() {
             return Some(reply);
@@ -229,7 +229,7 @@ impl Raft {
             Role::Leader(_) => self.next_to_peer(),
         }?;
         let term = match body {
-            // It asks for a term that it has not entered.
+            // A pre-vote carries the next term, which this node has not entered.
             RaftMessageBody::RequestVote {
                 kind: crate::CampaignKind::PreVote,
                 ..
@@ -249,20 +249,20 @@ impl Raft {
         }
     }
 
-    /// Answers somebody who is not necessarily the leader.
+    /// Queues a reply to any node, not necessarily the leader.
     pub(crate) fn reply(&mut self, to: Member, body: RaftMessageBody) {
         self.reply_in(self.term(), to, body);
     }
 
     pub(crate) fn reply_in(&mut self, term: Term, to: Member, body: RaftMessageBody) {
         let message = self.message(to, term, body);
-        // As if it was lost on the way.
+        // Overflow is equivalent to message loss.
         if self.replies.push((to.node, message)).is_err() {
             self.counters.replies_dropped += 1;
         }
     }
 
-    /// The next thing that the state above is to apply, in the order of the log.
+    /// The next input for the state machine, in log order.
     pub fn next_committed(&mut self) -> Option<Committed> {
         if let Some(snapshot) = &self.snapshots.latest
             && snapshot.at.index > self.applied

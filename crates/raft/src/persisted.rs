@@ -1,20 +1,20 @@
-//! What is on a disk, and may therefore be promised to others.
+//! Proof that a value is durable and may be promised to other nodes.
 
 use crate::Index;
 use rayos_wal::{Durable, Lsn};
 
-/// Votes, confirmations and a leader's own copy count only as this type, and the only ways to
-/// one are a token of the log and the word of a peer that had such a token.
+/// A durable value. Votes, acknowledgements and the leader's own copy count only as this type, which requires a
+/// `Durable` token or a report from a peer that had one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Persisted<T>(T);
 
 impl<T: Copy> Persisted<T> {
-    /// `None` as long as a power cut could take the record with the value.
+    /// Returns `None` while a power cut could still lose `record`.
     pub fn prove(value: T, record: Lsn, durable: Durable) -> Option<Self> {
         durable.covers(record).then_some(Self(value))
     }
 
-    /// What a peer says of its own disk.
+    /// A value that a peer reports as durable on its disk.
     pub(crate) const fn reported(value: T) -> Self {
         Self(value)
     }
@@ -25,7 +25,7 @@ impl<T: Copy> Persisted<T> {
 }
 
 impl Persisted<Index> {
-    /// If entries through one index are there, so are those through an earlier one.
+    /// Lowers the index: any prefix of a durable log is durable.
     pub fn at_most(self, index: Index) -> Self {
         Self(self.0.min(index))
     }

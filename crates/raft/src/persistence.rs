@@ -1,4 +1,4 @@
-//! Writes to the log on the disk: votes, entries, and snapshots between them.
+//! Writes votes, entries and interleaved snapshot chunks to the WAL.
 
 use crate::hard_state::HardState;
 use crate::install_snapshot::IncomingSnapshot;
@@ -12,20 +12,20 @@ use rayos_wal::Lsn;
 
 #[derive(Default)]
 pub struct RaftSnapshots {
-    /// The newest that is complete and on the disk.
+    /// The newest complete and durable snapshot.
     pub latest: Option<Arc<RaftSnapshot>>,
-    /// When it was complete, and how long that took; not known of one that an earlier boot wrote.
+    /// Completion time and duration of `latest`; `None` if an earlier boot wrote it.
     pub finished: Option<(Instant, Duration)>,
     pub saving: Option<SnapshotSave>,
     pub receiving: Option<IncomingSnapshot>,
-    /// What is before it in the log on the disk is not needed any more.
+    /// WAL records before this LSN are no longer needed.
     pub needed_from: Option<Lsn>,
 }
 
 pub struct SnapshotSave {
     pub snapshot: Arc<RaftSnapshot>,
-    /// It came from the leader; until it is saved, no entries are accepted, since it is not
-    /// known yet whether they follow.
+    /// The snapshot came from the leader. No entries are accepted until it is saved, since they may not follow on from
+    /// it.
     pub replaces_log: bool,
     started_at: Instant,
     /// The first record, and the last so far.
@@ -46,7 +46,7 @@ impl SnapshotSave {
         }
     }
 
-    /// What is written next. The vote is repeated, because the old one goes with the old log.
+    /// The next record to write. The vote is repeated because its old record will be truncated.
     fn next_record(&self, identity: u64, hard_state: &HardState) -> Option<RaftRecord> {
         let RaftSnapshot {
             at,
@@ -83,8 +83,8 @@ impl SnapshotSave {
 }
 
 impl Raft {
-    /// Gives `append` the records that are to be written, as long as it takes them. A promise
-    /// that depends on them is kept back until `step` gets a token that covers them.
+    /// Passes pending records to `append` until it returns `None`. Messages that depend on them are held back until
+    /// `step` gets a token that covers them.
     pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
         let mut scratch = core::mem::take(&mut self.scratch);
         let mut write = |record: &RaftRecord| {
@@ -107,7 +107,7 @@ impl Raft {
             let lsn = write(&RaftRecord::Entries { first, entries })?;
             self.log.on_written(first, count, lsn);
         }
-        // One record at a time, so that votes and entries never wait behind a snapshot.
+        // One record at a time, so that a snapshot never holds up votes and entries.
         if let Some(saving) = &mut self.snapshots.saving
             && saving
                 .records
@@ -143,7 +143,7 @@ impl Raft {
         self.snapshots.finished = Some((now, now.since(saving.started_at)));
     }
 
-    /// From which record on the log on the disk is needed; `checkpoint` may give up the others.
+    /// The first WAL record still needed; `checkpoint` may discard earlier ones.
     pub const fn needed_from(&self) -> Option<Lsn> {
         self.snapshots.needed_from
     }
@@ -158,17 +158,17 @@ impl Raft {
         latest.map_or(0, |snapshot| snapshot.at.index)
     }
 
-    /// Entries that memory holds only for followers that are behind.
+    /// Entries up to this index are retained only for lagging followers.
     pub(crate) fn compactable_index(&self) -> Index {
         self.snapshot_index().min(self.applied)
     }
 
-    /// Is a snapshot being written to the disk, or received?
+    /// Whether a local or received snapshot is being written to disk.
     pub const fn is_saving(&self) -> bool {
         self.snapshots.saving.is_some()
     }
 
-    /// Is so much of the log's memory in use that a snapshot should be written?
+    /// Whether the log is full enough that a snapshot is due.
     pub fn is_snapshot_due(&self) -> bool {
         let since = self.snapshot_index();
         let bytes = self.log.bytes_between(since, self.applied);
@@ -178,7 +178,7 @@ impl Raft {
                 || entries >= RAFT_ENTRIES_MAX as u64 / 2)
     }
 
-    /// The newest snapshot of what was applied here, on the disk or on its way there.
+    /// The newest snapshot of the applied state, whether durable or still being saved.
     pub fn snapshot(&self) -> Option<&Arc<RaftSnapshot>> {
         let saving = self.snapshots.saving.as_ref();
         let saving = saving.filter(|saving| !saving.replaces_log);
@@ -186,14 +186,14 @@ impl Raft {
         newest.or(self.snapshots.latest.as_ref())
     }
 
-    /// Is there memory for another snapshot beside the newest one, this one and `bytes` of the state?
+    /// Whether a snapshot of `bytes` fits in memory alongside the newest one and `other`.
     pub fn snapshot_fits_beside(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
         let newest = self.snapshot().filter(|newest| !Arc::ptr_eq(newest, other));
         let others = other.bytes() + newest.map_or(0, |newest| newest.bytes());
         others as u64 + bytes <= 2 * self.settings.snapshot_bytes_max as u64
     }
 
-    /// A draft for the state as it is now, with all that `next_committed` has given.
+    /// Starts a snapshot of the current state, covering everything `next_committed` has yielded.
     pub fn begin_snapshot(&self, now: Instant) -> Option<SnapshotBuilder> {
         let at = self.log.position_at(self.applied)?;
         let (_, members) = self.log.members_at(self.applied);
@@ -205,7 +205,7 @@ impl Raft {
         ))
     }
 
-    /// Saves it, unless there is a newer one already.
+    /// Saves the snapshot, unless a newer one exists.
     pub fn save_snapshot(&mut self, builder: SnapshotBuilder) {
         if builder.at().index > self.snapshot_index() && !self.replaces_log() {
             let started_at = builder.started_at;

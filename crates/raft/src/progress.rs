@@ -1,4 +1,4 @@
-//! How far a peer's log is, and what it is sent next.
+//! Replication progress and flow control of each peer.
 
 use crate::memory_log::RaftLog;
 use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody, SnapshotChunk};
@@ -11,31 +11,31 @@ use rayos_base::time::{Duration, Instant};
 
 pub struct PeerProgress {
     pub member: Member,
-    /// On its disk.
+    /// Highest index known to be durable on the peer.
     pub matched: Index,
     pub next: Index,
     pub state: ProgressState,
-    /// What it knows to be committed, unless that message was lost.
+    /// Last commit index sent; the message may have been lost.
     sent_commit: Index,
-    /// The last entry of each message that it has not confirmed.
+    /// Last index of each unacknowledged message.
     in_flight: Queue<Index, RAFT_MESSAGES_IN_FLIGHT_MAX>,
-    /// The newest sign of life that it was sent, and the newest that it has answered.
+    /// Stamps of the latest heartbeat sent and of the latest acknowledged.
     sent_stamp: u64,
     pub acked_stamp: u64,
-    /// The newest sign of life when it was sent something that it has to answer first.
+    /// Heartbeat stamp at which the outstanding probe or chunk was sent.
     waiting_since: u64,
     pub round_trip: Option<Duration>,
-    /// Who answers with its number instead: its disk was lost.
+    /// The identity that now responds under this node ID, after a disk loss.
     pub new_identity: Option<u64>,
 }
 
-/// A peer that lives is sent again with the next sign of life what it has not answered.
+/// How a peer is sent entries. Unanswered messages to an active peer are resent with the next heartbeat.
 pub enum ProgressState {
-    /// One message at a time, until it is known where the logs are the same.
+    /// One message at a time, until the point where the logs match is found.
     Probe { is_waiting: bool },
-    /// One after the other, without waiting for answers.
+    /// Pipelined, without waiting for responses.
     Replicate,
-    /// What it needs is no longer in memory.
+    /// The entries that the peer needs have been compacted.
     Snapshot(SnapshotTransfer),
 }
 
@@ -45,13 +45,13 @@ pub struct SnapshotTransfer {
     is_waiting: bool,
 }
 
-/// What a leader tells all of its peers.
+/// The leader state needed to build a message for any peer.
 pub struct LeaderContext<'a> {
     pub log: &'a RaftLog,
     pub commit: Index,
-    /// The newest sign of life.
+    /// Stamp of the latest heartbeat.
     pub stamp: u64,
-    /// Peers that answered no later one may be dead.
+    /// Peers that have acknowledged no heartbeat since this stamp may be dead.
     pub active_since: u64,
     pub snapshot: Option<&'a Arc<RaftSnapshot>>,
 }
@@ -77,7 +77,7 @@ impl PeerProgress {
         self.in_flight.len()
     }
 
-    /// The answers of one that is far away are always old.
+    /// Allows for the round trip, since a distant peer's acknowledgements are always old.
     pub fn is_active(&self, since: u64) -> bool {
         self.acked_stamp + self.round_trip_nanos() >= since
     }
@@ -86,7 +86,7 @@ impl PeerProgress {
         self.round_trip.map_or(0, |span| span.as_nanos())
     }
 
-    /// Is what it has not answered lost, and not just on its way?
+    /// Whether the outstanding message is presumably lost rather than in flight.
     fn is_overdue(&self, context: &LeaderContext<'_>) -> bool {
         let is_late = context.stamp >= self.waiting_since + 2 * self.round_trip_nanos();
         is_late && self.is_active(context.active_since)
@@ -103,8 +103,8 @@ impl PeerProgress {
         }
         let previous = log.position_at(self.next - 1);
         let is_useful = match &self.state {
-            // If the entries behind it are gone, it would need a later one afterwards. So no
-            // more of them are kept than the log has memory for.
+            // If the entries after the snapshot are compacted, the peer needs a newer one anyway. This bounds the
+            // number of retained snapshots by the log's memory.
             ProgressState::Snapshot(transfer) => {
                 log.position_at(transfer.snapshot.at.index).is_some()
             }
@@ -116,7 +116,7 @@ impl PeerProgress {
         }
         if let ProgressState::Snapshot(transfer) = &mut self.state {
             return match is_heartbeat {
-                // Every log is the same before its first entry.
+                // All logs match at index 0.
                 true => Some(append(LogPosition::default(), context, Vec::new())),
                 false => {
                     let chunk = transfer.next_chunk()?;
@@ -129,7 +129,7 @@ impl PeerProgress {
             true => log.batch_from(self.next),
             false => Vec::new(),
         };
-        // Its clients wait for the answers to what was committed.
+        // Send a new commit index promptly: the peer's clients are waiting for it.
         let has_new_commit = matches!(self.state, ProgressState::Replicate)
             && self.sent_commit < context.commit.min(self.next - 1);
         if entries.is_empty() && !is_heartbeat && !has_new_commit {
@@ -143,12 +143,12 @@ impl PeerProgress {
                 }
                 if !entries.is_empty() {
                     self.next += entries.len() as u64;
-                    // There is room, as was asked above.
+                    // Cannot fail: `can_send` has checked for space.
                     let _ = self.in_flight.push(self.next - 1);
                 }
                 self.sent_commit = context.commit.min(self.next - 1);
             }
-            // A sign of life without entries is sent in any case.
+            // An empty heartbeat is sent even while waiting.
             ProgressState::Probe { is_waiting } if !*is_waiting => {
                 *is_waiting = true;
                 self.waiting_since = context.stamp;
@@ -170,7 +170,7 @@ impl PeerProgress {
     }
 
     pub fn on_heartbeat_ack(&mut self, now: Instant, stamp: u64) {
-        // One that was never sent proves nothing.
+        // Ignore stamps that were never sent.
         if self.acked_stamp < stamp && stamp <= self.sent_stamp {
             self.acked_stamp = stamp;
             self.round_trip = Some(now.since(Instant::from_nanos(stamp)));
@@ -216,7 +216,7 @@ impl PeerProgress {
         }
     }
 
-    /// Is the gap still there, or was that an old answer?
+    /// Whether a rejection is current rather than a response to an old message.
     const fn is_current_reject(&self, previous: Index) -> bool {
         match self.state {
             ProgressState::Probe { .. } => previous + 1 == self.next,
@@ -279,7 +279,7 @@ impl SnapshotTransfer {
         if core::mem::replace(&mut self.is_waiting, true) {
             return None;
         }
-        // Behind the last one, an empty one asks whether all have come.
+        // After the last chunk, an empty one asks whether all have arrived.
         let bytes = self.snapshot.chunks.get(self.next as usize).cloned();
         Some(RaftMessageBody::SnapshotChunk(SnapshotChunk {
             at: self.snapshot.at,

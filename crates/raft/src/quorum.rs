@@ -1,11 +1,10 @@
-//! What a majority has reached.
+//! Majority calculations, including joint consensus.
 
 use crate::membership::{MemberConfig, MemberRole, Membership};
 use crate::{Member, RAFT_MEMBERS_MAX};
 use rayos_base::fixed::Vec;
 
-/// The highest value that a majority has reached, of the voters before a change and of those
-/// after it; 0 without voters.
+/// The highest value reached by majorities of both the old and the new voters; 0 without voters.
 pub fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     let majority = |role: fn(&MemberConfig) -> MemberRole| {
         let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();

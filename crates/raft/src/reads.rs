@@ -1,14 +1,14 @@
-//! Reads that see every write acknowledged before them, without a log entry.
+//! Linearisable reads without a log entry (ReadIndex).
 //!
-//! A read waits until a majority has answered a sign of life that was sent after it came, which
-//! proves that there was no later leader, and until what was committed at that time is applied
-//! (Raft, 6.4). Reads that come meanwhile share the next round.
+//! A read waits until a majority has acknowledged a heartbeat sent after its arrival, which proves that there was no
+//! later leader, and until the commit index of that time is applied (Raft, 6.4). Reads that arrive meanwhile share the
+//! next round.
 
 use crate::node::{Raft, Role};
 use crate::{Index, RaftError, Term};
 use rayos_base::time::Instant;
 
-/// Asked about until it is ready or void.
+/// Handle of a pending read; poll it with `read_state`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadTicket {
     term: Term,
@@ -18,28 +18,28 @@ pub struct ReadTicket {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadState {
     Waiting,
-    /// The state as it is now is the answer.
+    /// The read may be served from the current state.
     Ready,
-    /// The node no longer leads; the read must be asked again.
+    /// This node is no longer the leader; the read must be retried.
     Aborted,
 }
 
 #[derive(Default)]
 pub struct ReadIndexState {
-    /// How many there were in this term.
+    /// Number of reads requested in this term.
     requested: u64,
     round: Option<Round>,
-    /// The last round that is over.
+    /// The last completed round.
     confirmed: Round,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Round {
-    /// The last read that belongs to it.
+    /// Number of the round's last read.
     through: u64,
-    /// The sign of life that must be answered.
+    /// The heartbeat that a majority must acknowledge.
     stamp: u64,
-    /// What must be applied.
+    /// The read index, which must be applied first.
     index: Index,
 }
 
@@ -69,7 +69,7 @@ impl Raft {
     pub(crate) fn step_reads(&mut self, now: Instant) {
         self.end_round();
         if self.begin_round(now) {
-            // A majority of one has answered.
+            // A sole voter completes the round immediately.
             self.end_round();
         }
     }
@@ -93,7 +93,7 @@ impl Raft {
         };
         let reads = &leader.reads;
         let is_new = reads.round.is_none() && reads.requested > reads.confirmed.through;
-        // Before, it may not know of the newest commits of its predecessor.
+        // Until it commits an entry of its own term, a leader's commit index may be stale.
         if !is_new || index < leader.term_start {
             return false;
         }
@@ -112,8 +112,7 @@ impl Raft {
         true
     }
 
-    /// Is it sure that nobody else was elected? A majority answered so recently that it still
-    /// votes for nobody else.
+    /// Whether no other leader can exist: a majority responded so recently that it still rejects other candidates.
     fn has_lease(&self, now: Instant) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;

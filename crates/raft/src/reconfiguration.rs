@@ -1,4 +1,4 @@
-//! Changes of the members, one at a time.
+//! Membership changes, one at a time.
 
 use crate::entry::EntryPayload;
 use crate::membership::{MemberConfig, MemberRole, Membership, MembershipChange};
@@ -9,8 +9,8 @@ use alloc::sync::Arc;
 use rayos_base::time::Instant;
 
 impl Raft {
-    /// Founds a cluster on an empty disk. Nodes that found one together are given the same
-    /// voters; all others join by a change.
+    /// Bootstraps a cluster on an empty disk. All initial nodes must be given the same voters; others join through a
+    /// membership change.
     pub fn bootstrap(&mut self, voters: &[Member]) -> Result<(), RaftError> {
         if !self.is_empty() || self.term() > 0 {
             return Err(RaftError::NotEmpty);
@@ -22,9 +22,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Begins to change the members. The leader ends it by itself: first with an entry that
-    /// needs a majority of the voters before and of those after, then with one that needs only
-    /// the latter.
+    /// Starts a membership change, which the leader completes automatically. The first entry needs majorities of both
+    /// the old and the new voters, the second only of the new.
     pub fn change_membership(
         &mut self,
         changes: &[MembershipChange],
@@ -35,7 +34,7 @@ impl Raft {
             return Err(RaftError::ChangePending);
         }
         let members = members.change(changes).map_err(RaftError::Change)?;
-        // Until it has caught up, its vote would only be missing.
+        // A lagging voter would enlarge the quorum without contributing to it.
         let is_new = |config: &&MemberConfig| {
             config.role == MemberRole::Voter && config.old_role != MemberRole::Voter
         };
@@ -46,7 +45,7 @@ impl Raft {
         self.try_append(EntryPayload::Members(Arc::new(members)))
     }
 
-    /// Goes on with a change once its entry is committed.
+    /// Continues a membership change once its entry is committed.
     pub(crate) fn advance_membership_change(&mut self, now: Instant) {
         let (index, members) = self.log.members();
         if index > self.commit {

@@ -1,4 +1,4 @@
-//! Records of the log on the disk, and their bytes.
+//! Raft's WAL records and their encoding.
 
 use crate::entry::RaftEntry;
 use crate::hard_state::Vote;
@@ -10,17 +10,17 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 const VERSION: u8 = 1;
 
-/// Each replaces what earlier ones say of the same.
+/// A WAL record. Later records override earlier ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RaftRecord {
-    /// Who this disk is, and how it voted last.
+    /// The disk's identity and its latest vote.
     Vote { identity: u64, vote: Vote },
-    /// Entries from `first` on; none that was behind them counts any more.
+    /// Entries starting at `first`; discards any previous entries from that index on.
     Entries {
         first: Index,
         entries: Vec<RaftEntry>,
     },
-    /// A part of a snapshot; the first one begins anew.
+    /// A snapshot chunk; number 0 starts a new snapshot.
     Chunk { number: u32, bytes: Arc<[u8]> },
     /// The snapshot is complete.
     Snapshot(SnapshotEnd),
@@ -30,7 +30,7 @@ pub enum RaftRecord {
 pub struct SnapshotEnd {
     pub at: LogPosition,
     pub chunks: u32,
-    /// It came from the leader, and the entries in front of this record are void.
+    /// The snapshot came from the leader; entries before this record are discarded.
     pub replaces_log: bool,
     pub members: Arc<Membership>,
 }

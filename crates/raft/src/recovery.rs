@@ -1,4 +1,4 @@
-//! Learns from the records of the log what the node knew before a restart.
+//! Replays the WAL to restore a node's state after a restart.
 
 use crate::entry::RaftEntry;
 use crate::hard_state::HardState;
@@ -17,15 +17,15 @@ pub struct RaftRecovery {
     vote: Option<(u64, HardState)>,
     log: RaftLog,
     snapshot: Option<Arc<RaftSnapshot>>,
-    /// Those of a snapshot whose end was not read yet.
+    /// Chunks of a snapshot whose end record has not been read yet.
     chunks: Vec<Arc<[u8]>>,
-    /// The record of the vote before those chunks.
+    /// LSN of the vote record that precedes `chunks`.
     chunks_from: Option<Lsn>,
     needed_from: Option<Lsn>,
 }
 
 impl RaftRecovery {
-    /// Takes the next record, in the order of the log.
+    /// Replays the next record, in log order.
     pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
         self.needed_from.get_or_insert(lsn);
         match RaftRecord::parse(record)? {
@@ -50,7 +50,7 @@ impl RaftRecovery {
     fn replay_entries(&mut self, lsn: Lsn, first: Index, entries: Vec<RaftEntry>) {
         let (base, last) = (self.log.base().index, self.log.last().index);
         if first <= base || first > last + 1 {
-            // What was before it is gone; a snapshot that follows must contain it.
+            // Earlier entries are gone; a later snapshot must cover them.
             let (term, index) = (0, first.saturating_sub(1));
             let no_members = Arc::default();
             self.log
@@ -66,7 +66,7 @@ impl RaftRecovery {
     fn replay_snapshot(&mut self, lsn: Lsn, end: SnapshotEnd) {
         let chunks = core::mem::take(&mut self.chunks);
         let is_whole = chunks.len() == end.chunks as usize;
-        // The log on the disk may begin within a snapshot that a later one has replaced.
+        // The WAL may begin in the middle of a superseded snapshot.
         if is_whole && end.at.index >= self.log.base().index {
             self.log
                 .rebase(end.at, &end.members, lsn, !end.replaces_log);
@@ -85,7 +85,7 @@ impl RaftRecovery {
         self.needed_from.unwrap_or(Lsn(0))
     }
 
-    /// That of the disk, if it is not empty.
+    /// The disk's identity, unless the disk is empty.
     pub fn identity(&self) -> Option<u64> {
         Some(self.vote?.0)
     }

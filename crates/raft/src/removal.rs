@@ -1,11 +1,10 @@
-//! How a node that was removed while it was cut off learns of that.
+//! Notifies a node that was removed while it was partitioned.
 //!
-//! Those whom it asks for votes say so. A learner wants none, and asks for one that it cannot
-//! get. They may be behind: the node may have been added after the entries that they know. So
-//! they name the last committed one, and are believed only by a node that knows no later change
-//! of the members. Should even that be out of date, the leader soon sends entries, and with the
-//! first of them the node is a member again. Votes are refused for the usual reasons only:
-//! members that are behind may be needed to elect one that they do not know yet.
+//! The node finds out from the responses to its vote requests; a learner sends a request that cannot succeed. A
+//! responder may lag and not know that the node was added. It therefore includes its commit index, and is ignored if
+//! the node knows a later membership change. If the notice is stale nonetheless, the leader's next entries make the
+//! node a member again. Votes are rejected only for the usual reasons: lagging members may be needed to elect a node
+//! that they do not know yet.
 
 use crate::follower::Follower;
 use crate::message::{CampaignKind, RaftMessageBody};
@@ -14,7 +13,7 @@ use crate::{Index, LogPosition, Member, Term};
 use rayos_base::time::Instant;
 
 impl Raft {
-    /// Gives somebody no vote.
+    /// Rejects a vote request, and notifies the candidate if it was removed.
     pub(crate) fn reject_vote(&mut self, from: Member) {
         let (_, members) = self.log.members_at(self.commit);
         // An empty node knows no members.
@@ -28,8 +27,8 @@ impl Raft {
         );
     }
 
-    /// A learner that hears no leader asks one voter after the other. Nobody votes for an empty log, so that it delays
-    /// no election.
+    /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. It claims an empty log,
+    /// which gets no votes and so delays no election.
     pub(crate) fn probe_removal(&mut self, now: Instant) {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
         let (_, members) = self.log.members();

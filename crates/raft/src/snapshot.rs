@@ -1,4 +1,4 @@
-//! Snapshots of the state above: what all entries through one have led to.
+//! Snapshots of the state machine.
 
 use crate::membership::Membership;
 use crate::{LogPosition, RAFT_CHUNK_BYTES};
@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Full;
 use rayos_base::time::Instant;
 
-/// Its bytes are the state's own; they are kept in the parts in which they travel.
+/// The state at a log position, as opaque bytes in transfer-sized chunks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftSnapshot {
     /// The last entry that it contains.
@@ -26,7 +26,7 @@ impl RaftSnapshot {
 pub struct SnapshotReader {
     snapshot: Arc<RaftSnapshot>,
     chunk: usize,
-    /// What was read of the chunk.
+    /// Read offset in the current chunk.
     offset: usize,
 }
 
@@ -43,7 +43,7 @@ impl SnapshotReader {
         &self.snapshot
     }
 
-    /// The next bytes, as many as there are in one piece; none at the end.
+    /// The next contiguous bytes; empty at the end.
     pub fn peek(&self) -> &[u8] {
         let chunk = self.snapshot.chunks.get(self.chunk);
         chunk
@@ -51,7 +51,7 @@ impl SnapshotReader {
             .unwrap_or_default()
     }
 
-    /// So many of the next bytes were read.
+    /// Consumes `bytes` of the slice that `peek` returned.
     pub fn advance(&mut self, bytes: usize) {
         let left = self.peek().len();
         self.offset += bytes;
@@ -60,7 +60,7 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads exactly so many bytes.
+    /// Reads exactly `bytes` bytes.
     pub fn take(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut taken = Vec::new();
         while taken.len() < bytes {
@@ -76,8 +76,8 @@ impl SnapshotReader {
     }
 }
 
-/// A snapshot that is being written. The state may take several ticks for it, as long as what
-/// it writes is the state when the draft was made.
+/// A snapshot under construction. Writing may take several ticks, but must reflect the state at the time the builder
+/// was created.
 pub struct SnapshotBuilder {
     snapshot: RaftSnapshot,
     chunk: Vec<u8>,

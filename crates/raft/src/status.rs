@@ -1,4 +1,4 @@
-//! What can be seen of a node: its state, its peers, and past elections.
+//! Status of a node, its peers and past elections.
 
 use crate::membership::Membership;
 use crate::node::{Raft, Role};
@@ -14,22 +14,22 @@ pub struct RaftStatus {
     pub term: Term,
     pub leader: Option<NodeId>,
     pub last: LogPosition,
-    /// The last entry on the disk with all before it.
+    /// Last index of the log's durable prefix.
     pub stored: Index,
     pub commit: Index,
     pub applied: Index,
-    /// Memory of the log.
+    /// Size of the in-memory log.
     pub entries: usize,
     pub bytes: u64,
     pub snapshot: Option<RaftSnapshotStatus>,
-    /// One that is being written or received: parts that are done, and all.
+    /// Progress of a snapshot being saved or received: chunks done and total.
     pub snapshot_progress: Option<(u32, u32)>,
     pub counters: RaftCounters,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftRole {
-    /// Belongs to the cluster no more.
+    /// No longer a member of the cluster.
     Removed,
     Learner,
     Follower,
@@ -41,11 +41,11 @@ pub enum RaftRole {
 pub struct RaftSnapshotStatus {
     pub at: LogPosition,
     pub bytes: usize,
-    /// When it was complete, and how long that took; `None` if that was before this boot.
+    /// Completion time and duration; `None` if an earlier boot wrote it.
     pub finished: Option<(Instant, Duration)>,
 }
 
-/// How a leader sees another member.
+/// The leader's view of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaftPeerStatus {
     pub member: Member,
@@ -55,9 +55,9 @@ pub struct RaftPeerStatus {
     pub messages_in_flight: usize,
     pub bytes_in_flight: u64,
     pub round_trip: Option<Duration>,
-    /// When the newest sign of life that it has answered was sent.
+    /// Send time of the latest heartbeat that the peer acknowledged.
     pub last_ack: Option<Instant>,
-    /// The identity of an empty disk that answers instead.
+    /// The identity that now responds under this node ID, after a disk loss.
     pub new_identity: Option<u64>,
 }
 
@@ -65,7 +65,7 @@ pub struct RaftPeerStatus {
 pub enum ReplicationState {
     Probe,
     Replicate,
-    /// Parts that it has, and all.
+    /// Chunks received and total.
     Snapshot(u32, u32),
 }
 
@@ -92,23 +92,23 @@ pub struct Election {
     pub leader: NodeId,
     pub reason: ElectionReason,
     pub started_at: Instant,
-    /// From the first sign that a leader was missing until one was known.
+    /// Time from first noticing the leader's absence until a new one was known.
     pub duration: Duration,
 }
 
 /// Why there was an election, as far as this node knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ElectionReason {
-    /// The leader was not heard any more.
+    /// Contact with the leader timed out.
     Timeout,
-    /// Another node asked for a vote.
+    /// Another node requested a vote.
     VoteRequested,
     Transfer,
-    /// This node led, and no majority answered.
+    /// This node was the leader and lost contact with the majority.
     NoMajority,
-    /// This node led, and was removed.
+    /// This node was the leader and was removed.
     Removed,
-    /// A later leader was heard before anything was missing.
+    /// A new leader appeared before this node noticed an election.
     Unnoticed,
 }
 
@@ -123,7 +123,7 @@ impl ElectionHistory {
         self.ongoing.get_or_insert((now, reason));
     }
 
-    /// A leader was heard: an election is over, or there was none.
+    /// Notes contact with a leader, and records the election if the term is new.
     pub fn end(&mut self, now: Instant, term: Term, leader: NodeId) {
         let (started_at, reason) = self
             .ongoing
@@ -182,7 +182,7 @@ impl Raft {
         }
     }
 
-    /// Is that entry in the log, as far as memory holds it?
+    /// Whether the in-memory log contains the entry.
     pub fn has_entry(&self, at: LogPosition) -> bool {
         self.log.position_at(at.index) == Some(at)
     }
@@ -195,12 +195,12 @@ impl Raft {
         }
     }
 
-    /// The members in force.
+    /// The membership in effect.
     pub fn members(&self) -> &Membership {
         self.log.members().1
     }
 
-    /// Only a leader knows how far the others are.
+    /// Progress of each peer; empty unless this node is the leader.
     pub fn peers(&self) -> impl Iterator<Item = RaftPeerStatus> {
         let peers = match &self.role {
             Role::Leader(leader) => leader.peers.as_slice(),

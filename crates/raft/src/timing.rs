@@ -1,8 +1,7 @@
-//! How patient a node is: as its network needs it.
+//! Timeouts that adapt to the measured round-trip times.
 //!
-//! Each node goes by its own measurements. That is safe, because what others rely on is the same
-//! everywhere: how often a leader gives signs of life, and how long a voter that heard one votes
-//! for nobody else at least.
+//! Each node uses its own measurements. This is safe because the values that others rely on are the same everywhere:
+//! the heartbeat interval, and the minimum time after a heartbeat during which a voter rejects other candidates.
 
 use crate::config::RaftConfig;
 use crate::node::Raft;
@@ -10,16 +9,16 @@ use crate::{Member, NodeId, quorum};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 
-/// A dead leader must not be missed for longer than clients wait for the next one.
+/// Detecting a dead leader must not take longer than clients wait for a new one.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// An election takes some round trips, and whoever asks for votes waits at least one for answers.
+/// Round trips per timeout: an election takes several, and a candidate waits at least one.
 const ROUND_TRIPS: u64 = 6;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RaftTiming {
-    /// The shortest time-out that any node has.
+    /// Lower bound of every node's timeout.
     timeout_min: Duration,
-    /// The node's own one.
+    /// This node's current timeout.
     timeout: Duration,
 }
 
@@ -32,46 +31,46 @@ impl RaftTiming {
         }
     }
 
-    /// A leader gives signs of life so often that two may be lost.
+    /// The heartbeat interval; short enough that two heartbeats may be lost.
     pub const fn heartbeat_interval(&self) -> Duration {
         Duration::from_nanos(self.timeout_min.as_nanos() / 3)
     }
 
-    /// How long a voter that heard a leader votes for nobody else.
+    /// How long a voter rejects other candidates after contact with the leader.
     pub const fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Different for each node, so that usually one is first.
+    /// A randomised election timeout, so that one node usually times out first.
     pub fn random_timeout(&self, prng: &mut Prng) -> Duration {
         let timeout = self.timeout.as_nanos();
         Duration::from_nanos(timeout + prng.below(timeout))
     }
 
-    /// To ask who would vote takes a round trip and no write, so it is soon tried again; who
-    /// would vote for another gives it so much time.
+    /// Delay before a pre-vote is retried; short, as it takes one round trip and no write. A node that grants a
+    /// pre-vote defers its own campaign by as much.
     pub fn retry_delay(&self, prng: &mut Prng) -> Duration {
         let min = self.timeout.as_nanos() / ROUND_TRIPS;
         Duration::from_nanos(min + prng.below(min))
     }
 
-    /// A leader that no majority has answered for so long steps down.
+    /// A leader steps down after this long without a response from a majority.
     pub const fn quorum_timeout(&self) -> Duration {
         self.timeout.plus(self.timeout)
     }
 }
 
 impl Raft {
-    /// Takes how long messages to each node and back take now; `None` for one that is not there.
+    /// Adapts the timeout to the current round-trip times; `None` marks an unreachable node.
     pub fn update_timeout(&mut self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
         let (_, members) = self.log.members();
-        // The highest value that a majority reaches is that of the shortest time.
+        // Invert the times: `quorum::agreed` finds the highest value, and the shortest is needed.
         let inverted = |member: Member| match member == self.me {
             true => u64::MAX,
             false => round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos()),
         };
         let needed = match quorum::agreed(members, inverted) {
-            // Without a majority there is nothing to measure, and nobody to elect.
+            // No majority is reachable, so no election can succeed; keep the timeout.
             0 => self.timing.timeout.as_nanos(),
             inverted => (u64::MAX - inverted).saturating_mul(ROUND_TRIPS),
         };

@@ -12,18 +12,18 @@ use crate::spec::{
 use alloc::vec::Vec;
 
 const STEPS_MAX: usize = 1_000;
-/// Utilizations have 64 bits behind the point.
+/// Utilizations are fixed-point numbers with 64 fractional bits.
 const FRACTION_BITS: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SchedulabilityTest {
-    /// Of the deadline band in a group, or in none: time per second.
+    /// Time per second used by the deadline band of a group (`None`: of the core).
     Utilization(Option<usize>),
-    /// Of the same: the time that all jobs need which are due within a window.
+    /// Processor demand of that band: the time needed by all jobs due within a window.
     Demand(Option<usize>),
     /// The worst response time of a task.
     Response(usize),
-    /// How long ordinary threads may need to get their part of a second.
+    /// Worst-case time until ordinary threads get their reserved part of a second.
     Reserve,
 }
 
@@ -33,10 +33,10 @@ pub struct SchedulabilityCheck {
     /// The terms of a utilization, the windows that were tried, or the iterations of a response time.
     pub steps: Vec<Nanos>,
     pub blocking: Nanos,
-    /// `None` if the test gave up.
+    /// `None` if the test did not converge.
     pub needed: Option<Nanos>,
     pub available: Nanos,
-    /// Does more depend on it than soft tasks?
+    /// Whether anything other than soft tasks depends on this check.
     pub is_required: bool,
 }
 
@@ -116,12 +116,12 @@ impl Level {
         );
     }
 
-    /// The longest that it takes to get this much of the processor.
+    /// Worst-case time to be supplied with `work` of processor time.
     fn time_for(&self, work: Nanos) -> Nanos {
         scale(work, self.period, self.budget).saturating_add(2 * (self.period - self.budget))
     }
 
-    /// Each resource of urgent tasks can be in the hands of one other task, once.
+    /// Blocking term: each resource of the urgent tasks can be held once by one less urgent task.
     fn blocking(&self, is_urgent: impl Fn(&RealTimeSpec) -> bool) -> Nanos {
         let mut seen = Vec::new();
         let mut sum = 0;
@@ -193,7 +193,7 @@ impl Level {
         checks.extend(horizon.and_then(|horizon| self.demand(horizon, is_required)));
     }
 
-    /// No longer window can be the first to fail. It is 0 where the utilization decides alone.
+    /// Upper bound on the first window that can fail; 0 if the utilization test is sufficient.
     fn horizon(&self, spare: u128) -> Nanos {
         const YEARS: Nanos = NEVER >> 8;
         let early = self
@@ -224,7 +224,7 @@ impl Level {
             let blocking =
                 self.blocking(|it| it.algorithm.band() == Band::Deadline && it.deadline <= window);
             let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
-            // Windows between that time and this one need no more.
+            // Windows between that time and this one cannot fail, so they are skipped.
             below = self.time_for(work + blocking);
             if window.checked_sub(below) < min_slack {
                 min_slack = window.checked_sub(below);
@@ -244,7 +244,7 @@ impl Level {
     }
 }
 
-/// The most that a task runs within a window.
+/// Maximum run time of a task within a window.
 fn interference(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
         // It gets a new budget whenever it is not ahead of its bandwidth.
@@ -255,7 +255,7 @@ fn interference(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     }
 }
 
-/// The most work of a task that both arrives and is due within a window.
+/// Maximum work of a task that both arrives and is due within a window.
 fn demand(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
         SchedulingAlgorithm::ConstantBandwidth => scale(window, spec.budget, spec.period),

@@ -13,11 +13,11 @@ const REFILLS_MAX: usize = 8;
 #[derive(Default)]
 pub struct Budget {
     pub left: Nanos,
-    /// For a sporadic server: when what it spends now comes back.
+    /// For a sporadic server: when the budget spent now is replenished.
     deadline: Nanos,
-    /// What it overdrew because the timer was late.
+    /// Overrun caused by a late timer.
     debt: Nanos,
-    /// Since the last refill was queued.
+    /// Time spent since the last refill was queued.
     spent: Nanos,
     /// Times and amounts, the earliest first.
     refills: Vec<(Nanos, Nanos), REFILLS_MAX>,
@@ -44,13 +44,13 @@ impl Budget {
         self.debt += ran - paid;
     }
 
-    /// A period begins.
+    /// Starts a new period.
     #[inline]
     pub fn renew(&mut self, spec: &RealTimeSpec, at: Nanos) {
         (self.left, self.deadline) = (spec.budget, at + spec.deadline);
     }
 
-    /// Has a constant-bandwidth server with work not got its budget in time? Then this was its deadline.
+    /// The missed deadline of an active constant-bandwidth server that did not get its budget in time.
     #[inline]
     pub fn missed(&self, spec: &RealTimeSpec, now: Nanos) -> Option<Nanos> {
         let is_owed = spec.algorithm == SchedulingAlgorithm::ConstantBandwidth
@@ -59,7 +59,7 @@ impl Budget {
         (is_owed && self.deadline <= now).then_some(self.deadline)
     }
 
-    /// The task has no work.
+    /// Called when the task has no work.
     #[inline]
     pub fn deactivate(&mut self, spec: &RealTimeSpec) {
         if core::mem::take(&mut self.is_active)
@@ -69,7 +69,7 @@ impl Budget {
         }
     }
 
-    /// The task has work, which came at `since` if it rested before. Returns when to call again.
+    /// Called while the task has work; `since` is when it became active. Returns when to call again.
     #[inline]
     pub fn serve(&mut self, spec: &RealTimeSpec, since: Nanos, now: Nanos) -> Nanos {
         let woke = (!core::mem::replace(&mut self.is_active, true)).then_some(since);
@@ -94,7 +94,7 @@ impl Budget {
                     now
                 },
             );
-            // A longer delay was the machine's fault.
+            // Cap the debt: a longer delay is not the task's fault.
             self.left -= core::mem::take(&mut self.debt).min(spec.budget / 2);
         }
         self.deadline
@@ -134,7 +134,7 @@ impl Budget {
         }
     }
 
-    /// How long the task can run until its rank changes; something is left.
+    /// Time that the task can run until its rank changes. Requires `left > 0`.
     #[inline]
     pub fn step(&self, spec: &RealTimeSpec) -> Nanos {
         match spec.algorithm {
@@ -143,7 +143,8 @@ impl Budget {
         }
     }
 
-    /// Least laxity is EDF on the latest time at which the next step may end. So both mix, and pass the same test.
+    /// Least laxity is EDF on the latest time at which the next step may end, so the two can be mixed and share one
+    /// test.
     #[inline]
     pub fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {

@@ -41,7 +41,7 @@ pub const THREAD_METRIC: [&str; 8] = [
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TaskId {
     pub core: usize,
-    /// Its place in the core's schedule.
+    /// Index in the core's schedule.
     pub index: usize,
 }
 
@@ -56,7 +56,7 @@ pub trait RealTimeCores: Sync {
     /// `None` if a job has panicked, which ends the task's thread.
     fn statistics(&self, id: TaskId) -> Option<RealTimeStatistics>;
     fn take_miss(&self, core: usize) -> Option<DeadlineMiss>;
-    /// Keeps ordinary threads off a core other than the first, or lets them back.
+    /// Sets whether ordinary threads are excluded from a core, which must not be core 0.
     fn isolate(&self, core: usize, is_isolated: bool);
     /// Starts threads that load a core and the heap; `None` ends them.
     fn load(&self, core: Option<usize>) -> Result<(), &'static str>;

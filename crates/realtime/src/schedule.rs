@@ -1,7 +1,7 @@
 //! The schedule of one core: which task runs, at whose cost, and until when.
 //!
-//! A task that waits for a lock or an answer keeps its rank. When it is chosen, the holder or the service runs in its
-//! place. This is priority inheritance, for deadlines as well as for fixed priorities.
+//! A task that waits for a lock or a reply keeps its rank. When it is chosen, the holder or the service runs instead.
+//! This is priority inheritance, for deadlines as well as for fixed priorities.
 //!
 //! Limits: `CORE_TASKS_MAX` tasks; a decision takes time in proportion to their number, and allocates nothing.
 //! Invariant: a resource has at most one holder, and goes only to the most urgent task of the core.
@@ -17,14 +17,14 @@ const TIME_SLICE: Nanos = 1_000_000;
 
 const _: () = assert!(CORE_TASKS_MAX < u64::BITS as usize);
 
-/// Who has the core.
+/// The current user of the core.
 #[derive(Clone, Copy, Default)]
 enum Running {
-    /// The control loop, or nobody.
+    /// The control loop, or idle.
     #[default]
     Unmetered,
     Workers,
-    /// The job of `owner` makes progress; in the background nobody pays.
+    /// The job of `owner` runs and is charged to `payer`; background time is not charged.
     Task {
         owner: usize,
         payer: Option<usize>,
@@ -34,7 +34,7 @@ enum Running {
 #[derive(Default)]
 pub struct Schedule {
     tasks: [Option<Box<Task>>; CORE_TASKS_MAX],
-    /// Behind the last task.
+    /// One past the index of the last task.
     end: usize,
     has_groups: bool,
     running: Running,
@@ -43,9 +43,9 @@ pub struct Schedule {
     /// The pass of the share that ran last.
     share_clock: u64,
     workers_pass: u64,
-    /// A task that has left may have used its budget in advance, so new ones wait until then.
+    /// New tasks start no earlier, because a removed task may have used its budget in advance.
     free_at: Nanos,
-    /// No task can run before then, so switches between ordinary threads need no look at them.
+    /// No task can run before this time, so switches between ordinary threads skip the task scan.
     idle_until: Nanos,
     misses: Misses,
 }
@@ -103,7 +103,7 @@ impl Schedule {
         }
     }
 
-    /// Does a task run on reserved time?
+    /// Whether a task is running on reserved time.
     #[inline]
     pub fn is_urgent(&self) -> bool {
         self.is_urgent
@@ -121,7 +121,7 @@ impl Schedule {
             self.idle_until = event;
         }
         if self.free_at > now && self.all().all(|it| it.rank >= Rank::new(Band::Kernel, 0)) {
-            // Everybody has caught up.
+            // All tasks have caught up.
             self.free_at = now;
         }
         self.workers_pass = self.workers_pass.max(self.share_clock);
@@ -194,7 +194,7 @@ impl Schedule {
         (best.0, best.1, event)
     }
 
-    /// Returns the task whose thread runs for the chosen one, and for how long.
+    /// Returns the task whose thread runs on behalf of the chosen one, and for how long.
     fn dispatch(&mut self, index: usize, now: Nanos) -> Option<(usize, Nanos)> {
         let (mut chosen, mut span) = (self.task(index)?, NEVER);
         if chosen.spec.work == RealTimeWork::Group {
@@ -207,7 +207,7 @@ impl Schedule {
             .resource
             .filter(|_| chosen.claim == Claim::Wanted);
         let owner = wanted.and_then(|it| self.holder(it)).unwrap_or(chosen);
-        // A holder that has run out goes on at the cost of the task that waits for it.
+        // A holder without budget continues at the cost of the task that waits for it.
         let payer = if owner.budget.left > 0 { owner } else { chosen };
         span = span.min(match payer.budget.left {
             0 => TIME_SLICE,
@@ -275,12 +275,13 @@ impl Schedule {
         }
     }
 
-    /// Asks for the task's lock, or sends a message to its service. It runs again when it has the lock or the answer.
+    /// Requests the task's lock, or sends a message to its service. The task runs again when it has the lock or the
+    /// reply.
     pub fn request(&mut self, index: usize, message: u64, now: Nanos) {
         self.charge(now);
         if let Some(task) = self.task_mut(index) {
             (task.claim, task.message) = (Claim::Wanted, message);
-            // It waits for its next period rather than run out while others wait.
+            // Wait for the next period rather than run out of budget while holding the resource.
             if task.budget.left < task.spec.hold {
                 task.budget.left = 0;
             }

@@ -4,7 +4,7 @@
 pub type Nanos = u64;
 
 pub const NEVER: Nanos = Nanos::MAX;
-/// Shorter budgets would go to interrupts and switches.
+/// Shorter budgets would be consumed by interrupts and switches.
 pub const BUDGET_MIN: Nanos = 20_000;
 pub const PERIOD_MIN: Nanos = 100_000;
 /// The product of two such times fits 64 bits.
@@ -48,7 +48,7 @@ impl SchedulingAlgorithm {
         Self::ALL.into_iter().find(|it| it.name() == word)
     }
 
-    /// Does it bound the demand of a thread that sleeps and wakes at any time?
+    /// Whether the algorithm bounds the demand of a thread that sleeps and wakes at any time.
     pub const fn is_server(self) -> bool {
         matches!(
             self,
@@ -83,7 +83,7 @@ pub enum Band {
 pub struct Rank(u64);
 
 impl Rank {
-    /// Of something that cannot run.
+    /// The rank of a task that cannot run.
     pub const NONE: Self = Self(u64::MAX);
 
     /// Keys have 61 bits, which is 73 years.
@@ -100,7 +100,7 @@ impl Rank {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Strictness {
-    /// Admitted only with a guarantee. A late job goes on.
+    /// Admitted only with a guarantee. A late job continues.
     Hard,
     /// Admitted only with a guarantee. A late job is dropped.
     Firm,
@@ -126,7 +126,7 @@ pub enum RealTimeWork {
     Service,
 }
 
-/// What one task at a time can have.
+/// A resource that only one task can hold at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource {
     Lock(u8),
@@ -152,7 +152,7 @@ pub struct RealTimeSpec {
     pub group: Option<usize>,
     /// Only one, so that there are no deadlocks.
     pub resource: Option<Resource>,
-    /// How long a job has the resource.
+    /// How long a job holds the resource.
     pub hold: Nanos,
 }
 
@@ -174,14 +174,14 @@ impl RealTimeSpec {
         }
     }
 
-    /// Does it reserve processor time?
+    /// Whether the task reserves processor time.
     #[inline]
     pub fn has_budget(&self) -> bool {
         self.work != RealTimeWork::Service
             && self.algorithm != SchedulingAlgorithm::ProportionalShare
     }
 
-    /// Its rank as far as that never changes. Explicit priorities come before those derived from times.
+    /// The static part of the task's rank. Explicit priorities come before those derived from times.
     #[inline]
     pub fn fixed_rank(&self) -> Rank {
         let key = match self.algorithm {
@@ -195,7 +195,7 @@ impl RealTimeSpec {
         Rank::new(self.algorithm.band(), key)
     }
 
-    /// Refuses what the analysis does not cover.
+    /// Rejects parameters that the analysis does not cover.
     pub fn check(&self) -> Result<(), &'static str> {
         let require = |is_met: bool, problem| is_met.then_some(()).ok_or(problem);
         let is_server = self.algorithm.is_server();

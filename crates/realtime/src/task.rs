@@ -1,4 +1,4 @@
-//! One real-time task: its jobs, its deadlines, and who delayed it.
+//! One real-time task: its jobs, its deadlines, and the causes of delays.
 
 use crate::CORE_TASKS_MAX;
 use crate::budget::Budget;
@@ -7,11 +7,11 @@ use rayos_base::fixed::Queue;
 use rayos_base::histogram::Histogram;
 use rayos_base::time::Duration;
 
-/// Misses that nobody has fetched yet; further ones are only counted.
+/// Deadline misses not yet collected; further ones are only counted.
 pub(crate) type Misses = Queue<DeadlineMiss, { MISSES_PER_TASK * CORE_TASKS_MAX }>;
-/// So a task that misses all the time does not hide the others.
+/// Keeps a task that misses all the time from hiding the others.
 const MISSES_PER_TASK: usize = 2;
-/// In place of a task's index: time in which no task ran.
+/// Pseudo task index for time in which no task ran.
 pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
 
 #[derive(Clone, Debug, Default)]
@@ -48,7 +48,7 @@ pub(crate) struct Job {
     pub is_begun: bool,
 }
 
-/// How far a task is with its resource.
+/// A task's progress in acquiring its resource.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Claim {
     None,
@@ -67,7 +67,7 @@ pub struct Task {
     pub(crate) budget: Budget,
     pub(crate) job: Option<Job>,
     next_release: Nanos,
-    /// Can its thread run, or one of its members?
+    /// Whether the task's thread, or a member of the group, can run.
     pub(crate) is_awake: bool,
     /// When a tenant's task woke, until it runs.
     pub(crate) woke_at: Option<Nanos>,
@@ -167,7 +167,7 @@ impl Task {
         self.job.map_or(NEVER, |job| job.due)
     }
 
-    /// A late job takes the place of those after it, so no backlog builds up.
+    /// Releases are skipped while a late job runs, so no backlog builds up.
     #[inline]
     fn release(&mut self, now: Nanos) {
         let released = self.next_release;
@@ -210,7 +210,7 @@ impl Task {
         if self.due() < now {
             self.on_late(misses);
         }
-        // One that has not begun is the successor of a dropped job.
+        // A job that has not begun is the successor of a dropped one.
         if let Some(job) = self.job.take_if(|job| job.is_begun) {
             let statistics = &mut self.statistics;
             statistics.jobs += 1;
@@ -259,7 +259,7 @@ impl Task {
         if misses.iter().filter(|it| it.task == self.index).count() == MISSES_PER_TASK {
             return;
         }
-        // There is room for every task.
+        // Cannot fail: the queue is sized for all tasks.
         let _ = misses.push(DeadlineMiss {
             task: self.index,
             deadline,

@@ -1,20 +1,20 @@
-//! The words of one command, one behind the other in one piece of memory.
+//! The arguments of one command, stored contiguously.
 
-/// The words from here on; the first one of a whole command is its name.
+/// An iterator over a command's arguments. Argument 0 of a whole command is its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arguments<'a> {
-    /// Each word behind its length in four bytes.
+    /// Each argument is prefixed with its 4-byte length.
     bytes: &'a [u8],
     count: usize,
 }
 
 impl<'a> Arguments<'a> {
-    /// Of words that `push_word` has written.
+    /// Wraps `count` arguments that `push_arg` has written.
     pub(crate) const fn new(count: usize, bytes: &'a [u8]) -> Self {
         Self { bytes, count }
     }
 
-    /// Reads as many bytes from the front as one command has; `None` if they are none.
+    /// Decodes one command from the front of `bytes`; `None` if it is malformed.
     pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let (count, rest) = bytes.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
@@ -31,17 +31,17 @@ impl<'a> Arguments<'a> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// The bytes that `write_to` appends.
+    /// Number of bytes that `write_to` appends.
     pub(crate) const fn size(self) -> usize {
         8 + self.bytes.len()
     }
 
-    /// The word at `index`; empty if there is none, which the check of the arity excludes.
+    /// The argument at `index`; empty if it is missing, which the arity check rules out.
     pub fn at(mut self, index: usize) -> &'a [u8] {
         self.nth(index).unwrap_or_default()
     }
 
-    /// The words behind the first `count`.
+    /// The arguments after the first `count`.
     pub fn after(mut self, count: usize) -> Self {
         for _ in 0..count {
             self.next();
@@ -49,7 +49,7 @@ impl<'a> Arguments<'a> {
         self
     }
 
-    /// The first `count` words.
+    /// The first `count` arguments.
     pub fn first(mut self, count: usize) -> Self {
         self.count = self.count.min(count);
         self
@@ -74,7 +74,7 @@ impl<'a> Iterator for Arguments<'a> {
 
 impl ExactSizeIterator for Arguments<'_> {}
 
-/// Appends a word as `Arguments` reads it.
+/// Appends an argument in the encoding of `Arguments`.
 pub(crate) fn push_arg(args: &mut alloc::vec::Vec<u8>, arg: &[u8]) {
     args.extend_from_slice(&(arg.len() as u32).to_le_bytes());
     args.extend_from_slice(arg);

@@ -58,7 +58,7 @@ impl Budget {
         self.spent.get()
     }
 
-    /// Whether the rest of a pipeline has to wait for another entry, so that other clients get their turn.
+    /// Whether the rest of a pipeline has to wait for another entry, so that other clients are not starved.
     pub const fn ends_pipeline(&self, version: u8) -> bool {
         version >= BOUNDED_VERSION && self.spent() > STORE_WORK_SLICE
     }
@@ -71,18 +71,19 @@ impl Budget {
         Ok(())
     }
 
-    /// Pays for work before it is done.
+    /// Charges for work before it is done.
     pub fn charge(&self, work: usize) -> Result<(), RedisError> {
         self.check(work).map(|()| self.record(work))
     }
 
-    /// Pays for work that is already done, which can fail only later commands.
+    /// Charges for work that is already done, which can fail only later commands.
     pub fn record(&self, work: usize) {
         self.spent
             .set(self.limit.min(self.spent().saturating_add(work)));
     }
 
-    /// Pays for a finished command. `elements` is only the estimate of `Command::work`, so it costs a slice at most.
+    /// Charges for a finished command. `elements` is only the estimate of `RedisCommand::work`, so it costs at most one
+    /// slice.
     pub fn record_command(&self, elements: usize, reply_bytes: usize) {
         self.record(STORE_WORK_SLICE.min(VISIT_WORK * elements) + BYTE_WORK * reply_bytes);
     }
@@ -99,7 +100,7 @@ pub fn stored_bytes(args: Arguments<'_>) -> u64 {
     (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }
 
-/// The size that the last write may take the data to.
+/// The size that the data may reach with the write that crosses the quota.
 pub const fn hard_quota(version: u8, quota: u64) -> u64 {
     match version {
         BOUNDED_VERSION.. => quota.saturating_add(quota / 8),

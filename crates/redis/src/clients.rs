@@ -1,7 +1,7 @@
-//! A node's own clients: who listens to a channel, who waits for elements.
+//! State shared by a node's clients: subscriptions and blocked keys.
 //!
-//! It is no part of the replicated data. Publishing and pushing are entries of the log, which every node applies, so
-//! every node tells its own clients.
+//! This state is not replicated. Publishes and pushes are log entries, which every node applies, so each node notifies
+//! its own clients.
 
 use crate::budget::{BYTE_WORK, Budget, VISIT_WORK};
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
@@ -10,29 +10,29 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::offenders::Offenders;
 
-/// Bytes of a command and of a reply that every client may hold, however many there are.
+/// Bytes of command and of reply that each client may always hold, however many clients there are.
 pub const GUARANTEED_BYTES: usize = 1024;
 
-/// The integrator's number for a connection; never used twice.
+/// Identifies a connection. Assigned by the server and never reused.
 pub type ClientId = u64;
 
-/// What a session is to be told.
+/// A notification for a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RedisClientEvent<'a> {
     Message {
-        /// The pattern that matched, if the client asked for one.
+        /// The pattern that matched, for a pattern subscription.
         pattern: Option<&'a [u8]>,
         channel: &'a [u8],
         payload: &'a [u8],
     },
     /// The client has missed a message, for lack of memory or time, and must be disconnected.
     Overflow,
-    /// A key that the client waits for has elements.
+    /// A key that the client is blocked on has elements.
     Ready,
 }
 
 impl RedisClientEvent<'_> {
-    /// What it takes of a client's output, about.
+    /// Approximate size in the client's output buffer.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Message {
@@ -68,7 +68,7 @@ counters! {
 pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
-    /// By database and key, in the order in which they came.
+    /// Blocked clients by database and key, in arrival order.
     blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
     messages: Vec<Message>,
     ready: Vec<ClientId>,
@@ -78,11 +78,11 @@ pub struct RedisClients {
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
-    /// Who has sent wrong passwords.
+    /// Sources of wrong passwords.
     pub offenders: Offenders,
     pub connected: u64,
     pub counters: Counters,
-    /// Bytes that all connections hold, and may hold.
+    /// Bytes held by all connections, and their limit.
     pub memory: usize,
     pub memory_max: usize,
 }
@@ -112,12 +112,12 @@ impl RedisClients {
         }
     }
 
-    /// Bytes that connections may hold beside what they hold now.
     pub const fn free_bytes(&self) -> usize {
         self.memory_max.saturating_sub(self.memory)
     }
 
-    /// Bytes of replies to an entry. A write cannot be repeated, so these have a reserve above `memory_max`.
+    /// Limit on the replies to an entry. A write cannot be repeated, so its replies may use a reserve above
+    /// `memory_max`.
     pub fn write_reply_bytes_max(&self) -> usize {
         let limit = self.memory_max + self.memory_max / 4;
         limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
@@ -128,13 +128,13 @@ impl RedisClients {
         self.work + STORE_WORK_SLICE
     }
 
-    /// Hands out what has happened since the last call. Call it after every entry, before the next one.
+    /// Delivers the events since the last call. Call it after every entry, before the next one.
     pub fn deliver(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
         for client in core::mem::take(&mut self.ready) {
             notify(client, RedisClientEvent::Ready);
         }
         let mut delivered = BTreeMap::<ClientId, usize>::new();
-        // `publish` has paid for matching the patterns that are left.
+        // `publish` has already charged for matching the remaining patterns.
         let unlimited = Budget::new(usize::MAX);
         for Message { channel, payload } in &core::mem::take(&mut self.messages) {
             let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
@@ -148,7 +148,7 @@ impl RedisClients {
                     channel,
                     payload,
                 };
-                // Each round takes memory or ends a subscription, which bounds the fan-out.
+                // Each iteration uses memory or ends a subscription, which bounds the fan-out.
                 topic.clients.retain(|&client| {
                     let bytes = delivered.entry(client).or_default();
                     *bytes += event.bytes();
@@ -176,7 +176,7 @@ impl RedisClients {
         }
     }
 
-    /// Returns how many clients of this node get it.
+    /// Queues a message. Returns the number of receivers on this node.
     ///
     /// Subscriptions differ between nodes, so they must not fail the command. Instead, all patterns get an equal share
     /// of work for each entry, and the subscribers of a pattern that exceeds it are disconnected.
@@ -229,7 +229,7 @@ impl RedisClients {
         }
     }
 
-    /// Wakes as many as there are elements, who has waited longest first.
+    /// Wakes up to `elements` clients that are blocked on `key`, oldest first.
     pub fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
         let wait_key = wait_key(database, key);
         if let Some(blocked) = self.blocked.get_mut(&wait_key) {
@@ -246,7 +246,7 @@ fn wait_key(database: u8, key: &[u8]) -> Box<[u8]> {
     [&[database], key].concat().into()
 }
 
-/// Who listens to which channels, or patterns of them.
+/// Subscribers by channel or pattern.
 #[derive(Default)]
 pub struct Subscribers(BTreeMap<Box<[u8]>, Topic>);
 

@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-/// Digits behind the point, as many as Redis writes.
+/// Digits after the decimal point, as many as Redis writes.
 const FRACTION_DIGITS: usize = 17;
-/// Digits in front of it: with the others, they leave room for a sum.
+/// Digits before the point; few enough that a sum fits in an `i128`.
 const WHOLE_DIGITS: usize = 20;
 
 /// The sum of two numbers; `None` if one has an exponent or too many digits.

@@ -1,11 +1,11 @@
-//! An entry of the replicated log: commands, their time and their chance.
+//! An entry of the replicated log: commands, a timestamp and a random seed.
 //!
 //! ```text
 //! version, flags, database, 0      4 bytes
-//! time in ms since 1970            8      these three are the leader's (`stamp`)
-//! seed of what is random           8
-//! bytes that the data may take     8
-//! watched keys, then commands      each: number of words, bytes, words behind their lengths
+//! time in ms since 1970            8      the leader sets these three (`stamp`)
+//! random seed                      8
+//! data quota in bytes              8
+//! watched keys, then commands      each: argument count, size, length-prefixed arguments
 //! ```
 
 use crate::STORE_ENTRY_BYTES_MAX;
@@ -17,29 +17,30 @@ use crate::state::system::SystemRequest;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Raise it when a command is added or changes its behaviour. A node that does not know the version of an entry stops
-/// there, instead of deriving another state than the others.
+/// Raise this when a command is added or changes its behaviour. A node stops at an entry of an unknown version instead
+/// of diverging from the others.
 const VERSION: u8 = 5;
-/// Of entries with nothing newer, so that older nodes can go on.
+/// Version of entries that use no newer feature, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 28;
 const STAMP: core::ops::Range<usize> = 4..HEADER_BYTES;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
-/// A part of a longer entry (`parts.rs`), and the last one of it.
+/// Flags for a part of a longer entry (`parts.rs`), and for its last part.
 pub(crate) const PART: u8 = 4;
 pub(crate) const PART_END: u8 = 8;
-/// Not commands, but an operation of a shard; since version 4.
+/// The entry holds a shard operation instead of commands; since version 4.
 const OPERATION: u8 = 16;
-/// Not commands, but a `SystemRequest`.
+/// The entry holds a `SystemRequest` instead of commands.
 const SYSTEM: u8 = 128;
-/// The first version with the system keyspace. No draft may be older, or it could reach keys that are not migrated yet.
+/// The first version with the system keyspace. `EntryBuilder` must not use an older one, or commands could reach keys
+/// that are not migrated yet.
 pub(crate) const SYSTEM_VERSION: u8 = 5;
-/// The first of the client IDs that the kernel's own requests have.
+/// The lowest client ID of the kernel's own requests.
 pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
 
-/// Is it a system entry, or a part of one?
+/// Whether `entry` is a system entry, or a part of one.
 pub fn is_system(entry: &[u8]) -> bool {
     match parse_part(entry) {
         Ok((_, Some(part))) => part.owner.1 >= FIRST_SYSTEM_CLIENT,
@@ -63,7 +64,7 @@ pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// The stamp of an entry, and the part that it is, if it is one.
+/// Returns an entry's stamp, and its contents if it is a part of a longer entry.
 pub(crate) fn parse_part(bytes: &[u8]) -> Result<(EntryStamp, Option<EntryPart<'_>>), EntryError> {
     let (&[version, flags, ..], _) = bytes
         .split_first_chunk::<HEADER_BYTES>()
@@ -76,14 +77,14 @@ pub(crate) fn parse_part(bytes: &[u8]) -> Result<(EntryStamp, Option<EntryPart<'
     Ok((EntryStamp::read(&bytes[STAMP]), part.transpose()?))
 }
 
-/// What the leader adds when it puts an entry into the log, so that all nodes decide the same.
+/// Values that the leader adds to an entry, so that applying it is deterministic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EntryStamp {
     /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
-    /// Fresh for each entry; decides what `SPOP` and its like choose.
+    /// Random seed for `SPOP` and similar commands; fresh for each entry.
     pub seed: u64,
-    /// Bytes that the data may take: the least that any node has for it.
+    /// Maximum size of the data in bytes: the smallest quota of any node.
     pub quota: u64,
 }
 
@@ -102,10 +103,10 @@ impl EntryStamp {
     }
 }
 
-/// Why an entry cannot be applied. The node must not go on: it would differ from the others.
+/// Why an entry cannot be applied. The node must stop, or it would diverge from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryError {
-    /// Written by a newer version of RayOS, which this node needs, too.
+    /// Written by a newer version of RayOS; this node has to be updated.
     Version(u8),
     Malformed,
 }
@@ -121,7 +122,7 @@ impl fmt::Display for EntryError {
     }
 }
 
-/// Sets the leader's part of an entry.
+/// Writes `stamp` into the entry's header.
 pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
     let field = entry.get_mut(STAMP).ok_or(EntryError::Malformed)?;
     let numbers = [stamp.now_ms, stamp.seed, stamp.quota];
@@ -131,12 +132,12 @@ pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
     Ok(())
 }
 
-/// An entry without commands, which only deletes expired keys (`State::next_expiry`).
+/// An entry without commands, which only deletes expired keys (`StoreState::next_expiry`).
 pub fn expire() -> Vec<u8> {
     EntryBuilder::new(RespVersion::Resp2, 0).bytes
 }
 
-/// An entry as a node reads it.
+/// A parsed log entry.
 pub struct StoreEntry<'a> {
     pub version: u8,
     pub protocol: RespVersion,
@@ -144,9 +145,8 @@ pub struct StoreEntry<'a> {
     pub is_system: bool,
     pub database: u8,
     pub stamp: EntryStamp,
-    /// Pairs of a key and what `watched_version` reads.
+    /// Pairs of a key and its encoded version; see `watched_version`.
     pub watched: Arguments<'a>,
-    /// The commands, one behind the other.
     pub commands: Commands<'a>,
 }
 
@@ -163,7 +163,7 @@ impl<'a> StoreEntry<'a> {
         postcard::from_bytes(args.at(1)).map_err(|_| EntryError::Malformed)
     }
 
-    /// Does a command use all keys?
+    /// Whether any command operates on all keys.
     pub fn is_global(&self) -> bool {
         self.commands.into_iter().any(is_global)
     }
@@ -198,7 +198,7 @@ impl<'a> StoreEntry<'a> {
     }
 }
 
-/// Commands, one behind the other.
+/// An iterator over encoded commands.
 #[derive(Clone, Copy)]
 pub struct Commands<'a>(&'a [u8]);
 
@@ -217,19 +217,19 @@ impl<'a> Iterator for Commands<'a> {
     }
 }
 
-/// Database and version of a watched key, as they stand behind it.
+/// Decodes the database and version that follow a watched key.
 pub fn watched_version(arg: &[u8]) -> Option<(u8, u64)> {
     let (&database, version) = arg.split_first()?;
     Some((database, u64::from_le_bytes(version.try_into().ok()?)))
 }
 
-/// An entry that a session is writing.
+/// An entry under construction.
 pub struct EntryBuilder {
     bytes: Vec<u8>,
     /// Where the commands begin.
     start: usize,
     commands: usize,
-    /// Of one that is too long for the log: the part under way, and how many bytes were sent before it.
+    /// For an entry that is too long for the log: the current part, and the number of bytes sent before it.
     part: Vec<u8>,
     sent: usize,
 }
@@ -239,7 +239,7 @@ impl EntryBuilder {
         Self::with(protocol, 0, database, &[])
     }
 
-    /// One whose commands are executed together, if none of the watched keys has changed.
+    /// Begins an entry whose commands execute atomically, if no watched key has changed.
     pub fn transaction(protocol: RespVersion, database: u8, watched: &[WatchedKey]) -> Self {
         Self::with(protocol, TRANSACTION, database, watched)
     }
@@ -278,7 +278,7 @@ impl EntryBuilder {
         }
     }
 
-    /// Adds a command if the entry then has at most `bytes_max`, or if it is the first; says whether it was added.
+    /// Adds a command if it is the first or the entry stays within `bytes_max`. Returns whether it was added.
     pub fn push(&mut self, args: Arguments<'_>, bytes_max: usize) -> bool {
         let fits = self.is_empty() || self.bytes.len() + args.size() <= bytes_max;
         if fits {
@@ -299,7 +299,7 @@ impl EntryBuilder {
         self.sent = 0;
     }
 
-    /// What is to be written to the log next: the entry, or a part of it.
+    /// The next bytes to propose: the whole entry, or its current part.
     pub fn next_part(&mut self, owner: PartOwner) -> &[u8] {
         if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
             return &self.bytes;
@@ -309,7 +309,7 @@ impl EntryBuilder {
         &self.part
     }
 
-    /// Goes on to the next part; says whether there is one.
+    /// Moves to the next part. Returns whether there is one.
     pub fn advance(&mut self) -> bool {
         if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
             return false;
@@ -351,6 +351,6 @@ impl EntryBuilder {
 pub struct WatchedKey {
     pub key: alloc::boxed::Box<[u8]>,
     pub database: u8,
-    /// As `State::version` had it; 0 for no key.
+    /// The result of `StoreState::version` at the time of `WATCH`; 0 if the key did not exist.
     pub version: u64,
 }

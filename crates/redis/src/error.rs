@@ -1,4 +1,4 @@
-//! Why a command is refused, in the words of Redis, which clients compare.
+//! Command errors. The texts are those of Redis, since clients match on them.
 
 use crate::state::RestoreError;
 use core::fmt;
@@ -10,29 +10,29 @@ pub enum RedisError {
     NotInteger,
     NotFloat,
     NoSuchKey,
-    /// Wrong number of arguments of this command.
+    /// The named command got the wrong number of arguments.
     Arity(&'static str),
-    /// This command got a time that is not possible.
+    /// The named command got an invalid expiry time.
     ExpireTime(&'static str),
-    /// The data takes all the memory that it may.
+    /// The data quota is exhausted.
     Full,
     /// The reply would be longer than `STORE_REPLY_BYTES_MAX`.
     LongReply,
     /// There is no memory for the reply, because clients have not fetched theirs.
     NoReplyMemory,
     LongString,
-    /// What came before in this transaction took too long already.
+    /// Earlier commands of this transaction have already taken too long.
     LongTransaction,
     /// The entry's `Budget` does not cover the command.
     TooMuchWork,
     /// The command was executed, but this node cannot buffer its reply.
     ReplyDropped,
-    /// Parts of a long command had to make room for others.
+    /// Parts of a long command were evicted by those of others.
     Interrupted,
-    /// It cannot stand between `MULTI` and `EXEC`.
+    /// The command is not allowed between `MULTI` and `EXEC`.
     NotInTransaction,
     Backup(RestoreError),
-    /// What only one command says, with its code in front.
+    /// A command-specific message, starting with its error code.
     Other(&'static str),
 }
 

@@ -6,7 +6,7 @@ use crate::budget::{Budget, VISIT_WORK};
 use crate::error::RedisError;
 use alloc::vec::Vec;
 
-/// Of a pattern and of a channel; with longer ones, a client could keep a node busy.
+/// Maximum length of a pattern or a channel name; longer ones would let a client keep a node busy.
 pub const PATTERN_BYTES_MAX: usize = 256;
 
 pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
@@ -21,9 +21,9 @@ pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
 /// Work for each byte of the pattern that is compared.
 const STEP_WORK: usize = 4;
 
-/// Takes up to the product of both lengths in steps, and charges each of them.
+/// Whether `text` matches `pattern`. Takes up to the product of their lengths in steps, each charged to `budget`.
 pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, RedisError> {
-    // Behind the last star, and the rest of the text that was tried with it.
+    // Backtracking point: the pattern after the last star, and the text last tried against it.
     let mut retry = None;
     loop {
         budget.charge(STEP_WORK)?;
@@ -50,7 +50,7 @@ pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<
     }
 }
 
-/// What follows the first element of the pattern, if `byte` matches that.
+/// Matches `byte` against the pattern's first element, and returns the rest of the pattern.
 fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8]> {
     let (is_match, tail) = match pattern {
         [b'?', tail @ ..] => (true, tail),
@@ -80,7 +80,7 @@ pub fn filter<'a>(
     Ok(matching)
 }
 
-/// Like Redis, a class without its end reaches to the end of the pattern.
+/// As in Redis, an unterminated class extends to the end of the pattern.
 fn match_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

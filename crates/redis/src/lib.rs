@@ -1,8 +1,8 @@
-//! The replicated store, which ordinary Redis clients use.
+//! The Redis-compatible engine of the replicated store.
 //!
-//! `session` is one client's connection: it turns bytes into entries of the replicated log. `state` is what every
-//! node derives from these entries, in their order. `clients` is what one node knows of its own clients: who listens
-//! to a channel, and who waits for a list. `commands` is the one table of commands. None of them does I/O.
+//! `session` is one client's connection: it turns bytes into entries of the replicated log. `state` is the state
+//! machine to which every node applies these entries in order. `clients` tracks a node's own subscribers and blocked
+//! clients. `commands` is the command table. None of them does I/O.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

@@ -3,12 +3,12 @@
 use crate::error::RedisError;
 use core::fmt;
 
-/// A whole number in the only way to write it: no plus, no leading zeros, no spaces.
+/// Parses an integer in canonical form: no plus, no leading zeros, no spaces.
 pub fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
         [b'0'] => digits.len() == bytes.len(),
-        // The word may be a stored string of any length.
+        // The input may be a stored string of any length.
         [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
         [] => false,
     };
@@ -27,7 +27,7 @@ pub fn float(bytes: &[u8]) -> Result<f64, RedisError> {
         .ok_or(RedisError::NotFloat)
 }
 
-/// The shortest text that reads as the same number.
+/// Formats a float as the shortest text that round-trips.
 pub struct ShortestFloat(pub f64);
 
 impl fmt::Display for ShortestFloat {
@@ -50,7 +50,7 @@ impl fmt::Display for ShortestFloat {
     }
 }
 
-/// The places of a string, list or sorted set between two indexes, both inclusive; negative ones count from the end.
+/// Converts inclusive indexes into a range within `length`. Negative indexes count from the end.
 pub fn span(first: i64, last: i64, length: usize) -> core::ops::Range<usize> {
     let resolve = |index: i64| match index {
         0.. => index,

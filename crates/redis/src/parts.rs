@@ -1,6 +1,6 @@
-//! Entries that are longer than one of the log may be: they travel in parts.
+//! Splitting and reassembly of entries that are too long for the log.
 //!
-//! Behind the header of an entry: node (4 bytes), client (8), offset (4), then bytes of the long entry.
+//! A part is an entry header, then node (4 bytes), client (8), offset (4), and a slice of the long entry.
 
 use crate::entry::{EntryError, FIRST_SYSTEM_CLIENT, HEADER_BYTES, PART, PART_END, header};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 const PART_HEADER_BYTES: usize = 16;
 const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
 
-/// Node and client whose entry it is; a client sends one at a time.
+/// The node and client that sent a long entry. A client sends one at a time.
 pub type PartOwner = (u32, u64);
 
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ impl<'a> EntryPart<'a> {
         self.bytes.len()
     }
 
-    /// Do the parts before this one exceed what `Parts` keeps, even without other clients?
+    /// Whether the parts before this one exceed the limit of `PartialEntries`, even without other clients.
     pub fn exceeds(&self, quota: u64) -> bool {
         self.offset > bytes_max(quota)
     }
@@ -49,7 +49,7 @@ impl<'a> EntryPart<'a> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// Reads what follows the header.
+    /// Parses the bytes after the entry header.
     pub fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
         let (node, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
         let (client, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
@@ -63,10 +63,10 @@ impl<'a> EntryPart<'a> {
     }
 }
 
-/// Long entries whose end has not come. It is a part of the replicated data.
+/// Long entries whose last part has not arrived. They belong to the replicated state.
 #[derive(Default)]
 pub struct PartialEntries {
-    /// The oldest first.
+    /// Oldest first.
     pub incomplete: Vec<(PartOwner, Vec<u8>)>,
 }
 
@@ -75,8 +75,8 @@ impl PartialEntries {
         self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
     }
 
-    /// Adds a part and returns the whole entry behind the last one; `None` if earlier parts are missing. All parts
-    /// together may take a quarter of the data's `quota`.
+    /// Adds a part. Returns the whole entry after its last part, unless earlier parts are missing. All parts together
+    /// may use a quarter of `quota`.
     pub fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
         let index = self
             .incomplete
@@ -94,7 +94,7 @@ impl PartialEntries {
             return Some(entry);
         }
         self.incomplete.push((part.owner, entry));
-        // Clients that went away leave parts behind; the oldest make room.
+        // Disconnected clients leave incomplete entries; evict the oldest.
         while self.bytes() > bytes_max(quota) {
             // Clients must not displace the kernel's latest entry.
             let spared = self

@@ -1,4 +1,4 @@
-//! Lines that are typed into a framed shell, and its answers.
+//! Runs commands in a node's framed shell.
 
 use crate::World;
 use crate::framed::{Answer, Decoder, Event};
@@ -7,18 +7,18 @@ use rayos_base::time::Duration;
 use rayos_fat::files::{FileAction, FileRequest};
 use rayos_kernel::storage::Storage;
 
-/// Commands that wait for others end by then, well or not.
+/// Every command finishes or fails within this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
-    /// Types a line at once, whatever the kernel is doing; its answer, if it comes in time.
+    /// Types a line, even if the kernel is busy; returns the answer if it arrives in time.
     pub fn try_ask(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
         self.serial(node).take_arrived();
         self.feed(node, format!("{line}\n").as_bytes());
         self.read_answer(node, within)
     }
 
-    /// The answer to what was typed before, if it comes in time.
+    /// Waits for the answer to a line typed earlier.
     pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.run_until(within, |world| {
@@ -39,14 +39,14 @@ impl World {
         answer.unwrap_or_else(|| panic!("no answer to {line}"))
     }
 
-    /// The text that answers a command that must succeed.
+    /// Runs a command that must succeed, and returns its output.
     pub fn answer_of(&mut self, node: usize, line: &str) -> String {
         let answer = self.ask(node, line);
         assert!(answer.has_succeeded, "{line}: {}", answer.text);
         answer.text
     }
 
-    /// Writes a file to the exchange partition, as a person does who plugs the disk in elsewhere.
+    /// Writes a file to the exchange partition, as if from another computer.
     pub fn put_file(&mut self, node: usize, path: &str, bytes: &[u8]) -> Result<(), String> {
         let request =
             FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
@@ -66,7 +66,7 @@ impl World {
         outcome.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Lays a disk out, as people do: with the code that they are shown.
+    /// Formats a disk, entering the confirmation code as a user would.
     pub fn format_disk(&mut self, node: usize, disk: &str) {
         let command = format!("storage format {disk} ");
         let shown = self.answer_of(node, &command);

@@ -1,13 +1,13 @@
 //! Memory for simulated frames, which outlives the worlds that use it.
 //!
-//! A frame's memory is static, so it is never given back to the host. A pool that
-//! all worlds share keeps thousands of them from eating it.
+//! Frame memory is `'static` and never freed. All worlds share one pool, so that thousands of them do not exhaust the
+//! host's memory.
 
 use rayos_base::buffer::Buffer;
 use rayos_base::network_port::{FRAME_START, Frame};
 use std::sync::{Mutex, PoisonError};
 
-/// What a frame of the usual size takes, and one that is to be cut apart.
+/// Buffer sizes for ordinary frames and for segmentation offload.
 const SIZES: [usize; 2] = [10 * 1024, 68 * 1024];
 
 static FREE: [Mutex<Vec<&'static mut [u8]>>; 2] = [const { Mutex::new(Vec::new()) }; 2];

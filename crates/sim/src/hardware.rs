@@ -9,11 +9,11 @@ use rayos_drivers::pci::address::PciAddress;
 #[derive(Default)]
 pub struct Hardware {
     pub sensors: Sensors,
-    /// Of the heap, by a leak that the world stands in for.
+    /// Heap bytes lost to a simulated leak.
     pub leaked_bytes: u64,
     /// Devices that are listed and can be reset, such as `disk0`.
     pub labels: Vec<&'static str>,
-    /// What a reset cures is up to the drill.
+    /// Number of device resets; the drill decides their effect.
     pub resets: u64,
 }
 

@@ -1,10 +1,10 @@
-//! Hosts that are no kernels and live beside the kernels of a world.
+//! Simulated network hosts that run alongside the kernels.
 
 use crate::world::World;
 use rayos_base::time::{Duration, Instant};
 
 pub trait Host {
-    /// Takes what has arrived and does what is due.
+    /// Processes received frames and due timers.
     fn poll(&mut self, now: Instant);
 
     /// When `poll` has something to do next.
@@ -12,7 +12,7 @@ pub trait Host {
 }
 
 impl World {
-    /// Lets the kernels and a host live until `is_reached` or the span has passed; says which.
+    /// Runs the kernels and `host` for at most `span`; returns whether `is_reached` became true.
     pub fn run_with<H: Host>(
         &mut self,
         host: &mut H,

@@ -3,7 +3,7 @@
 use crate::programs;
 use rayos_base::prng::Prng;
 
-/// What they are run with.
+/// Container options for these programs.
 pub const OPTIONS: &str = "--memory 1M";
 
 const FRAME: &str = r#"(module
@@ -23,7 +23,7 @@ const ALL: &[(&str, &str, &str)] = &[
     ("overflow", "(call $exit (i32.div_s (i32.const 0x80000000) (i32.const -1)))", "integer overflow"),
     ("convert", "(call $exit (i32.trunc_f64_s (f64.const nan)))", "invalid conversion"),
     ("grow", "(loop (br_if 0 (i32.gt_s (memory.grow (i32.const 1)) (i32.const 0)))) (call $exit (memory.size))", "exit code 16"),
-    // It may get the memory of the one before, and must not get its size.
+    // This program may reuse the previous one's memory, but must not inherit its size.
     ("beyond", "(call $exit (i32.load (i32.const 65533)))", "out of bounds memory"),
     ("far", "(i32.store offset=0xffffffff (i32.const -1) (i32.const 1))", "out of bounds memory"),
     ("fill", "(memory.fill (i32.const 1) (i32.const 1) (i32.const 65536))", "out of bounds memory"),
@@ -43,7 +43,7 @@ const ALL: &[(&str, &str, &str)] = &[
 pub struct Hostile {
     pub name: &'static str,
     pub module: Vec<u8>,
-    /// A part of what the node has to say of its end.
+    /// A substring of the expected exit reason.
     pub reason: &'static str,
 }
 
@@ -60,7 +60,7 @@ pub fn module(body: &str) -> Vec<u8> {
     wat::parse_str(FRAME.replace("BODY", body)).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Damaged programs without end, the same each time.
+/// An endless, deterministic sequence of mutated programs.
 pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
     let usual = ["cgi", "count", "hello", "sleep"]
         .into_iter()

@@ -1,10 +1,10 @@
-//! What a disk holds that loses its power again and again, as it should be.
+//! A model of the expected disk contents across repeated power cuts.
 
 use std::collections::BTreeMap;
 
 use rayos_base::prng::Prng;
 
-/// The volume for objects, which whoever makes the disk makes as well.
+/// The object volume, which the caller must create.
 pub const VOLUME: &str = "things";
 const FILES: u64 = 5;
 const KEYS: u64 = 6;
@@ -52,7 +52,7 @@ impl StorageOperation {
 }
 
 impl State {
-    /// One of the acts that are possible now.
+    /// Picks a random operation that is valid in this state.
     pub fn choose(&self, prng: &mut Prng) -> StorageOperation {
         let file = format!("file-{}.txt", prng.below(FILES));
         let key = format!("key-{}", prng.below(KEYS));
@@ -91,12 +91,12 @@ impl State {
         }
     }
 
-    /// How many acts were applied.
+    /// The number of operations applied.
     pub fn operations(&self) -> u64 {
         self.operations
     }
 
-    /// What is here and was not found, and what was found and is not here.
+    /// A diff between this state and `seen`.
     pub fn difference(&self, seen: &State) -> String {
         let mut text = String::new();
         for (own, seen) in [(&self.files, &seen.files), (&self.objects, &seen.objects)] {
@@ -127,7 +127,7 @@ impl State {
         text
     }
 
-    /// Is that what was found?
+    /// Whether `seen` matches this state.
     pub fn matches(&self, seen: &State) -> bool {
         self.files == seen.files
             && self.objects == seen.objects
@@ -135,7 +135,7 @@ impl State {
     }
 }
 
-/// Letters without blanks, now and then a lot of them.
+/// A random word, occasionally a long one.
 fn noise(prng: &mut Prng) -> String {
     let length = match prng.one_in(4) {
         true => 100 + prng.below(700),

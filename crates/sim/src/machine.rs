@@ -1,4 +1,4 @@
-//! A machine that is only numbers: what a kernel sees on the host.
+//! The simulated machine on which a kernel runs on the host.
 
 use crate::disk::{DiskSettings, SimDisk};
 use crate::hardware::Hardware;
@@ -40,7 +40,7 @@ use rayos_tpm::shut_down;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// What is chosen when a simulated machine is made.
+/// Configuration of a simulated machine.
 #[derive(Clone)]
 pub struct Settings {
     pub seed: u64,
@@ -55,7 +55,7 @@ pub struct Settings {
     pub failpoint: Option<fn(&[u8])>,
     /// Columns of the screen; `None` for a machine without one.
     pub screen_columns: Option<u16>,
-    /// A network port on each.
+    /// The machine gets one network port on each segment.
     pub segments: Vec<Segment>,
     /// A simulated TPM; `None` for a machine without one.
     pub tpm: Option<TpmSettings>,
@@ -85,7 +85,7 @@ pub struct SimMachine {
     /// Changes take effect at the next boot.
     pub settings: Settings,
     now: Instant,
-    /// The same for those on other cores.
+    /// A copy of `now` for jobs on other cores.
     shared_now: Arc<AtomicU64>,
     prng: Prng,
     pub serial: Wire,
@@ -102,7 +102,7 @@ pub struct SimMachine {
     crash_guard: &'static CrashGuard,
     boot: BootView,
     inputs: BootInputs,
-    /// What the kernel did to the machine, in order.
+    /// Actions that the kernel requested, in order.
     pub power_actions: Vec<PowerAction>,
     pub debug_actions: Vec<DebugAction>,
 }
@@ -145,10 +145,10 @@ impl SimMachine {
         }
     }
 
-    /// The machine at its next start: its disks and its cables are those of before.
+    /// The machine after a reboot, with the same disks and network ports.
     pub fn next_boot(&mut self) -> Self {
         let mut settings = self.settings.clone();
-        // What is random differs from boot to boot.
+        // Each boot gets different random numbers.
         settings.seed = self.prng.next_u64();
         let mut next = Self::new(settings);
         next.disks = std::mem::take(&mut self.disks);
@@ -159,7 +159,7 @@ impl SimMachine {
         next
     }
 
-    /// Lets time pass and the devices work.
+    /// Advances the clock and the devices.
     pub fn advance_to(&mut self, now: Instant) {
         self.now = self.now.max(now);
         self.shared_now.store(self.now.as_nanos(), Relaxed);
@@ -175,7 +175,7 @@ impl SimMachine {
         }
     }
 
-    /// When a device wants the kernel's attention.
+    /// The time of the next device event.
     pub fn next_event(&self) -> Option<Instant> {
         let screen = self.screen.as_ref().and_then(Wire::next_event);
         let events = [self.serial.next_event(), screen];
@@ -191,13 +191,13 @@ impl SimMachine {
     }
 }
 
-/// Its random numbers are its own, so that a machine's others are the same without it.
+/// Seeded separately, so that adding a TPM does not change the machine's random numbers.
 fn tpm(settings: &Settings) -> Option<SimTpm> {
     let own = settings.tpm.clone()?;
     Some(SimTpm::new(own, !settings.seed))
 }
 
-/// Their faults are their own, too.
+/// Disk faults are seeded separately too.
 fn disks(settings: &Settings) -> Vec<SimDisk> {
     let disks = settings.disks.iter().enumerate();
     let seed = |index| settings.seed.rotate_left(8) ^ (index as u64 + 1);
@@ -212,7 +212,7 @@ fn ports(settings: &Settings) -> Vec<SegmentPort> {
     pairs.map(|(name, segment)| segment.join(name)).collect()
 }
 
-/// No file was loaded here: texts that say so stand for the kernel's code and data.
+/// No image was loaded, so placeholders stand in for the kernel's code and data.
 fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
     BootInputs {
         code: [b"the read-only data of a simulated kernel", b"its code"],
@@ -324,7 +324,7 @@ impl Machine for SimMachine {
         };
         let _ = view.features.push(feature);
         for index in 0..self.settings.cores {
-            // What does not fit is what `cores_present` says beyond the list.
+            // Cores that do not fit are still counted in `cores_present`.
             let _ = view.cores.push(CoreView {
                 index,
                 apic_id: index as u32,
@@ -425,7 +425,7 @@ impl Machine for SimMachine {
     fn power(&mut self, action: PowerAction) {
         let mut now = self.now();
         if let Some(port) = self.tpm() {
-            // As on metal, time goes on while the TPM is waited for.
+            // As on real hardware, time passes while waiting for the TPM.
             let mut later = || {
                 now = now + Duration::from_micros(100);
                 now

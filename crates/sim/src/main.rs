@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: what is asked of simulated worlds from the command line.
+//! `cargo xtask sim`: the simulator's command line.
 
 use rayos_base::report::Report;
 use rayos_block::schedulers::IoPolicy;
@@ -87,7 +87,7 @@ fn show(report: &Report) -> ExitCode {
     while !rendering.is_done() {
         let filled = rendering.render(report, &mut bytes);
         if io::stdout().write_all(&bytes[..filled]).is_err() {
-            // Whoever read it has gone.
+            // The reader has closed the pipe.
             break;
         }
     }

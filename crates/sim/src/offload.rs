@@ -1,4 +1,4 @@
-//! What a network card does to frames on their way out: checksums, and cutting of segments.
+//! Transmit offloads of a simulated NIC: checksums and TCP segmentation.
 
 use rayos_base::network_port::Offload;
 use rayos_socket::checksum::{InternetChecksum, checksum};
@@ -41,7 +41,7 @@ pub fn perform(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) 
     }
 }
 
-/// Sums from `start` on; the pseudo header's sum stands where the result belongs.
+/// Computes the checksum from `start`; the checksum field holds the pseudo-header sum.
 fn complete(frame: &mut [u8], start: usize, offset: usize) {
     let value = match checksum(&frame[start..]) {
         0 => u16::MAX,

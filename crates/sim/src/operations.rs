@@ -1,4 +1,4 @@
-//! What the kernel's fast paths take on the processor of this host, without an emulator between them.
+//! Times the kernel's fast paths natively on this host.
 
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A scenario's target that is a simulated machine.
+//! Runs scenarios against simulated machines.
 
 pub use rayos_testkit::scenario::*;
 
@@ -17,16 +17,16 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
 pub struct SimTarget {
     world: World,
-    /// Between the nodes of a cluster.
+    /// The cluster network.
     lan: Segment,
-    /// The machine at whose console we are.
+    /// Index of the machine whose console is in use.
     at: usize,
     decoders: Vec<Decoder>,
     unplugged: Vec<SimDisk>,
 }
 
 impl SimTarget {
-    /// Machines as the scenario wants them.
+    /// Creates the machines that the scenario specifies.
     pub fn for_scenario(scenario: &Scenario) -> Self {
         let lan = Segment::new(1);
         let usual = Settings {
@@ -53,7 +53,7 @@ impl SimTarget {
         }
     }
 
-    /// The next event of that kind; an earlier one of another kind is passed over.
+    /// Waits for an event that `wanted` accepts, skipping others.
     fn wait_for<T>(&mut self, mut wanted: impl FnMut(Event) -> Option<T>) -> Option<T> {
         let mut found = None;
         let (at, decoder) = (self.at, &mut self.decoders[self.at]);
@@ -70,7 +70,7 @@ impl SimTarget {
         found
     }
 
-    /// A machine by the number of its node.
+    /// Parses a node number into a machine index.
     fn node(&self, word: &str) -> Result<usize, String> {
         let index = word
             .parse::<usize>()
@@ -107,10 +107,14 @@ impl Target for SimTarget {
         Ok(())
     }
 
-    /// `log LEVEL TEXT` writes a record as a driver would; `disk well|failing|silent`
-    /// says how the disk behaves from now on; `unplug` takes the last disk away, and `plug`
-    /// brings it back; `program NAME` puts one of `programs/` on it. In a cluster, `at 2` goes to the console of node 2, `cut 1 2` cuts a
-    /// link and `cut 1>2` one way of it, `heal` mends all, `crash 2` and `restart 2` are a node's power.
+    /// Performs a scenario action:
+    /// - `log LEVEL TEXT` writes a record as a driver would.
+    /// - `disk well|failing|silent` sets the disk's behaviour.
+    /// - `unplug` removes the last disk, and `plug` restores it.
+    /// - `program NAME` copies one of `programs/` to the disk.
+    /// - `at 2` switches to the console of node 2.
+    /// - `cut 1 2` cuts a link, `cut 1>2` one direction; `heal` restores all.
+    /// - `crash 2` and `restart 2` control a node's power.
     fn act(&mut self, action: &str) -> Result<(), String> {
         let args: Vec<&str> = action.splitn(3, ' ').collect();
         match args[..] {

@@ -1,6 +1,6 @@
-//! A terminal as text: what a person sees of the bytes that it was sent.
+//! A minimal terminal emulator that renders to text.
 //!
-//! It knows the sequences that the shell uses, and shows what it does not know as it is.
+//! It handles the escape sequences that the shell uses, and prints others literally.
 
 use rayos_base::width::char_cells;
 
@@ -48,7 +48,7 @@ impl TextScreen {
         text.join("\n").trim_end_matches('\n').to_string()
     }
 
-    /// The row in which the cursor stands, with the blanks at its end.
+    /// The cursor's row, including trailing blanks.
     pub fn cursor_row(&self) -> String {
         self.rows[self.row].iter().collect()
     }
@@ -114,7 +114,7 @@ impl TextScreen {
                 self.go_to_row(0);
                 self.column = 0;
             }
-            // The question for its size, which this one does not answer, and marks of pastes.
+            // The size query, which is not answered, and bracketed paste mode.
             "7" | "[999;999H" | "[6n" | "8" | "[?2004h" | "[?2004l" => {}
             // Reverse colours, and plain ones.
             "[7m" | "[m" => {}

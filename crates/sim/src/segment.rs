@@ -9,21 +9,21 @@ use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Frames that a port holds for a kernel that does not fetch them, as a device's ring.
+/// Capacity of a port's receive ring.
 const RING_FRAMES: usize = 256;
-/// Frames that a kernel may hold or build in at the same time.
+/// Maximum number of frames that a kernel may hold at once.
 const OUTSTANDING_MAX: usize = 512;
 
-/// What goes wrong on the wire; 0 is never, n once in n frames.
+/// Fault rates: n means once in n frames, and 0 never.
 #[derive(Clone, Copy, Debug)]
 pub struct Faults {
     pub loss_one_in: u64,
     pub duplicate_one_in: u64,
     pub corrupt_one_in: u64,
-    /// A frame that is held up lets later ones pass.
+    /// Frames that are delayed, so that later ones overtake them.
     pub reorder_one_in: u64,
     pub delay: Duration,
-    /// Up to so much more, anew for each frame that is held up.
+    /// Maximum random extra delay of a reordered frame.
     pub reorder_by: Duration,
 }
 
@@ -40,13 +40,13 @@ impl Default for Faults {
     }
 }
 
-/// What the devices on the segment can do.
+/// Capabilities of the devices on a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct NicFeatures {
     pub mtu: usize,
     pub completes_checksums: bool,
     pub segments_bytes_max: usize,
-    /// Does the device look at the checksums of what it receives?
+    /// Whether received frames are marked as having verified checksums.
     pub is_trusted: bool,
 }
 
@@ -61,7 +61,7 @@ impl Default for NicFeatures {
     }
 }
 
-/// What went over the wire.
+/// Frame statistics of a segment.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct SegmentCounters {
     pub frames: u64,
@@ -87,12 +87,12 @@ struct Wire {
     prng: Prng,
     faults: Faults,
     ports: Vec<PortState>,
-    /// From whom to whom nothing passes.
+    /// Blocked (sender, receiver) pairs.
     cuts: BTreeSet<(usize, usize)>,
     counters: SegmentCounters,
 }
 
-/// A handle to a segment; machines and tests hold it together.
+/// A handle to a segment, shared by machines and tests.
 #[derive(Clone)]
 pub struct Segment {
     wire: Arc<Mutex<Wire>>,
@@ -127,19 +127,19 @@ impl Segment {
         self.lock().counters
     }
 
-    /// Cuts or joins the link of a port.
+    /// Sets a port's link up or down.
     pub fn set_link(&self, index: usize, is_up: bool) {
         let mut wire = self.lock();
         wire.ports[index].is_up = is_up;
         wire.ports[index].arrivals.clear();
     }
 
-    /// Nothing passes from one station to another any more; the way back is another cut.
+    /// Blocks traffic from one port to another, in that direction only.
     pub fn cut(&self, from: usize, to: usize) {
         self.lock().cuts.insert((from, to));
     }
 
-    /// Mends all cuts between stations.
+    /// Removes all cuts.
     pub fn heal(&self) {
         self.lock().cuts.clear();
     }
@@ -181,7 +181,7 @@ impl Wire {
         one_in > 0 && self.prng.one_in(one_in)
     }
 
-    /// Carries a frame to every other station, to each with luck of its own.
+    /// Sends a frame to every other port, with independent faults for each.
     fn broadcast(&mut self, from: usize, bytes: &[u8]) {
         self.counters.frames += 1;
         if !self.ports[from].is_up {
@@ -231,7 +231,7 @@ pub struct SegmentPort {
     segment: Segment,
     name: &'static str,
     index: usize,
-    /// Frames in the kernel's hands.
+    /// Number of frames held by the kernel.
     outstanding: usize,
     /// Sent frames of other owners.
     borrowed: Vec<(u8, Frame)>,
@@ -243,7 +243,7 @@ impl SegmentPort {
         self.index
     }
 
-    /// Frames that the kernel has taken or received and not given back.
+    /// Number of frames that the kernel has taken or received and not released.
     pub const fn outstanding(&self) -> usize {
         self.outstanding
     }
@@ -268,7 +268,7 @@ impl SegmentPort {
         [0x52, 0x54, 0x00, 0x77, 0x00, self.index as u8 + 1]
     }
 
-    /// The next frame that has arrived, for hosts that are no kernels.
+    /// The next received frame, for hosts other than kernels.
     pub fn fetch(&mut self) -> Option<Vec<u8>> {
         let frame = self.receive()?;
         let bytes = frame.bytes().to_vec();

@@ -1,4 +1,4 @@
-//! A simulated serial line and whoever is at its other end.
+//! A simulated serial line and its remote end.
 
 use rayos_base::console::{Console, ConsoleView, LOST};
 use rayos_base::limits::SERIAL_TRANSMIT_BYTES;
@@ -6,7 +6,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::collections::VecDeque;
 
-/// Rows of a console that knows its columns, unless a test says otherwise: no answer is longer.
+/// Default height of a console with a known width; enough for any answer.
 const ROWS: u16 = 1000;
 
 /// One console of a machine with both its ends.
@@ -14,9 +14,9 @@ pub struct Wire {
     name: &'static str,
     columns: Option<u16>,
     rows: u16,
-    /// Time that one byte takes to the other end; zero for no time at all.
+    /// Transmission time per byte; may be zero.
     byte_time: Duration,
-    /// One byte in so many is lost on its way to the kernel; 0 for none.
+    /// One in this many bytes to the kernel is lost; 0 for none.
     loss_one_in: u64,
     prng: Prng,
     /// When the byte that is under way arrives.
@@ -49,7 +49,7 @@ impl Wire {
         }
     }
 
-    /// A line that takes so many bytes a second; 0 for as many as come.
+    /// Sets the line speed; 0 for unlimited.
     pub fn set_speed(&mut self, bytes_per_s: u64) {
         self.byte_time = match bytes_per_s {
             0 => Duration::ZERO,
@@ -95,7 +95,7 @@ impl Wire {
         }
     }
 
-    /// When the device has room again.
+    /// When the device next frees buffer space.
     pub fn next_event(&self) -> Option<Instant> {
         (!self.is_stuck && !self.from_kernel.is_empty()).then_some(self.next_out_at)
     }

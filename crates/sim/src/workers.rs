@@ -1,4 +1,4 @@
-//! Cores for jobs: a job's result is there once its cost has passed.
+//! Simulated worker cores: a job completes once its cost has elapsed.
 
 use rayos_base::fixed::Full;
 use rayos_base::job::{FinishedJob, Job, JobQueue};
@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub struct Workers {
     count: usize,
     queue: JobQueue,
-    /// What each busy one runs, and when that is over.
+    /// The job of each busy core, with its completion time.
     busy: Vec<(Instant, Tenant, FinishedJob)>,
 }
 

@@ -8,10 +8,10 @@ use rayos_kernel::kernel::Kernel;
 use rayos_kernel::subsystem::Machine;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// What one tick costs, so that time passes even for a kernel that never sleeps.
+/// Simulated duration of a tick, so that time passes even if a kernel never sleeps.
 const TICK_TIME: Duration = Duration::from_micros(1);
 
-/// What a failpoint unwinds with. The node reboots, whereas any other panic fails the test.
+/// The panic payload of a failpoint. The node reboots, whereas any other panic fails the test.
 pub struct InjectedPanic;
 
 pub struct World {
@@ -21,7 +21,7 @@ pub struct World {
 
 struct Node {
     kernel: Kernel,
-    /// When the kernel wants to run though nothing arrives.
+    /// The kernel's next timer deadline.
     deadline: Option<Instant>,
     is_off: bool,
     paused_until: Instant,
@@ -75,21 +75,19 @@ impl World {
         self.nodes[node].deadline = Some(self.now);
     }
 
-    /// Stops a node's processor from now on, as a host does. Its clock and its devices go on.
+    /// Pauses a node's processor, as a hypervisor might. Its clock and devices keep running.
     pub fn pause(&mut self, node: usize, span: Duration) {
         self.nodes[node].paused_until = self.now + span;
     }
 
-    /// Cuts the power of a node: its memory is gone, and of what its disks had not
-    /// flushed each write may be.
+    /// Cuts a node's power: its memory is lost, and any unflushed write may be.
     pub fn crash(&mut self, node: usize) {
         self.nodes[node].is_off = true;
         let machine = self.machine(node);
         machine.disks.iter_mut().for_each(SimDisk::cut_power);
     }
 
-    /// Starts a node that is off, or one that runs as by its reset button. The clock that
-    /// its kernel sees goes on.
+    /// Powers a node on, or resets it if it is running. Its clock is not reset.
     pub fn restart(&mut self, node: usize) {
         let (now, node) = (self.now, &mut self.nodes[node]);
         let machine: &mut SimMachine = node.kernel.machine_mut();
@@ -119,7 +117,7 @@ impl World {
         self.move_clock(end);
     }
 
-    /// Runs until `is_reached` or the span has passed; says which.
+    /// Runs for at most `span`; returns whether `is_reached` became true.
     pub fn run_until(
         &mut self,
         span: Duration,
@@ -135,7 +133,7 @@ impl World {
         true
     }
 
-    /// Goes to what happens next, if that is before `end`, and lets it happen.
+    /// Advances to the next event before `end` and handles it; false if there is none.
     fn step_until(&mut self, end: Instant) -> bool {
         let next = self.nodes.iter().filter_map(Node::next).min();
         let Some(next) = next.filter(|next| *next < end) else {
@@ -144,7 +142,7 @@ impl World {
         let now = next.max(self.now);
         let mut due = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
-            // Asked before the devices work, for then what they had to say is gone.
+            // Check before advancing the devices, which clears their events.
             if node.next().is_some_and(|at| at <= now) {
                 due.push(index);
             }

@@ -229,7 +229,7 @@ impl Testbed {
         let free = self.heap.free_bytes().unwrap() + self.taken_bytes;
         self.heap.set_free_bytes(free);
         let spare = self.world.kernel(0).cx().spare_bytes();
-        // What the kernel has used of its reserve is not made up for.
+        // Do not refill the part of the reserve that the kernel has used.
         self.taken_bytes = match spare.saturating_sub(self.taken_bytes) {
             0 if bytes == 0 => self.taken_bytes,
             _ => spare.saturating_sub(bytes),

@@ -1,4 +1,4 @@
-//! Several machines in one world, and lines that lose what they carry.
+//! Several machines in one world, and lossy serial lines.
 
 use rayos_base::time::Duration;
 use rayos_sim::{Settings, World};
@@ -12,7 +12,7 @@ fn three_machines() -> World {
     World::new(vec![machine(1), machine(2), machine(4)])
 }
 
-/// Everything that the machines have said to the same questions.
+/// Each machine's output for the same commands.
 fn transcripts() -> Vec<Vec<u8>> {
     let mut world = three_machines();
     for node in 0..3 {

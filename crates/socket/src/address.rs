@@ -1,4 +1,4 @@
-//! Prefixes, groups, and addresses that follow from others.
+//! IP prefixes, multicast groups and derived addresses.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
@@ -6,12 +6,11 @@ use smoltcp::wire::EthernetAddress;
 
 /// All hosts on a link.
 pub const ALL_SYSTEMS: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 1);
-/// Where multicast DNS is spoken.
 pub const MDNS_GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
 
-/// Addresses that begin alike: a network.
+/// An address with a prefix length, as in CIDR notation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Prefix {
     pub address: IpAddr,
@@ -19,7 +18,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// A length that the family does not have is cut to the longest.
+    /// Clamps `length` to the maximum of the address family.
     pub const fn new(address: IpAddr, length: u8) -> Self {
         let longest = match address {
             IpAddr::V4(_) => 32,
@@ -43,7 +42,7 @@ impl Prefix {
         }
     }
 
-    /// The same network, its host bits zero.
+    /// The same prefix with its host bits cleared.
     pub fn network(&self) -> Self {
         let address = match self.address {
             IpAddr::V4(address) => {
@@ -58,7 +57,7 @@ impl Prefix {
         Self { address, ..*self }
     }
 
-    /// The address of all hosts of an IPv4 network that has more than two.
+    /// The directed broadcast address; `None` for IPv6, /31 and /32.
     pub fn broadcast(&self) -> Option<Ipv4Addr> {
         match self.address {
             IpAddr::V4(address) if self.length < 31 => {
@@ -75,7 +74,7 @@ impl core::fmt::Display for Prefix {
     }
 }
 
-/// Can a packet come from there? Not from a group, the unspecified address or the loopback.
+/// Rejects multicast, unspecified, loopback and reserved addresses.
 pub fn is_valid_source(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -108,7 +107,7 @@ pub const fn multicast_mac(group: IpAddr) -> EthernetAddress {
     }
 }
 
-/// An address of the prefix that stays the same for the hardware address (RFC 4291, appendix A).
+/// The modified EUI-64 address within `prefix` (RFC 4291, appendix A).
 pub const fn eui64_address(prefix: Ipv6Addr, mac: EthernetAddress) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.0;
     let identifier = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
@@ -120,13 +119,13 @@ pub const fn is_link_local(address: Ipv6Addr) -> bool {
     address.is_unicast_link_local()
 }
 
-/// Can a host have this address beyond its own link? Not from 0000::/8 (unspecified,
-/// loopback, addresses of IPv4), 0100::/8 (discarded), link-local networks and groups.
+/// Whether the address is usable beyond the link. Excludes 0000::/8 (unspecified, loopback, IPv4-mapped), 0100::/8
+/// (discard), link-local and multicast addresses.
 pub const fn is_routable(address: Ipv6Addr) -> bool {
     address.octets()[0] > 1 && !address.is_multicast() && !is_link_local(address)
 }
 
-/// Could a station have this address, and be asked from another one?
+/// Whether this is a unicast address that other hosts can reach.
 pub const fn is_host_address(address: Ipv4Addr) -> bool {
     let first = address.octets()[0];
     first != 0 && first != 127 && first < 224

@@ -2,10 +2,10 @@
 
 use core::net::IpAddr;
 
-/// A sum that grows piece by piece; pieces may have odd lengths.
+/// An incremental checksum; chunks may have odd lengths.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct InternetChecksum {
-    /// Ones' complement sum in the machine's own byte order.
+    /// Ones' complement sum in native byte order.
     total: u64,
     is_odd: bool,
 }
@@ -18,7 +18,7 @@ impl InternetChecksum {
         }
     }
 
-    /// What TCP, UDP and ICMPv6 sum in front of their header.
+    /// The sum of the pseudo-header of TCP, UDP or ICMPv6.
     pub fn pseudo_header(source: IpAddr, destination: IpAddr, protocol: u8, length: usize) -> Self {
         let mut sum = Self::new();
         for address in [source, destination] {
@@ -35,25 +35,25 @@ impl InternetChecksum {
     pub fn add(&mut self, bytes: &[u8]) {
         let mut sum = sum_of(bytes);
         if self.is_odd {
-            // The piece begins in the middle of a word: its bytes stand the other way round.
+            // The chunk starts at an odd offset, so its sum is byte-swapped.
             sum = u64::from(fold(sum).swap_bytes());
         }
         self.total = add_with_carry(self.total, sum);
         self.is_odd ^= !bytes.len().is_multiple_of(2);
     }
 
-    /// The sum itself, as it stands in front of a device that completes checksums.
+    /// The uncomplemented sum, as checksum offload expects it.
     pub const fn partial(self) -> u16 {
         u16::from_be(fold(self.total))
     }
 
-    /// The number that is stored in a header; zero for data that holds a right checksum.
+    /// The value for the header field; zero if the data includes a valid checksum.
     pub const fn checksum(self) -> u16 {
         !self.partial()
     }
 }
 
-/// The checksum of bytes that lie together.
+/// The checksum of a contiguous buffer.
 pub fn checksum(bytes: &[u8]) -> u16 {
     let mut sum = InternetChecksum::new();
     sum.add(bytes);
@@ -87,7 +87,7 @@ fn sum_of(bytes: &[u8]) -> u64 {
     add_with_carry(first, second)
 }
 
-/// Up to eight bytes, missing ones as zero.
+/// Reads up to eight bytes, padded with zeros.
 fn word(bytes: &[u8]) -> u64 {
     match bytes.try_into() {
         Ok(whole) => u64::from_ne_bytes(whole),

@@ -1,4 +1,4 @@
-//! How much may be on its way at once: CUBIC (RFC 9438), in whole numbers.
+//! CUBIC congestion control (RFC 9438) in integer arithmetic.
 //!
 //! Times are milliseconds, windows bytes. With C = 0.4 segments / s^3 and beta = 0.7:
 //! W(t) = C * (t - K)^3 + W_max, where W_max is the window at the last loss.
@@ -6,18 +6,18 @@
 use crate::slow_start::SlowStart;
 use rayos_base::time::{Duration, Instant};
 
-/// Ten segments may be sent at the start (RFC 6928).
+/// Initial window in segments (RFC 6928).
 const INITIAL_SEGMENTS: usize = 10;
-/// Longer than any epoch that ends by a loss; keeps the cube within 128 bits and sense.
+/// Longer than any epoch that ends in a loss; keeps the cube well within 128 bits.
 const EPOCH_MS_MAX: u64 = 1 << 22;
 
-/// The window grows since `start` along one curve.
+/// A period of growth along one cubic curve.
 #[derive(Clone, Copy, Debug)]
 struct Epoch {
     start: Instant,
     /// When the curve reaches `window_max`.
     k_ms: u64,
-    /// What Reno would have (section 4.3), in bytes and 1/1000 of a byte.
+    /// The Reno-friendly window estimate (section 4.3), in thousandths of a byte.
     reno_millibytes: u64,
 }
 
@@ -26,10 +26,10 @@ pub struct Cubic {
     window: usize,
     threshold: Option<usize>,
     window_max: usize,
-    /// The window when the epoch's loss was found; from there on Reno grows faster.
+    /// The window at the last loss; above it the Reno estimate grows faster.
     window_prior: usize,
     epoch: Option<Epoch>,
-    /// What did not make a whole byte yet, times the window.
+    /// Growth of less than a byte that is carried over, multiplied by the window.
     remainder: u64,
     slow_start: SlowStart,
 }
@@ -51,7 +51,7 @@ impl Cubic {
         self.window
     }
 
-    /// Below it the window doubles with each round trip; `None` until something was lost.
+    /// The slow start threshold; `None` during the initial slow start.
     pub const fn threshold(&self) -> Option<usize> {
         self.threshold
     }
@@ -61,12 +61,12 @@ impl Cubic {
             .is_none_or(|threshold| self.window < threshold)
     }
 
-    /// Recovery steers the window itself (RFC 6937).
+    /// Lets loss recovery set the window directly (RFC 6937).
     pub const fn set_window(&mut self, bytes: usize) {
         self.window = bytes;
     }
 
-    /// The loss was none.
+    /// Undoes the reduction after a spurious loss.
     pub const fn restore(&mut self, window: usize, threshold: Option<usize>) {
         self.window = window;
         self.threshold = threshold;
@@ -76,14 +76,14 @@ impl Cubic {
         }
     }
 
-    /// A round trip begins.
+    /// Called at the start of each round trip.
     pub fn on_round(&mut self) {
         if self.is_in_slow_start() {
             self.slow_start.begin_round();
         }
     }
 
-    /// So many bytes have arrived while the window was in use.
+    /// Grows the window for `bytes` acknowledged while the sender was limited by it.
     pub fn on_acknowledged(
         &mut self,
         now: Instant,
@@ -110,10 +110,10 @@ impl Cubic {
         }
     }
 
-    /// Something was lost: the window is to become the new threshold.
+    /// Lowers the threshold after a loss; the caller reduces the window.
     pub fn on_loss(&mut self, mss: usize) {
         self.window_prior = self.window;
-        // Fast convergence (section 4.7): leave room for who came later.
+        // Fast convergence (section 4.7): release bandwidth for newer flows.
         self.window_max = if self.window < self.window_max {
             self.window * 17 / 20
         } else {
@@ -124,7 +124,7 @@ impl Cubic {
         self.remainder = 0;
     }
 
-    /// Nothing was sent for so long; the curve is not to run on meanwhile (section 5.8).
+    /// Excludes idle time from the curve (section 5.8).
     pub fn on_idle(&mut self, idle: Duration, rto: Duration, mss: usize) {
         if let Some(epoch) = &mut self.epoch {
             epoch.start = epoch.start + idle;
@@ -134,7 +134,7 @@ impl Cubic {
         }
     }
 
-    /// The path takes only smaller segments; the count of them stays.
+    /// Rescales the window to a new MSS, keeping the number of segments.
     pub const fn on_mss_change(&mut self, before: usize, after: usize) {
         if let Some(segments) = self.window.checked_div(before) {
             self.window = segments * after;
@@ -144,7 +144,7 @@ impl Cubic {
     fn avoid_congestion(&mut self, now: Instant, bytes: usize, mss: usize, round_trip: Duration) {
         let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, mss));
         let (window, bytes_wide) = (self.window as u64, bytes as u64);
-        // 3 * (1 - beta) / (1 + beta) = 0.529 of a segment a round trip, then a whole one.
+        // 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip; 1 from `window_prior` on.
         let alpha = match epoch.reno_millibytes / 1000 < self.window_prior as u64 {
             true => 529,
             false => 1000,
@@ -169,7 +169,7 @@ impl Cubic {
     fn begin_epoch(&mut self, now: Instant, mss: usize) -> Epoch {
         self.window_max = self.window_max.max(self.window);
         let deficit = (self.window_max - self.window) as u128;
-        // K^3 = short / C, in seconds and segments; 2.5e9 = 1000^3 / 0.4.
+        // K^3 = deficit / C, in seconds and segments; 2.5e9 = 1000^3 / 0.4.
         let k_ms = cube_root(deficit * 2_500_000_000 / mss.max(1) as u128);
         Epoch {
             start: now,
@@ -178,7 +178,7 @@ impl Cubic {
         }
     }
 
-    /// The window of the curve at a time after the epoch's start.
+    /// W(t), where t is `elapsed` since the start of the epoch.
     fn curve(&self, epoch: &Epoch, elapsed: Duration, mss: usize) -> usize {
         let t = elapsed.as_millis().min(EPOCH_MS_MAX);
         let distance = u128::from(t.abs_diff(epoch.k_ms));
@@ -192,7 +192,7 @@ impl Cubic {
     }
 }
 
-/// The largest number whose cube is not more.
+/// The cube root, rounded down.
 fn cube_root(number: u128) -> u64 {
     let mut root: u64 = 0;
     for bit in (0..32).rev() {
@@ -222,7 +222,7 @@ mod tests {
         Instant::ZERO + Duration::from_millis(millis)
     }
 
-    /// Confirms one whole window a round trip, segment by segment.
+    /// Acknowledges one full window, segment by segment.
     fn run_round(cubic: &mut Cubic, now: Instant, round_trip: Duration) -> usize {
         let segments = cubic.window() / SEGMENT;
         for _ in 0..segments {

@@ -1,16 +1,16 @@
-//! Datagrams by the ids of their sockets: UDP, or memory in a test.
+//! The datagram socket interface: UDP, or in-memory for tests.
 
 use crate::packet::Endpoint;
 use rayos_base::fixed::Handle;
 
-/// Names one life of one socket.
+/// A generation-checked socket handle.
 pub type SocketId = Handle;
 
 pub trait DatagramSockets {
-    /// A socket with a port that is hard to guess; `None` when all are in use.
+    /// Opens a socket on a random port; `None` if all sockets are in use.
     fn open(&mut self) -> Option<SocketId>;
 
-    /// Says whether the datagram is on its way; if not, another one may be later.
+    /// Returns whether the datagram was accepted; a later attempt may succeed.
     fn send(&mut self, socket: SocketId, to: Endpoint, payload: &[u8]) -> bool;
 
     /// Whether address resolution for the next hop is under way. Only the latest datagram is queued
@@ -19,7 +19,7 @@ pub trait DatagramSockets {
         false
     }
 
-    /// Shows the oldest datagram that has arrived and forgets it; says whether there was one.
+    /// Dequeues the oldest datagram and passes it to `take`; returns whether there was one.
     fn receive(&mut self, socket: SocketId, take: &mut dyn FnMut(Endpoint, &[u8])) -> bool;
 
     fn close(&mut self, socket: SocketId);

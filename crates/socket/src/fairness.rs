@@ -1,4 +1,4 @@
-//! Who counts as one client, and who gives way where places are few.
+//! Per-client fairness: whom to evict when a table is full.
 
 use core::net::IpAddr;
 
@@ -9,7 +9,7 @@ pub struct ClientKey(u64);
 impl ClientKey {
     pub fn of(address: IpAddr) -> Self {
         match address.to_canonical() {
-            // No IPv6 host has such a prefix: it is that of groups.
+            // A multicast prefix, so it cannot collide with an IPv6 host.
             IpAddr::V4(address) => Self(0xffff_ffff << 32 | u64::from(address.to_bits())),
             IpAddr::V6(address) => Self((address.to_bits() >> 64) as u64),
         }
@@ -20,12 +20,12 @@ impl ClientKey {
     }
 }
 
-/// Would whoever holds so many places still hold more than the newcomer after giving one up?
+/// Whether a client with `held` slots would still have more than the requester after losing one.
 pub const fn is_greedy(held: usize, requester_holds: usize) -> bool {
     held > requester_holds + 1
 }
 
-/// The holder of most places, if that client is greedy beside the newcomer.
+/// The client with the most slots, if `is_greedy` holds for it against the requester.
 pub fn greediest<I: Iterator<Item = ClientKey> + Clone>(
     holders: I,
     requester: ClientKey,

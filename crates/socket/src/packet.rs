@@ -1,10 +1,10 @@
-//! What firewall and counters know of a packet: its headers, read once.
+//! Parsed packet metadata for the firewall and the counters.
 
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
-/// Seen from this machine.
+/// A packet's direction, relative to this machine.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Direction {
     In,
@@ -36,31 +36,31 @@ impl core::fmt::Display for Endpoint {
     }
 }
 
-/// An IP packet's facts, whole and checked.
+/// The header fields of a complete, validated IP packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PacketFacts {
     pub direction: Direction,
-    /// The interface's place in the table of interfaces.
+    /// The interface index.
     pub interface: usize,
     pub tenant: Tenant,
     pub source: IpAddr,
     pub destination: IpAddr,
-    /// The number of the protocol in the IP header: 6 is TCP, 17 UDP, 1 and 58 are ICMP.
+    /// The IP protocol number: 6 is TCP, 17 UDP, 1 and 58 are ICMP.
     pub protocol: u8,
-    /// Ports of TCP and UDP; in both the identifier of an ICMP echo; 0 for others.
+    /// TCP or UDP ports. For ICMP echo, both hold the identifier; otherwise 0.
     pub source_port: u16,
     pub destination_port: u16,
     /// The flags of a TCP segment as in its header; 0 for others.
     pub tcp_flags: u8,
     /// The type of an ICMP message; 0 for others.
     pub icmp_type: u8,
-    /// The packet that an ICMP error is about, as far as the error repeats it.
+    /// The packet quoted in an ICMP error.
     pub quoted: Option<QuotedPacket>,
     /// Bytes of the packet, IP header included.
     pub bytes: usize,
 }
 
-/// Whose packet could not go on, as an ICMP error says.
+/// The original packet, as quoted in an ICMP error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuotedPacket {
     pub source: IpAddr,
@@ -71,11 +71,11 @@ pub struct QuotedPacket {
     pub destination_port: u16,
 }
 
-/// The first port that our own TCP connections to elsewhere get (RFC 6056 allows it, and
-/// Linux does the same). Services listen on lower ones.
+/// The first ephemeral port for outgoing TCP connections (allowed by RFC 6056; as in Linux). Services listen on lower
+/// ports.
 pub const EPHEMERAL_PORT_FIRST: u16 = 32_768;
 
-/// Numbers of protocols in an IP header.
+/// IP protocol numbers.
 pub mod protocol {
     pub const ICMP: u8 = 1;
     pub const TCP: u8 = 6;

@@ -1,7 +1,6 @@
-//! Memory that carries one frame: a port's, or the stack's own.
+//! Packet buffers, backed by a NIC's frame or by the stack's own memory.
 //!
-//! A frame of a port goes back to that port; own memory goes back to the pool
-//! that it was taken from. Nothing is copied when a carrier is handed on.
+//! A buffer returns to the NIC or pool that it came from. Passing it on copies nothing.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -9,7 +8,7 @@ use core::ops::Range;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame};
 
-/// Where a carrier's memory belongs.
+/// The owner of a buffer's memory.
 #[derive(Debug)]
 enum Memory {
     Nic {
@@ -22,7 +21,7 @@ enum Memory {
     },
 }
 
-/// One frame and whose memory it lies in.
+/// One frame, tagged with the owner of its memory.
 #[derive(Debug)]
 pub struct PacketBuffer(Memory);
 
@@ -45,7 +44,7 @@ impl PacketBuffer {
         }
     }
 
-    /// Makes the frame shorter; longer lengths change nothing.
+    /// Shortens the frame to at most `length` bytes.
     pub fn truncate(&mut self, length: usize) {
         match &mut self.0 {
             Memory::Nic { frame, .. } => frame.truncate(length),
@@ -53,7 +52,7 @@ impl PacketBuffer {
         }
     }
 
-    /// Own memory never left the machine.
+    /// Heap buffers never left the machine, so their checksums are trusted.
     pub const fn checksums(&self) -> ChecksumStatus {
         match &self.0 {
             Memory::Nic { frame, .. } => frame.checksums,
@@ -61,7 +60,7 @@ impl PacketBuffer {
         }
     }
 
-    /// The port's frame, or the carrier as it was.
+    /// Returns the NIC's index and frame, or `Err(self)` for a heap buffer.
     pub fn into_frame(self) -> Result<(usize, Frame), Self> {
         match self.0 {
             Memory::Nic { index, frame } => Ok((index, frame)),
@@ -70,7 +69,7 @@ impl PacketBuffer {
     }
 }
 
-/// Own frames of one size; as many as were made at the start.
+/// A fixed number of preallocated buffers of one size.
 #[derive(Debug)]
 pub struct PacketPool {
     free: Vec<Box<[u8]>>,
@@ -135,7 +134,7 @@ fn zeroed(bytes: usize) -> Box<[u8]> {
     alloc::vec![0; bytes].into_boxed_slice()
 }
 
-/// The stack's own frames: short ones for the loopback, long ones for datagrams in fragments.
+/// The stack's own buffers: short ones for loopback, long ones for fragmented datagrams.
 #[derive(Debug)]
 pub struct PacketPools {
     pub short: PacketPool,
@@ -151,7 +150,7 @@ impl PacketPools {
         }
     }
 
-    /// Gives own memory back; the frame of a port is the caller's to give back.
+    /// Returns a heap buffer to its pool. A NIC's frame is left to the caller to recycle.
     pub fn release(&mut self, buffer: PacketBuffer) -> Option<(usize, Frame)> {
         match buffer.0 {
             Memory::Nic { index, frame } => return Some((index, frame)),

@@ -1,13 +1,13 @@
-//! How long an answer takes, and how long to wait for one (RFC 6298).
+//! RTT estimation and the retransmission timeout (RFC 6298).
 
 use rayos_base::time::{Duration, Instant};
 
-/// Before anything was measured (section 2.1).
+/// The RTO before the first sample (section 2.1).
 const INITIAL_RTO: Duration = Duration::from_secs(1);
-/// Shorter waits would take the other side's delayed acknowledgements for losses.
+/// A shorter RTO would mistake delayed ACKs for losses.
 const RTO_MIN: Duration = Duration::from_millis(200);
 pub const RTO_MAX: Duration = Duration::from_secs(120);
-/// The shortest round trip is that of the last two spans of this length.
+/// The minimum RTT is taken over the last two windows of this length.
 const MIN_RTT_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct RttEstimator {
     minimum: Duration,
     previous_minimum: Duration,
     minimum_since: Instant,
-    /// How often the wait was doubled since anything was heard.
+    /// Number of times the RTO was doubled since the last progress.
     backoffs: u32,
 }
 
@@ -36,7 +36,7 @@ impl Default for RttEstimator {
 }
 
 impl RttEstimator {
-    /// A measurement of bytes that were sent only once, or that named their sending.
+    /// Adds a sample, from data that was sent only once or identified by a timestamp.
     pub fn add_sample(&mut self, now: Instant, rtt: Duration) {
         let sample = rtt.as_nanos().max(1);
         self.smoothed = Some(match self.smoothed {
@@ -64,13 +64,13 @@ impl RttEstimator {
         self.smoothed
     }
 
-    /// The shortest of the last minutes; `None` until measured.
+    /// The minimum RTT of the last minutes; `None` until measured.
     pub fn minimum(&self) -> Option<Duration> {
         self.smoothed?;
         Some(self.minimum.min(self.previous_minimum))
     }
 
-    /// How long to wait before what was not confirmed is sent again.
+    /// The retransmission timeout, including backoff.
     pub fn rto(&self) -> Duration {
         let base = self.smoothed.map_or(INITIAL_RTO, |smoothed| {
             let spread = (4 * self.variation.as_nanos()).max(RTO_MIN.as_nanos());
@@ -102,7 +102,7 @@ mod tests {
         let mut round_trip = RttEstimator::default();
         assert_eq!(round_trip.rto(), Duration::from_secs(1));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(800));
-        // 800 + 4 * 400, then 3/4 of the variation and an eighth of the way.
+        // 800 + 4 * 400. Later samples weigh 1/4 in the variation and 1/8 in the mean.
         assert_eq!(round_trip.rto(), Duration::from_millis(2_400));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(400));
         assert_eq!(round_trip.smoothed(), Some(Duration::from_millis(750)));

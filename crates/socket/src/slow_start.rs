@@ -1,23 +1,22 @@
-//! When to stop doubling: HyStart++ (RFC 9406), before queues overflow.
+//! HyStart++ (RFC 9406): leaves slow start before queues overflow.
 //!
-//! A round whose shortest trip is clearly longer than that of the round before fills a
-//! queue somewhere: the window grows slowly for some rounds, and goes back to doubling
-//! only if the trips get short again.
+//! A clear rise in the minimum RTT from one round to the next means that a queue is building. The window then grows
+//! slowly for a few rounds, and resumes doubling only if the RTT falls again.
 
 use rayos_base::time::Duration;
 
 const RISE_MIN: u64 = 4_000_000;
 const RISE_MAX: u64 = 16_000_000;
-/// Samples of a round before it is judged.
+/// Samples needed before a round is evaluated.
 const SAMPLES: u32 = 8;
-/// A slow round adds this part of what a fast one would.
+/// Growth divisor in conservative slow start.
 const SLOW_DIVISOR: usize = 4;
 const SLOW_ROUNDS: u32 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Doubling,
-    /// `baseline` is the shortest trip when it began.
+    /// `baseline` is the minimum RTT on entering this phase.
     Conservative {
         baseline: u64,
         rounds: u32,
@@ -64,7 +63,7 @@ impl SlowStart {
         self.phase == Phase::Done
     }
 
-    /// What confirmed bytes add to the window.
+    /// Window growth for `bytes` acknowledged.
     pub fn growth(&mut self, bytes: usize, sample: Option<Duration>) -> usize {
         if let Some(sample) = sample {
             self.samples += 1;

@@ -1,6 +1,8 @@
-//! Packets (RFC 4253, section 6), protected as `chacha20-poly1305@openssh.com` or `aes256-gcm@openssh.com` say.
+//! The binary packet protocol (RFC 4253, section 6).
 //!
-//! Invariant: nothing of a packet but its length is used before its tag was checked.
+//! Packets are protected with `chacha20-poly1305@openssh.com` or `aes256-gcm@openssh.com`.
+//!
+//! Invariant: only a packet's length is used before its tag is verified.
 
 use crate::SshError;
 use aes_gcm::Aes256Gcm;
@@ -28,7 +30,7 @@ pub enum Cipher {
     None,
     /// The keys for the payload and for the length.
     ChaCha([[u8; 32]; 2]),
-    /// With the nonce, whose last eight bytes count packets (RFC 5647, section 7.1).
+    /// The cipher and its nonce, whose last eight bytes count packets (RFC 5647, section 7.1).
     Aes(Box<Aes256Gcm>, [u8; 4], u64),
 }
 
@@ -44,7 +46,7 @@ impl Cipher {
         }
     }
 
-    /// Bytes of a block, bytes of the length that count towards blocks, and bytes of the tag.
+    /// The block size, the bytes of the length field that count towards alignment, and the tag size.
     const fn sizes(&self) -> (usize, usize, usize) {
         match self {
             Self::None => (8, LENGTH_BYTES, 0),
@@ -54,18 +56,18 @@ impl Cipher {
     }
 }
 
-/// The packets that go one way.
+/// Cipher state for one direction.
 #[derive(Default)]
 pub struct Direction {
     cipher: Cipher,
     pub sequence: u32,
-    /// Bytes that the present keys have protected.
+    /// Bytes processed with the current keys.
     pub used_bytes: u64,
 }
 
 impl Direction {
-    /// A strict key exchange counts anew, so that no packet can be slipped in before it to make up for one that is
-    /// dropped behind it (CVE-2023-48795).
+    /// Installs new keys. Strict key exchange resets the sequence number, so that a packet injected before the switch
+    /// cannot hide one dropped after it (CVE-2023-48795).
     pub fn switch(&mut self, cipher: Cipher, is_strict: bool) {
         (self.cipher, self.used_bytes) = (cipher, 0);
         if is_strict {
@@ -98,14 +100,14 @@ impl Direction {
                 let (head, body) = packet.split_at_mut(LENGTH_BYTES);
                 let tag =
                     aes.encrypt_inout_detached(&nonce(*fixed, *count).into(), head, body.into());
-                // Only gigabytes are refused.
+                // Encryption fails only for gigabytes of input.
                 out.extend_from_slice(&tag.unwrap_or_default());
             }
         }
         self.advance(length);
     }
 
-    /// Bytes on the wire of the packet that begins so.
+    /// The wire size of the packet that starts with `head`.
     pub fn packet_bytes(
         &self,
         mut head: [u8; LENGTH_BYTES],
@@ -125,7 +127,7 @@ impl Direction {
         }
     }
 
-    /// The payload of a packet that is as long as `packet_bytes` said.
+    /// Verifies and decrypts a packet of the size given by `packet_bytes`; returns its payload.
     pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<&'a [u8], SshError> {
         let (packet, tag) = packet.split_at_mut(packet.len() - self.cipher.sizes().2);
         match &self.cipher {
@@ -163,12 +165,13 @@ impl Direction {
         }
     }
 
-    /// OpenSSH has the original nonce of eight bytes; for short packets, that is the IETF's with four zeroes before it.
+    /// OpenSSH uses the original 8-byte nonce; for short packets this equals the IETF nonce with four leading zero
+    /// bytes.
     fn stream(&self, key: &[u8; 32]) -> ChaCha20 {
         ChaCha20::new(key.into(), &nonce([0; 4], self.sequence.into()).into())
     }
 
-    /// The first block of the stream is the key of the tag.
+    /// The first keystream block supplies the Poly1305 key.
     fn begin_payload(&self, key: &[u8; 32]) -> (ChaCha20, Poly1305) {
         let (mut stream, mut block) = (self.stream(key), [[0; 32]; 2]);
         stream.apply_keystream(block.as_flattened_mut());
@@ -183,7 +186,6 @@ fn nonce(fixed: [u8; 4], count: u64) -> [u8; 12] {
     nonce
 }
 
-/// Takes the same time wherever they differ.
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let pairs = one.iter().zip(other);
     pairs.fold(0, |all, (one, other)| {

@@ -7,18 +7,18 @@ pub enum SshError {
     NotSsh,
     Malformed,
     TooLong,
-    /// A packet is not the one that the client sent.
+    /// A packet failed its integrity check.
     Forged,
     /// A message that the protocol does not allow now.
     Unexpected,
-    /// No algorithm of this kind is known to both.
+    /// No common algorithm of this kind.
     NoAlgorithm(&'static str),
     BadShare,
     TooManyAttempts,
     WindowExceeded,
-    /// The client goes on without the new keys that it was asked for.
+    /// The client keeps sending without completing the requested rekey.
     StaleKeys,
-    /// The client said goodbye.
+    /// The client sent a disconnect message.
     Disconnected,
 }
 

@@ -1,4 +1,4 @@
-//! Key exchange: the algorithms that both sides know, and the keys that follow (RFC 4253, sections 7 and 8).
+//! Algorithm negotiation and key exchange (RFC 4253, sections 7 and 8).
 
 use crate::SshError;
 use crate::cipher::{Algorithm, Cipher};
@@ -28,7 +28,7 @@ pub const CIPHERS: [(&str, Algorithm); 2] = [
     ("chacha20-poly1305@openssh.com", Algorithm::ChaCha),
     ("aes256-gcm@openssh.com", Algorithm::Aes),
 ];
-/// Both ciphers have tags of their own, so it is never used; but some clients want a common one.
+/// Never used, as both ciphers are AEADs, but some clients require a common MAC.
 const MAC: &str = "hmac-sha2-256-etm@openssh.com";
 
 /// The server's KEXINIT.
@@ -46,11 +46,11 @@ pub fn kexinit(cookie: &[u8]) -> Writer {
         .u32(0)
 }
 
-/// What follows from the client's KEXINIT.
+/// The algorithms and options negotiated from the client's KEXINIT.
 #[derive(Clone, Copy)]
 pub struct Negotiated {
     method: Method,
-    /// From the client, and to it.
+    /// Client to server, then server to client.
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
     pub supports_ext_info: bool,
@@ -87,7 +87,7 @@ impl Negotiated {
     }
 }
 
-/// The first of the client's list that is known here.
+/// The first supported algorithm in the client's list.
 fn choose<T: Copy>(list: &str, known: &[(&str, T)], kind: &'static str) -> Result<T, SshError> {
     let found = list
         .split(',')
@@ -95,10 +95,10 @@ fn choose<T: Copy>(list: &str, known: &[(&str, T)], kind: &'static str) -> Resul
     found.map(|it| it.1).ok_or(SshError::NoAlgorithm(kind))
 }
 
-/// Everything that the answer to a client's share depends on.
+/// The inputs for replying to a client's key share.
 pub struct KexInput {
     pub negotiated: Negotiated,
-    /// Has both versions and both KEXINITs.
+    /// Hash state covering both version strings and both KEXINITs.
     pub transcript: Sha256,
     pub share: Vec<u8>,
     pub session_id: Option<Hash>,
@@ -109,7 +109,7 @@ pub struct KexInput {
 pub struct KexOutput {
     pub reply: Writer,
     pub session_id: Hash,
-    /// From the client, and to it.
+    /// Client to server, then server to client.
     pub ciphers: [Cipher; 2],
 }
 
@@ -117,7 +117,7 @@ impl KexInput {
     pub fn compute(self, host: &HostKey) -> Option<KexOutput> {
         let (lattice_key, point) = self.share.split_last_chunk()?;
         let curve_secret = x25519(self.random[0], *point);
-        // A point of low order leaves nothing of our secret.
+        // A low-order point yields zero, whatever our secret.
         if curve_secret == [0; 32] {
             return None;
         }
@@ -159,7 +159,7 @@ impl KexInput {
     }
 }
 
-/// The ciphers from the client and to it (RFC 4253, section 7.2).
+/// Derives the client-to-server and server-to-client ciphers (RFC 4253, section 7.2).
 pub fn derive(
     algorithms: [Algorithm; 2],
     secret: &[u8],

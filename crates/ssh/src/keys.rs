@@ -16,11 +16,11 @@ use sha2::{Digest, Sha256, Sha512};
 pub const ED25519: &str = "ssh-ed25519";
 const ECDSA: &str = "ecdsa-sha2-nistp256";
 const RSA: &str = "ssh-rsa";
-/// What users may sign with. `ssh-rsa` signatures are not among them: they use SHA-1.
+/// Accepted signature algorithms. `ssh-rsa` is excluded because it uses SHA-1.
 pub const SIGNATURES: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
 /// Shorter keys are weak, and longer ones would keep a core busy.
 const RSA_BITS: RangeInclusive<usize> = 2048..=4096;
-/// More than an RSA key of 8192 bits has, so that such a key is refused for the right reason.
+/// Large enough for an 8192-bit RSA key, so that such a key is rejected for the right reason.
 const KEY_BYTES_MAX: usize = 1100;
 const NOT_A_KEY: &str = "not a public key or a SHA256: fingerprint";
 
@@ -72,7 +72,7 @@ impl HostKey {
         Fingerprint::of(&self.blob())
     }
 
-    /// As `known_hosts` has it behind the host's name.
+    /// The key as it appears after the host name in `known_hosts`.
     pub fn public_line(&self) -> String {
         format!("{ED25519} {}", Base64::encode_string(&self.blob()))
     }
@@ -134,7 +134,7 @@ impl<'a> UserKey<'a> {
         }
     }
 
-    /// `signature` is without the name of its algorithm.
+    /// `signature` excludes the algorithm name.
     pub fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<()> {
         match *self {
             Self::Ed25519(key) => {
@@ -164,7 +164,7 @@ impl<'a> UserKey<'a> {
     }
 }
 
-/// The same number in so many bytes.
+/// Pads a big-endian number with zeroes to `bytes` bytes.
 fn left_pad(number: &[u8], bytes: usize) -> Option<Vec<u8>> {
     let mut wide = alloc::vec![0; bytes.checked_sub(number.len())?];
     wide.extend_from_slice(number);

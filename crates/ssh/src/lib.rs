@@ -1,7 +1,7 @@
 //! The server's side of SSH (RFC 4251 to 4254) and of SFTP, without I/O.
 //!
-//! It is a crate because the cryptography is generic code, which would otherwise be compiled again with every change
-//! to the kernel. A `Connection` does no public-key arithmetic: it hands out `Work`, which another core can do.
+//! This is a separate crate so that the generic cryptography is not recompiled with every kernel change. A `Connection`
+//! does no public-key operations itself: it hands out `Work`, which another core can run.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Of a request, without the four bytes of its length; clients write 32 KiB at a time.
+/// Excludes the four-byte length; clients write 32 KiB at a time.
 pub const REQUEST_BYTES_MAX: usize = 65 * 1024;
 
 const HAS_SIZE: u32 = 1;
@@ -30,12 +30,11 @@ pub enum Request<'a> {
     },
     Stat(&'a str),
     StatOpen(u32),
-    /// With the size that the file is to have; other attributes are dropped.
+    /// Holds the requested size; other attributes are ignored.
     SetStat(&'a str, Option<u64>),
     SetStatOpen(u32, Option<u64>),
     OpenDirectory(&'a str),
     ReadDirectory(u32),
-    /// A file or a directory.
     Remove(&'a str),
     RemoveDirectory(&'a str),
     MakeDirectory(&'a str),
@@ -55,7 +54,7 @@ pub struct Mode {
 }
 
 impl<'a> Request<'a> {
-    /// The request's number, and the request; `None` if there is not even a number.
+    /// Returns the request id and the request; `None` if the id is missing.
     pub fn parse(packet: &'a [u8]) -> Option<(u32, Result<Self, SshError>)> {
         let mut reader = Reader(packet);
         let (kind, id) = (reader.byte().ok()?, reader.u32().ok()?);
@@ -159,13 +158,13 @@ pub enum Response {
     Status(Status, String),
     Handle(u32),
     Data(Vec<u8>),
-    /// Each with its time as people read it.
+    /// Each entry with its human-readable timestamp.
     Names(Vec<(Name, String)>),
     Attributes(Attributes),
 }
 
 impl Response {
-    /// With its length in front.
+    /// Encodes the response, including its length prefix.
     pub fn emit(self, id: u32) -> Vec<u8> {
         let head = |kind| Writer::new(kind).u32(id);
         let body = match self {

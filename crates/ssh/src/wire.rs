@@ -35,7 +35,7 @@ pub mod number {
     pub const CHANNEL_FAILURE: u8 = 100;
 }
 
-/// The part of a message that was not read yet.
+/// The unread part of a message.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -108,7 +108,7 @@ impl Writer {
         self.u32(bytes.len() as u32).raw(bytes)
     }
 
-    /// An `mpint` that is not negative.
+    /// Writes a non-negative `mpint`.
     pub fn mpint(self, bytes: &[u8]) -> Self {
         let bytes = significant(bytes);
         let sign = &[0][..usize::from(bytes.first().is_some_and(|first| *first >= 0x80))];

@@ -1,4 +1,4 @@
-//! The public-key arithmetic of a connection, as a value that another core can compute.
+//! Public-key operations, packaged to run on another core.
 
 use crate::exchange::{KexInput, KexOutput};
 use crate::keys::{Fingerprint, HostKey, UserKey};
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 pub struct Work(pub(crate) Box<Operation>);
 
-/// For `Connection::on_outcome`.
+/// The result of `Work`, to pass to `Connection::on_outcome`.
 pub struct Outcome(pub(crate) OperationResult);
 
 pub(crate) enum Operation {
@@ -24,7 +24,7 @@ pub(crate) enum Operation {
 
 pub(crate) enum OperationResult {
     Exchanged(Option<Box<KexOutput>>),
-    /// The key, and whether the signature is its.
+    /// The key, and whether the signature is valid.
     Verified(Fingerprint, bool),
 }
 

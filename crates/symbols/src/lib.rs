@@ -1,4 +1,4 @@
-//! Symbols: names the function, file and line behind a code address.
+//! Maps a code address to its function, file and line.
 //!
 //! xtask reads the debug information of the linked kernel, packs it as below and writes it into the section
 //! `.rayos_symbols` of the same file, so that a panic can print a backtrace that a person can read. The reader takes any
@@ -28,14 +28,14 @@
 //!              3  no source; files and lines stay for the rows that follow
 //! ```
 //!
-//! The rows of a function start at its first byte. A row stands only where the file or the line changes. Where functions
-//! were inlined, the row names the innermost line of the kernel's own source.
+//! The rows of a function start at its first byte. There is a row only where the file or line changes. For inlined
+//! code, the row names the innermost line of the kernel's own source.
 
 #![cfg_attr(not(test), no_std)]
 
 use core::fmt;
 
-/// What the section `.rayos_symbols` begins with, filled or not.
+/// The first bytes of the `.rayos_symbols` section, filled or not.
 pub const MAGIC: [u8; 8] = *b"RAYSYM00";
 /// The version of the format that this reader understands.
 pub const VERSION: u32 = 1;
@@ -46,7 +46,7 @@ pub const FUNCTION_BYTES: usize = 8;
 /// Size of one entry in the file table.
 pub const FILE_BYTES: usize = 4;
 
-/// How many low bits of a row's distance say what follows it.
+/// Number of low bits in a row's first varint that select its encoding.
 pub const WAY_BITS: u32 = 2;
 /// The row stays in its file.
 pub const WAY_SAME_FILE: u32 = 0;
@@ -69,7 +69,7 @@ pub struct Symbols<'a> {
     strings: &'a [u8],
 }
 
-/// Where in the source an address is.
+/// The source location of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location<'a> {
     /// Demangled name of the function that holds the address.
@@ -92,7 +92,7 @@ pub struct Source<'a> {
 /// Why bytes are not a symbol blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SymbolsError {
-    /// The magic is not there: these are other bytes.
+    /// The magic number is missing.
     NoMagic,
     /// The section is as the compiler left it.
     NotEmbedded,
@@ -114,7 +114,7 @@ pub const fn unfilled() -> [u8; HEADER_BYTES] {
 }
 
 impl<'a> Symbols<'a> {
-    /// Checks the header and finds the tables; what stands in the tables is checked when it is looked at.
+    /// Checks the header and locates the tables; their contents are checked on lookup.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, SymbolsError> {
         if !bytes.starts_with(&MAGIC) {
             return Err(SymbolsError::NoMagic);
@@ -166,7 +166,7 @@ impl<'a> Symbols<'a> {
         self.functions.len() / FUNCTION_BYTES
     }
 
-    /// How many places exist where the source line changes.
+    /// The number of rows in the line tables.
     pub fn row_count(&self) -> usize {
         self.row_count
     }
@@ -176,7 +176,7 @@ impl<'a> Symbols<'a> {
         self.used_bytes
     }
 
-    /// The place of the instruction at `address`; `None` outside every function.
+    /// The location of the instruction at `address`; `None` outside every function.
     pub fn lookup(&self, address: u64) -> Option<Location<'a>> {
         let from_base = u32::try_from(address.checked_sub(self.base)?).ok()?;
         let (start, record) = self.function_before(from_base)?;
@@ -195,7 +195,7 @@ impl<'a> Symbols<'a> {
         })
     }
 
-    /// Where the function that holds the address starts, and its name: quicker than its lines.
+    /// The start and name of the function containing `address`; faster than `lookup`.
     pub fn function_at(&self, address: u64) -> Option<(u64, &'a str)> {
         let from_base = u32::try_from(address.checked_sub(self.base)?).ok()?;
         let (start, record) = self.function_before(from_base)?;
@@ -205,7 +205,7 @@ impl<'a> Symbols<'a> {
         (from_base - start < size).then_some((self.base + u64::from(start), name))
     }
 
-    /// The place of the call that returns to `address`.
+    /// The location of the call that returns to `address`.
     ///
     /// A return address is the first byte after the call. When the call never returns, that byte may belong to the
     /// next line or the next function, so the call's last byte is what is looked up.

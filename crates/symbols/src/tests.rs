@@ -124,7 +124,7 @@ fn a_damaged_blob_gives_an_error_or_an_answer_and_never_a_panic() {
     for _ in 0..200_000 {
         let mut blob = whole.clone();
         for _ in 0..1 + prng.u64(..4) {
-            // Mostly behind the magic, where damage gets further.
+            // Leave the magic intact, so that parsing gets further.
             let position = 8 + prng.usize(..blob.len() - 8);
             let interesting = [0, 1, 0x7f, 0x80, 0xff, prng.u8(..)];
             blob[position] = interesting[prng.usize(..interesting.len())];

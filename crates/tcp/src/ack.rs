@@ -1,4 +1,4 @@
-//! What an acknowledgement changes: losses found, the window steered.
+//! ACK processing: loss detection and congestion window updates.
 
 use crate::context::{TcpContext, clock_at};
 use crate::header::{Header, Range};
@@ -7,7 +7,7 @@ use crate::sender::{Phase, Sender, Undo};
 use crate::sequence::Sequence;
 use rayos_base::time::{Duration, Instant};
 
-/// What both sides have agreed on that matters here.
+/// The negotiated connection parameters that ACK processing needs.
 #[derive(Clone, Copy)]
 pub struct NegotiatedOptions {
     pub has_sack: bool,
@@ -15,19 +15,19 @@ pub struct NegotiatedOptions {
     pub clock_offset: u32,
 }
 
-/// What one acknowledgement has brought.
+/// The effect of one ACK.
 #[derive(Default)]
 struct AckOutcome {
-    /// Bytes that are known to have arrived only now.
+    /// Bytes newly acknowledged or SACKed.
     delivered: usize,
-    /// The round trip of the latest of them.
+    /// RTT of the most recently sent of those bytes.
     sample: Option<Duration>,
     advanced: usize,
 }
 
 impl Sender {
-    /// `header` acknowledges nothing that was not sent. `is_repetition` says that it
-    /// brought neither data nor another window.
+    /// `header` must not acknowledge unsent data. `is_duplicate_ack` means that it carries neither data nor a window
+    /// update.
     pub fn on_acknowledgement(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -63,7 +63,7 @@ impl Sender {
         self.arm(now, negotiated.mss, negotiated.has_sack);
     }
 
-    /// A timer says that what was sent before something that arrived may be lost by now.
+    /// Runs RACK loss detection, on an ACK or the reordering timer. Returns whether it found a loss.
     pub fn detect_losses(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -89,7 +89,7 @@ impl Sender {
         lost > 0
     }
 
-    /// Nothing was heard for the whole wait (RFC 6298, section 5).
+    /// Handles a retransmission timeout (RFC 6298, section 5).
     pub fn on_timeout(&mut self, context: &mut TcpContext<'_>, negotiated: NegotiatedOptions) {
         context.counters.timeouts += 1;
         if self.phase == Phase::Open {
@@ -129,12 +129,12 @@ impl Sender {
             sent: 0,
         };
         self.tail_probe = None;
-        // One segment may go at once, whatever is still on its way (fast retransmission).
+        // Fast retransmit: allow one segment regardless of the bytes in flight.
         let in_flight = self.scoreboard.in_flight();
         self.congestion.set_window(in_flight + negotiated.mss);
     }
 
-    /// Notes what the header says has arrived.
+    /// Applies the cumulative ACK and the SACK blocks to the scoreboard.
     fn update_scoreboard(
         &mut self,
         now: Instant,
@@ -152,8 +152,7 @@ impl Sender {
                 echo.is_some_and(|echo| Sequence::new(echo).is_before(Sequence::new(sent)));
             rack.on_delivered(now, range, is_for_original, minimum);
             outcome.delivered += range.bytes();
-            // What was sent twice is measured only when the answer is to the last sending
-            // (Karn's rule and RFC 7323).
+            // Sample retransmitted data only if the ACK is for the latest transmission (Karn's rule and RFC 7323).
             let is_unambiguous = !range.was_retransmitted || (echo.is_some() && !is_for_original);
             if is_unambiguous && !range.is_mixed {
                 let span = now.since(range.sent);
@@ -175,7 +174,7 @@ impl Sender {
         outcome
     }
 
-    /// Frees what was confirmed for good and measures the round trip.
+    /// Frees cumulatively acknowledged data and updates the RTT estimate.
     fn advance(&mut self, context: &mut TcpContext<'_>, header: &Header, outcome: &mut AckOutcome) {
         let now = context.now;
         outcome.advanced = header.acknowledgement.saturating_since(self.unacked);
@@ -196,7 +195,7 @@ impl Sender {
         }
     }
 
-    /// The first block, when it tells of something that arrived twice (RFC 2883).
+    /// The first SACK block, if it reports a duplicate (D-SACK, RFC 2883).
     fn dsack_block(&self, header: &Header) -> Option<Range> {
         let (first, rest) = header.sack.as_slice().split_first()?;
         let is_old =
@@ -204,12 +203,12 @@ impl Sender {
         let is_inside = rest
             .first()
             .is_some_and(|run| !first.0.is_before(run.0) && !first.1.is_after(run.1));
-        // A probe of the window repeats a byte on purpose.
+        // A window probe repeats a byte on purpose.
         let is_probe = *first == (self.unacked - 1, self.unacked);
         ((is_old || is_inside) && first.0.is_before(first.1) && !is_probe).then_some(*first)
     }
 
-    /// The probe arrived beside what it repeated: nothing was lost.
+    /// A D-SACK for the tail probe shows that the original arrived too, so nothing was lost.
     fn on_probe_dsack(&mut self, duplicate: Range) {
         if self
             .tail_probe
@@ -239,7 +238,7 @@ impl Sender {
         }
     }
 
-    /// Without SACK: three repetitions mean that the first segment is lost (RFC 6582).
+    /// Without SACK, three duplicate ACKs mark the first segment as lost (RFC 6582).
     fn count_duplicate_acks(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -264,7 +263,7 @@ impl Sender {
         }
     }
 
-    /// The other side has confirmed what was sent first: nothing was lost (RFC 3522).
+    /// Undoes a spurious recovery if the ACK is for the original transmission (RFC 3522).
     fn maybe_undo(&mut self, context: &mut TcpContext<'_>, header: &Header) {
         let (Some(undo), Some(timestamps)) = (self.undo, header.timestamps) else {
             return;
@@ -273,7 +272,7 @@ impl Sender {
             return;
         }
         let is_for_original = Sequence::new(timestamps.echo).is_before(Sequence::new(undo.clock));
-        // Only the first answer after the loss tells; later ones may follow the second sending.
+        // Only the first ACK after the loss is conclusive; later ones may be for the retransmission.
         self.undo = None;
         if timestamps.echo != 0 && is_for_original {
             context.counters.spurious_recoveries += 1;
@@ -307,7 +306,7 @@ impl Sender {
         }
     }
 
-    /// Opens the window by what has arrived, or lets it down slowly while recovering.
+    /// Grows the congestion window, or reduces it gradually during recovery.
     fn update_congestion_window(
         &mut self,
         context: &TcpContext<'_>,
@@ -354,7 +353,7 @@ impl Sender {
         }
     }
 
-    /// Proportional rate reduction (RFC 6937): as much may be sent as has arrived, scaled.
+    /// Proportional rate reduction (RFC 6937): sends in proportion to the bytes delivered.
     fn reduce(&mut self, mss: usize, outcome: &AckOutcome, has_new_loss: bool) {
         let Phase::Recovery {
             initial_in_flight,

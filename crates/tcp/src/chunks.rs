@@ -1,13 +1,12 @@
-//! The memory of all buffers: pieces of one size, taken and given back.
+//! The pool of fixed-size chunks that backs all TCP buffers.
 //!
-//! Nobody takes everything: while the connections of one group of addresses have as many
-//! pieces as are free, none of them grows. So one address alone may use half of the memory,
-//! two a third each, and something is always left for the next. Only a ring without any
-//! gets a piece beyond that, lest its connection stand still.
+//! A peer group that holds as many chunks as are free cannot grow its rings. One address can therefore use half of the
+//! memory, two a third each, and some is always left for the next. Only an empty ring gets a chunk beyond that limit,
+//! so that its connection does not stall.
 //!
-//! Short requests and answers lie in slips, of which there is one for each connection: when
-//! all clients speak at once, they need no pieces.
-//! Invariant: a piece is free, or belongs to exactly one ring, or waits for a card to read it.
+//! Short requests and responses use small buffers. There is one per connection, so they need no chunks even if all
+//! clients send at once.
+//! Invariant: a chunk is free, belongs to exactly one ring, or is pinned for a NIC.
 
 use crate::header::Range;
 use crate::peer_groups::GROUPS;
@@ -21,33 +20,33 @@ use rayos_base::limits::{
 };
 use rayos_base::metric::Usage;
 
-/// The number of a piece, or of a slip.
+/// Index of a chunk or of a small buffer.
 pub type Chunk = u16;
 
-/// Connections with long lists at the same time: one for so many pieces.
+/// One connection per this many chunks can have spilled lists at a time.
 const CHUNKS_PER_SPILL: usize = 16;
 
 #[derive(Clone, Copy, Default)]
 struct ChunkState {
     is_in_ring: bool,
-    /// Frames for which a card has yet to read it.
+    /// Number of frames for which a NIC has yet to read the chunk.
     pins: u16,
 }
 
 pub struct ChunkPool {
-    /// Grows by a piece when no used one is free, so memory is touched when it is needed.
+    /// Grows by one chunk when the free list is empty, so memory is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
-    /// For each piece that was ever used.
+    /// State of every chunk allocated so far.
     states: Vec<ChunkState>,
     small_buffers: SmallBuffers,
     count: usize,
     used: usize,
     high_water: usize,
     refused: u64,
-    /// Pieces of each group.
+    /// Number of chunks held by each peer group.
     held: Box<[u16]>,
-    /// Somebody was refused and no piece has come back since; one has.
+    /// An allocation failed and no memory has been freed since.
     has_waiters: bool,
     should_wake: bool,
     pub sent_ranges: VecPool<SentRange>,
@@ -78,7 +77,7 @@ impl ChunkPool {
         }
     }
 
-    /// One more piece for a ring that has `owned`.
+    /// Allocates a chunk for a ring that already has `owned` chunks.
     pub fn take(&mut self, group: u16, owned: usize) -> Option<Chunk> {
         if self.available(group, owned) == 0 {
             self.record_failure();
@@ -97,24 +96,24 @@ impl ChunkPool {
         Some(chunk)
     }
 
-    /// Room for so few bytes that they need no piece.
+    /// Allocates a small buffer if `bytes` fit in one.
     pub fn take_small(&mut self, bytes: usize) -> Option<Chunk> {
         self.small_buffers.take(bytes)
     }
 
-    /// What is in a slip moves into a whole piece.
+    /// Copies a small buffer into a full chunk.
     pub fn copy(&mut self, small: Chunk, whole: Chunk) {
         let start = usize::from(whole) * TCP_CHUNK_BYTES;
         let bytes = self.small_buffers.get(small).unwrap_or_default();
         self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
     }
 
-    /// Bytes that a ring without memory gets at least.
+    /// Bytes that an empty ring can get from a small buffer.
     pub const fn small_bytes(&self) -> usize {
         self.small_buffers.available_bytes()
     }
 
-    /// Somebody could not write for want of memory, and is to be asked again.
+    /// Records a failed allocation, so that the writer is woken when memory is freed.
     pub const fn record_failure(&mut self) {
         self.refused += 1;
         self.has_waiters = true;
@@ -142,7 +141,7 @@ impl ChunkPool {
         }
     }
 
-    /// A card reads the piece with this address; its ring may have given it back just now.
+    /// Pins the chunk at `address` while a NIC reads it. Its ring may have just released it.
     pub fn pin(&mut self, address: usize) {
         let index = self.index_of(address);
         if let ChunkState {
@@ -162,12 +161,12 @@ impl ChunkPool {
         self.free_if_unused(index);
     }
 
-    /// The memory never moves: all of it was reserved at the start.
+    /// Addresses are stable because all memory is reserved up front.
     fn index_of(&self, address: usize) -> usize {
         (address - self.bytes.as_ptr().addr()) / TCP_CHUNK_BYTES
     }
 
-    /// Has memory come back, once, since somebody was refused?
+    /// Returns true once if memory was freed after a failed allocation.
     pub const fn take_wakeup(&mut self) -> bool {
         core::mem::replace(&mut self.should_wake, false)
     }
@@ -176,7 +175,7 @@ impl ChunkPool {
         self.refused
     }
 
-    /// All bytes of a piece or a slip.
+    /// The contents of a chunk or small buffer.
     pub fn get(&self, chunk: Chunk) -> &[u8] {
         if let Some(small) = self.small_buffers.get(chunk) {
             return small;
@@ -193,17 +192,17 @@ impl ChunkPool {
         &mut self.bytes[start..start + TCP_CHUNK_BYTES]
     }
 
-    /// Free pieces beyond the eighth that is kept for rings without any.
+    /// Free chunks, excluding the eighth reserved for empty rings.
     fn spare(&self) -> usize {
         (self.count - self.used).saturating_sub(self.count / 8)
     }
 
-    /// Pieces that a ring with `owned` of them would get now, one after the other. An eighth
-    /// of the memory is kept for those that have none.
+    /// Number of chunks that a ring with `owned` chunks could allocate now. An eighth of the memory is reserved for
+    /// empty rings.
     pub fn available(&self, group: u16, owned: usize) -> usize {
         let held = usize::from(self.held[usize::from(group)]);
         let free = self.count - self.used;
-        // Each piece that is taken is one more held and one less free.
+        // Each allocation adds one to `held` and takes one from `free`.
         let more = free.saturating_sub(held).div_ceil(2).min(self.spare());
         match owned {
             0 => more.max(usize::from(held < 2 * free)),
@@ -211,8 +210,8 @@ impl ChunkPool {
         }
     }
 
-    /// Bytes by which one more buffer may grow: a part of what is left, so that many that
-    /// grow at the same time meet before the end.
+    /// Bytes by which a buffer may grow. This is only a fraction of the spare memory, so that buffers growing at the
+    /// same time do not exhaust it.
     pub fn growth_bytes(&self, group: u16) -> usize {
         self.available(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
     }
@@ -264,12 +263,12 @@ mod tests {
     fn one_address_cannot_exhaust_the_pool() {
         let mut pool = ChunkPool::new(64 * TCP_CHUNK_BYTES);
         assert_eq!(take_all(&mut pool, 1), 32);
-        // More connections of that address get a piece each, up to two thirds of all.
+        // Further connections from that address get one chunk each, up to two thirds of the pool.
         let more = (0..100).map(|_| take_all(&mut pool, 1)).sum::<usize>();
         assert_eq!((more, pool.used()), (11, 43));
         assert_eq!(take_all(&mut pool, 2), 11);
         assert_eq!(take_all(&mut pool, 3), 2);
-        // Of the last eighth everybody gets a first piece, and no second one.
+        // The last eighth is used only for a ring's first chunk.
         assert_eq!(take_all(&mut pool, 4), 1);
         assert_eq!(take_all(&mut pool, 4), 1);
     }

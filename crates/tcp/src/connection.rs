@@ -1,4 +1,4 @@
-//! One connection: its state, its directions, what it wants.
+//! The state of one TCP connection.
 
 use crate::ack::NegotiatedOptions;
 use crate::chunks::ChunkPool;
@@ -16,23 +16,23 @@ use core::net::IpAddr;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::SocketOwner;
 
-/// What every host takes without having said so (RFC 9293, section 3.7.1).
+/// The MSS assumed if the peer sends no MSS option (RFC 9293, section 3.7.1).
 pub const DEFAULT_MSS_V4: usize = 536;
 pub const DEFAULT_MSS_V6: usize = 1220;
-/// A path that was found narrow may have become wide again (RFC 1191, section 6.3).
+/// A reduced path MTU expires, as it may have grown again (RFC 1191, section 6.3).
 const PATH_MTU_LIFETIME: Duration = Duration::from_secs(600);
-/// Answers to segments that do not fit are at least so far apart (RFC 5961, section 7).
+/// Minimum interval between ACKs for unacceptable segments (RFC 5961, section 7).
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Where it is in its life, with what only that part of life needs.
+/// The connection state, with the data specific to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Our SYN is out, or due.
+    /// Our SYN has been sent or is due.
     SynSent {
         is_due: bool,
         retry_at: Instant,
     },
-    /// Both sides have called each other at the same time.
+    /// Simultaneous open.
     SynReceived {
         is_due: bool,
         retry_at: Instant,
@@ -43,7 +43,7 @@ pub enum State {
     CloseWait,
     Closing,
     LastAck,
-    /// Both ends are confirmed; the table of ended connections remembers it.
+    /// Both FINs are acknowledged; the TIME-WAIT table takes over.
     TimeWait,
     Closed(TcpCloseReason),
 }
@@ -64,7 +64,7 @@ impl State {
         }
     }
 
-    /// Over: no segment belongs to it any more.
+    /// Whether the connection has ended and receives no more segments.
     pub const fn is_closed(self) -> bool {
         matches!(self, Self::TimeWait | Self::Closed(_))
     }
@@ -74,14 +74,14 @@ impl State {
     }
 }
 
-/// Who would miss it when there is no room for another.
+/// Decides whether a connection can be evicted from a full table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionKind {
-    /// We have opened it; it never gives way.
+    /// Opened locally; never evicted.
     Outbound,
-    /// Opened from outside, and used or waiting to be accepted.
+    /// Opened by the peer; in use or waiting to be accepted.
     Inbound,
-    /// Released: only its last bytes and its end are still to be confirmed.
+    /// Released, but its last data and FIN may still be unacknowledged.
     Orphan,
 }
 
@@ -96,42 +96,41 @@ pub struct Connection {
     pub has_sack: bool,
     pub has_timestamps: bool,
     pub clock_offset: u32,
-    /// What the peer takes in one segment, without options.
+    /// The peer's MSS, before subtracting options.
     pub peer_mss: usize,
     pub mtu: usize,
     pub path_mtu: Option<(usize, Instant)>,
     pub last_received: Instant,
     pub keep_alive_probes: u8,
-    /// Bits of what the user has not been told.
+    /// Bit set of events not yet delivered to the owner.
     pub events: u8,
     pub owner: SocketOwner,
-    /// Segments with its endpoints find it.
     pub is_in_flow_table: bool,
-    /// Nobody uses it any more.
+    /// The owner has released its id.
     pub is_released: bool,
-    /// The listener it waits at to be accepted, and whether it stands in its queue.
+    /// The listener that holds the connection until `accept`, and whether it is in the accept queue.
     pub listener: Option<u16>,
     pub is_queued: bool,
-    /// The peer's address as the tables of fairness count it.
+    /// Hash bucket of the peer's address, for fair sharing.
     pub group: u16,
     pub kind: ConnectionKind,
-    /// When a byte last moved on, either way, and when that was last noted in the crowd.
+    /// Time of the last progress in either direction, and its value at the last LRU update.
     pub progress_at: Instant,
     pub ranked_at: Instant,
     /// When it was opened or last completed `BUSY_BYTES`, and the bytes since then.
     pub busy_at: Instant,
     pub busy_bytes: u16,
-    /// Without progress for so long it ends.
+    /// The connection is closed after this long without progress.
     pub idle_timeout: Option<Duration>,
     last_challenge: Option<Instant>,
-    /// The window that our SYN tells.
+    /// The window advertised in our SYN.
     pub syn_window: u16,
-    /// The peer reported a soft error while we waited for it.
+    /// The last soft error; reported if the connection times out.
     pub soft_error: Option<TcpCloseReason>,
 }
 
 impl Connection {
-    /// One that we open.
+    /// Creates a connection for an active open.
     pub fn active_open(
         now: Instant,
         flow: Flow,
@@ -152,7 +151,7 @@ impl Connection {
                 retry_at: now,
             },
             sender,
-            // The peer's SYN sets the numbers anew.
+            // Placeholders until the peer's SYN arrives.
             receiver: Receiver::new(
                 Sequence::default(),
                 Ring::new(group),
@@ -188,7 +187,7 @@ impl Connection {
         }
     }
 
-    /// One whose opening by the peer is complete.
+    /// Creates a connection from a completed passive open.
     pub fn passive_open(now: Instant, hash: u32, half_open: &HalfOpen, group: u16) -> Self {
         let mut connection = Self::active_open(
             now,
@@ -211,11 +210,11 @@ impl Connection {
         connection
     }
 
-    /// Takes over what the peer's SYN says.
+    /// Applies the sequence number, window and options of the peer's SYN.
     pub fn apply_syn(&mut self, now: Instant, syn: &Header) {
         let mss = default_mss(self.flow.remote.address);
         self.peer_mss = syn.mss.map_or(mss, |bytes| {
-            // Less than that is nobody's network, but somebody's attack.
+            // A smaller MSS indicates an attack rather than a real network.
             usize::from(bytes).max(88)
         });
         self.has_sack = syn.is_sack_permitted;
@@ -243,20 +242,20 @@ impl Connection {
         self.sender.congestion = rayos_socket::cubic::Cubic::new(self.mss());
     }
 
-    /// Payload bytes of a segment with so many bytes of options.
+    /// Maximum payload of a segment with `options_bytes` of options.
     pub fn mss_with(&self, options_bytes: usize) -> usize {
         let mtu = self
             .path_mtu
             .map_or(self.mtu, |(path, _)| path.min(self.mtu));
         let path_mss = mtu.saturating_sub(ip_and_tcp_bytes(self.flow.remote.address));
-        // Even the narrowest path takes some bytes beside the options.
+        // The lower bound leaves space for some payload after the options.
         path_mss
             .min(self.peer_mss)
             .max(88)
             .saturating_sub(options_bytes)
     }
 
-    /// Payload bytes of an ordinary segment.
+    /// Maximum payload of a segment without SACK blocks.
     pub fn mss(&self) -> usize {
         self.mss_with(match self.has_timestamps {
             true => TIMESTAMPS_BYTES,
@@ -298,7 +297,7 @@ impl Connection {
         }
     }
 
-    /// A router told that the path takes less.
+    /// Lowers the path MTU after an ICMP report.
     pub fn reduce_path_mtu(&mut self, now: Instant, mtu: usize) {
         let min = match self.flow.remote.address {
             IpAddr::V4(_) => 552,
@@ -307,7 +306,7 @@ impl Connection {
         let mtu = mtu.max(min);
         if self.path_mtu.is_none_or(|(path, _)| mtu < path) && mtu < self.mtu {
             self.change_mtu(|connection| connection.path_mtu = Some((mtu, now)));
-            // What was too large never arrived; it goes out again in smaller pieces.
+            // Oversized segments were dropped; retransmit their data in smaller ones.
             self.sender.scoreboard.mark_lost(|_| true);
         }
     }
@@ -319,14 +318,14 @@ impl Connection {
         self.sender.congestion.on_mss_change(before, after);
     }
 
-    /// Nothing will be read or sent any more.
+    /// Returns all buffers to the pool.
     pub fn release_buffers(&mut self, pool: &mut ChunkPool) {
         self.sender.release(pool);
         self.receiver.ring.clear(pool);
         self.receiver.reassembly.release(&mut pool.reassembly);
     }
 
-    /// It has made no progress for as long as it may.
+    /// Whether `idle_timeout` has passed without progress.
     pub fn is_idle_expired(&self, now: Instant) -> bool {
         let end = self
             .idle_timeout
@@ -345,7 +344,7 @@ impl Connection {
         }
     }
 
-    /// Answers a segment that does not fit, but not every one (RFC 5961, section 7).
+    /// Schedules an ACK unless rate-limited (RFC 5961, section 7). Returns whether it did.
     pub fn ack_rate_limited(&mut self, now: Instant) -> bool {
         let is_due = self
             .last_challenge
@@ -357,7 +356,7 @@ impl Connection {
         is_due
     }
 
-    /// Is there something to send? A wrong yes costs one look.
+    /// Whether there may be something to send. A false positive costs one extra check.
     pub fn wants_to_send(&self, pool: &ChunkPool) -> bool {
         match self.state {
             State::SynSent { is_due, .. } | State::SynReceived { is_due, .. } => is_due,
@@ -421,7 +420,7 @@ impl Connection {
     }
 }
 
-/// The least shift with which a window can tell a whole ring.
+/// The smallest window scale that can advertise a full ring.
 pub const WINDOW_SHIFT: u8 = 6;
 
 const _: () = assert!((u16::MAX as usize) << WINDOW_SHIFT >= crate::ring::RING_BYTES_MAX);
@@ -433,7 +432,7 @@ pub const fn default_mss(address: IpAddr) -> usize {
     }
 }
 
-/// Headers of IP and TCP without options.
+/// Size of the IP and TCP headers without options.
 pub const fn ip_and_tcp_bytes(address: IpAddr) -> usize {
     match address {
         IpAddr::V4(_) => 40,

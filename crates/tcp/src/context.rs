@@ -1,4 +1,4 @@
-//! What every step of a connection is given: time, memory, counters.
+//! The time, buffer pool and counters passed to connection methods.
 
 use crate::chunks::ChunkPool;
 use crate::view::TcpCounters;
@@ -10,7 +10,7 @@ pub struct TcpContext<'a> {
     pub counters: &'a mut TcpCounters,
 }
 
-/// The clock that timestamps show (RFC 7323): milliseconds, begun where nobody can guess.
+/// The timestamp clock (RFC 7323): milliseconds plus an unpredictable offset.
 pub const fn clock_at(now: Instant, offset: u32) -> u32 {
     ((now.as_nanos() / 1_000_000) as u32).wrapping_add(offset)
 }

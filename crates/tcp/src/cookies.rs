@@ -1,10 +1,9 @@
-//! SYN cookies: connection requests that are answered, not remembered.
+//! SYN cookies: answering a SYN without keeping state.
 //!
 //! RFC 4987, section 3.6.
 //!
-//! The answer's sequence number vouches for itself and says which segments the peer takes.
-//! Where there are timestamps, the low bits of ours say what else the peer has offered, as
-//! Linux does it; without them such a connection has neither window scale nor SACK.
+//! The sequence number of the SYN-ACK holds a keyed hash and the peer's MSS. As in Linux, the low bits of our timestamp
+//! encode the peer's other options; without timestamps the connection has neither window scaling nor SACK.
 
 use crate::Tcp;
 use crate::connection::{WINDOW_SHIFT, ip_and_tcp_bytes};
@@ -16,15 +15,15 @@ use crate::sequence::Sequence;
 use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 
-/// An answer is good in the period in which it was sent and in the next.
+/// A cookie is valid in the period in which it was sent and in the next.
 const PERIOD: Duration = Duration::from_secs(64);
-/// Segment sizes that an answer can say; the largest that the peer takes is chosen.
+/// MSS values that a cookie can encode; the largest that the peer accepts is chosen.
 const MSS_TABLE: [u16; 8] = [88, 536, 1200, 1360, 1400, 1440, 1460, 8940];
 const MSS_BITS: u32 = 0b111;
-/// The window that every such answer tells.
+/// The window advertised with every cookie.
 const WINDOW: u16 = TCP_CHUNK_BYTES as u16;
 
-/// Bits of our timestamp: the peer's window scale, or none, and whether it takes SACK.
+/// Timestamp bits that encode the peer's window scale, if any, and SACK support.
 const CLOCK_BITS: u32 = 0b11_1111;
 const SHIFT_BITS: u32 = 0b1111;
 const NO_SHIFT: u32 = 0b1111;
@@ -62,7 +61,7 @@ impl Tcp {
         self.replies.push(flow, syn_ack);
     }
 
-    /// What was half open before this segment, if it confirms an answer of ours.
+    /// Rebuilds the half-open state if the segment acknowledges a valid cookie.
     pub(crate) fn check_cookie(
         &self,
         now: Instant,
@@ -100,7 +99,7 @@ impl Tcp {
             initial_sequence: syn_ack,
             clock_offset: self.clock_offset(&flow),
             window: WINDOW,
-            // The route says it as soon as something is sent.
+            // Replaced by the route's MTU on the first transmission.
             mtu: usize::from(mss) + ip_and_tcp_bytes(flow.remote.address),
             sent: now,
             was_retransmitted: true,
@@ -118,7 +117,7 @@ const fn period(now: Instant) -> u32 {
     (now.as_nanos() / PERIOD.as_nanos()) as u32
 }
 
-/// Our clock with what is to be remembered in its low bits, and never ahead of itself.
+/// Encodes the options in the low bits of `clock`. The result is never later than `clock`.
 const fn encode_options(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
     let shift = match shift {
         Some(shift) => shift as u32,

@@ -1,8 +1,7 @@
-//! Room for connections: who gives way when there is none.
+//! Eviction, orphaning and parking of connections.
 //!
-//! While there is room nobody is limited. A full table lets orphans go first, then the
-//! quietest connection of the address that holds most. Connections that we have opened
-//! never give way.
+//! No peer is limited while the table has space. A full table evicts orphans first, then the least recently active
+//! connection of the address with the most connections. Outbound connections are never evicted.
 
 use crate::Tcp;
 use crate::connection::{Connection, ConnectionKind, State};
@@ -14,11 +13,11 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::network_of;
 use rayos_socket::fairness::is_greedy;
 
-/// A connection that moves less than `BUSY_BYTES` in this time gives way to anybody.
+/// A connection that transfers less than `BUSY_BYTES` in this time can be evicted for any peer.
 const QUIET: Duration = Duration::from_secs(1);
 /// If any byte counted, slow uploads could keep out all other clients behind their NAT or proxy.
 const BUSY_BYTES: usize = 8 * 1024;
-/// Released connections whose peer takes nothing for so long are given up: five repetitions.
+/// Orphans without progress for this long are aborted; allows five retransmissions.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Connection {
@@ -33,7 +32,7 @@ impl Connection {
 }
 
 impl Tcp {
-    /// Sees to a place for one more connection of a group, or counts that there is none.
+    /// Frees a slot for a connection of `group`, evicting if needed. Returns false if it cannot.
     pub(crate) fn ensure_slot(&mut self, now: Instant, group: u16) -> bool {
         if self.table.is_full() {
             match self.eviction_candidate(now, group) {
@@ -47,7 +46,7 @@ impl Tcp {
         self.table.has_slot()
     }
 
-    /// Who would give way to a connection of that group.
+    /// The connection to evict in favour of a new one of `group`.
     pub(crate) fn eviction_candidate(&self, now: Instant, group: u16) -> Option<u16> {
         if let Some((orphan, _)) = self.orphans.eviction_candidate() {
             return Some(orphan);
@@ -65,8 +64,7 @@ impl Tcp {
         self.abort_at(index);
     }
 
-    /// Nobody uses the connection any more. What was written still goes out, if the peer
-    /// takes it and there are not too many of the kind.
+    /// Releases a connection. Queued data is still sent, unless the peer stalls or there are too many orphans.
     pub(crate) fn release_at(&mut self, index: u16) {
         let now = self.now;
         let Some(connection) = self.table.get_mut(index) else {
@@ -78,7 +76,7 @@ impl Tcp {
             self.abort_at(index);
             return;
         }
-        // Nobody reads what has come in; its room may serve others.
+        // Received data will never be read, so free its memory.
         let unread = connection.receiver.readable;
         connection.receiver.consume(&mut self.pool, unread);
         (connection.progress_at, connection.ranked_at) = (now, now);
@@ -104,7 +102,7 @@ impl Tcp {
         }
     }
 
-    /// Notes progress, at most once in `QUIET`: the order need not be sharper than that.
+    /// Updates the LRU order, at most once per `QUIET`, which is precise enough.
     pub(crate) fn touch(&mut self, index: u16) {
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -120,7 +118,6 @@ impl Tcp {
         }
     }
 
-    /// A connection has made no progress for as long as it may.
     pub(crate) fn on_idle_timeout(&mut self, index: u16) {
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -133,7 +130,7 @@ impl Tcp {
             return;
         }
         if connection.state == State::FinWait2 {
-            // The peer has all that we had to say; it need not be told.
+            // The peer has acknowledged everything, so no reset is needed.
             connection.close_with(TcpCloseReason::Finished);
             self.on_closed(index);
             return;
@@ -142,13 +139,12 @@ impl Tcp {
         self.abort_at(index);
     }
 
-    /// Closes a connection that nobody has accepted.
     fn close_unaccepted(&mut self, index: u16) {
         self.detach_from_listener(index);
         self.release_at(index);
     }
 
-    /// Takes a connection away from its listener.
+    /// Detaches a connection from its listener and returns the listener.
     pub(crate) fn detach_from_listener(&mut self, index: u16) -> Option<u16> {
         let connection = self.table.get_mut(index)?;
         let listener = connection.listener.take()?;
@@ -158,7 +154,7 @@ impl Tcp {
         Some(listener)
     }
 
-    /// Lets a connection that waits be accepted, as soon as its listener wants to know it.
+    /// Adds a connection to the accept queue; for a deferred listener, only once it has data.
     pub(crate) fn maybe_enqueue(&mut self, index: u16) {
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -176,13 +172,13 @@ impl Tcp {
             connection.is_queued = true;
             self.listeners.enqueue(listener_index, index);
         } else if connection.receiver.is_ended {
-            // The peer has gone without a word.
+            // The peer closed without sending data.
             self.close_unaccepted(index);
         }
     }
 
-    /// Gives a silent connection back to its listener, which brings it again under another
-    /// id once its peer says more. Only for a listener of `listen_for_requests`.
+    /// Returns an idle connection to its listener, which offers it again under a new id when more data arrives. Only
+    /// for listeners from `listen_deferred`.
     pub fn park(&mut self, id: ConnectionId, listener: ListenerId) {
         let Some(index) = self.table.index_of(id) else {
             return;
@@ -205,7 +201,7 @@ impl Tcp {
         self.reschedule(index);
     }
 
-    /// Ends the connections that wait for addresses which exist no more, so that their users can try elsewhere.
+    /// Fails connections still waiting on addresses that no longer exist, so that their owners can try elsewhere.
     pub fn fail_unreachable(&mut self, is_gone: impl Fn(core::net::IpAddr) -> bool) {
         for index in self.table.indexes() {
             if let Some(connection) = self.table.get_mut(index)
@@ -218,12 +214,12 @@ impl Tcp {
         }
     }
 
-    /// Handshakes from outside that were begun, and those that were completed.
+    /// Numbers of inbound handshakes started and completed.
     pub const fn handshakes(&self) -> (u64, u64) {
         (self.syns_answered, self.counters.connections_accepted)
     }
 
-    /// The client that holds most connections and their number, if they are at least so many.
+    /// The client with the most connections, and their number, if its group has at least `min`.
     pub fn top_client(&self, min: usize) -> Option<(IpAddr, usize)> {
         let largest = (self.inbound.count() >= min).then(|| self.inbound.eviction_candidate())?;
         let (member, _) = largest.filter(|(_, size)| *size >= min)?;
@@ -233,7 +229,7 @@ impl Tcp {
             all.filter(|it| it.group == group && it.kind == ConnectionKind::Inbound)
                 .map(|it| network_of(it.flow.remote.address))
         };
-        // Others may share its group: the majority vote of Boyer and Moore.
+        // Other clients may share the group, so use the Boyer-Moore majority vote.
         let (mut candidate, mut votes) = (clients().next()?, 0_usize);
         for client in clients() {
             (candidate, votes) = match votes {
@@ -245,14 +241,14 @@ impl Tcp {
         Some((candidate, clients().filter(|it| *it == candidate).count()))
     }
 
-    /// Breaks off the connections that a client has opened; a network of IPv6 is one client.
+    /// Aborts all connections opened by `client`. An IPv6 network counts as one client.
     pub fn kill_client(&mut self, client: IpAddr) {
         self.kill_where(|it| {
             it.kind == ConnectionKind::Inbound && network_of(it.flow.remote.address) == client
         });
     }
 
-    /// Breaks off the connections that clients have opened to a port of the kernel's.
+    /// Aborts all inbound connections to a kernel port.
     pub fn kill_clients_of(&mut self, port: u16) {
         self.kill_where(|it| {
             it.kind == ConnectionKind::Inbound
@@ -260,7 +256,7 @@ impl Tcp {
         });
     }
 
-    /// Breaks off connections because somebody says so.
+    /// Aborts the connections that match `filter`.
     pub fn kill(&mut self, filter: ConnectionFilter) {
         self.kill_where(|it| filter.matches(&it.view()));
     }

@@ -1,11 +1,11 @@
-//! Which connection a segment belongs to: a hash table over the endpoints.
+//! A hash table that maps endpoints to connections.
 
 use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Endpoint;
 
-/// What names a connection on the wire.
+/// The tenant and endpoints that identify a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Flow {
     pub tenant: Tenant,
@@ -13,7 +13,7 @@ pub struct Flow {
     pub remote: Endpoint,
 }
 
-/// In which table a flow is, and where.
+/// The table that holds a flow, and its index there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlowSlot {
     Connection(u16),
@@ -35,7 +35,7 @@ pub struct FlowTable {
 }
 
 impl FlowTable {
-    /// `key` is random, so that nobody can choose endpoints that share a place.
+    /// `key` must be random, so that an attacker cannot choose colliding endpoints.
     pub fn new(flows_max: usize, key: u64) -> Self {
         let size = (flows_max + flows_max / 3 + 1).next_power_of_two();
         Self {
@@ -63,7 +63,7 @@ impl FlowTable {
         (hash ^ hash >> 32) as u32
     }
 
-    /// The first place of that hash for which `is_it` says yes.
+    /// The first slot with this hash that satisfies `is_match`.
     pub fn find(&self, hash: u32, is_match: impl Fn(FlowSlot) -> bool) -> Option<FlowSlot> {
         let mut index = self.bucket(hash);
         while let Some(entry) = self.entries[index] {
@@ -88,7 +88,7 @@ impl FlowTable {
         self.count += 1;
     }
 
-    /// Takes a flow out and moves up those that stand behind it only because of it.
+    /// Removes a flow by backward-shift deletion.
     pub fn remove(&mut self, hash: u32, slot: FlowSlot) {
         let mut hole = self.bucket(hash);
         while self.entries[hole].is_some_and(|entry| entry.slot != slot) {
@@ -148,7 +148,7 @@ mod tests {
         let mut prng = Prng::new(3);
         for _ in 0..100_000 {
             let number = prng.below(64) as u16;
-            // Few hashes, so that runs get long and wrap round the end.
+            // Few distinct hashes, so that probe sequences get long and wrap around.
             let hash = 120 + prng.below(12) as u32;
             let slot = FlowSlot::Connection(number);
             match model.remove(&number) {

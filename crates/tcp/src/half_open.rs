@@ -1,7 +1,7 @@
-//! Connections that a peer has asked for and not confirmed: small and few.
+//! Half-open connections: SYN received, final ACK outstanding.
 //!
-//! They take no buffers. While the table is full, requests are answered without being
-//! remembered (`cookies`), so a flood keeps nobody out.
+//! They use no buffers. While the table is full, SYNs are answered with cookies, so a SYN flood cannot lock clients
+//! out.
 
 use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
@@ -11,21 +11,20 @@ use alloc::boxed::Box;
 use rayos_base::limits::TCP_HALF_OPEN_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Answers to a request before it is forgotten: after 1, 2, 4, 8 and 16 s.
+/// SYN-ACK retransmissions before the entry is dropped: after 1, 2, 4, 8 and 16 s.
 const RETRIES_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HalfOpen {
     pub flow: Flow,
     pub listener: u16,
-    /// The peer's SYN.
     pub syn: Header,
     pub initial_sequence: Sequence,
     pub clock_offset: u32,
-    /// The window that our answer tells, and the path it takes.
+    /// The window advertised in the SYN-ACK, and the MTU of its route.
     pub window: u16,
     pub mtu: usize,
-    /// When our answer went out last, and how often it had to.
+    /// When the SYN-ACK was last sent.
     pub sent: Instant,
     pub was_retransmitted: bool,
     pub is_due: bool,
@@ -33,7 +32,7 @@ pub struct HalfOpen {
 }
 
 impl HalfOpen {
-    /// Our answer: SYN and ACK, with the options that the peer has offered.
+    /// Builds the SYN-ACK with the options that the peer offered.
     pub fn syn_ack(&self, clock: u32, mss: u16) -> Header {
         Header {
             sequence: self.initial_sequence,
@@ -99,7 +98,7 @@ impl HalfOpenTable {
         Some(entry)
     }
 
-    /// The answer went out; says when it is to be repeated.
+    /// Records that the SYN-ACK was sent and arms its retransmission timer.
     pub fn on_sent(&mut self, index: u16, now: Instant) {
         let Some(entry) = self.get_mut(index) else {
             return;
@@ -110,7 +109,7 @@ impl HalfOpenTable {
         self.timers.arm(index, now + wait);
     }
 
-    /// Its wait is over: it is to be answered again, unless it was often enough.
+    /// Marks the SYN-ACK for retransmission. Returns false if the retries are used up.
     pub fn on_deadline(&mut self, index: u16) -> bool {
         let Some(entry) = self.get_mut(index) else {
             return false;
@@ -121,7 +120,7 @@ impl HalfOpenTable {
         entry.retries <= RETRIES_MAX
     }
 
-    /// Those that a listener which is closed has left behind.
+    /// Finds any entry that belongs to `listener`.
     pub fn find_by_listener(&self, listener: u16) -> Option<u16> {
         let mut entries = self.entries.iter();
         entries

@@ -1,17 +1,17 @@
-//! The TCP header with its options: read once, written once.
+//! Parsing and writing of the TCP header and its options.
 
 use crate::sequence::Sequence;
 use serde::{Deserialize, Serialize};
 
 pub const HEADER_BYTES: usize = 20;
-/// The header's length is counted in 15 words at most.
+/// The data offset field allows at most 15 32-bit words.
 pub const HEADER_BYTES_MAX: usize = 60;
-/// Timestamps in every segment, with what aligns them.
+/// Size of the timestamps option, including padding.
 pub const TIMESTAMPS_BYTES: usize = 12;
-/// As many as fit beside timestamps.
+/// Number of blocks that fit alongside timestamps.
 pub const SACK_BLOCKS_SENT_MAX: usize = 3;
 const SACK_BLOCKS_READ_MAX: usize = 4;
-/// RFC 7323, section 2.3: larger shifts mean this one.
+/// Larger shifts are clamped to this (RFC 7323, section 2.3).
 pub const WINDOW_SHIFT_MAX: u8 = 14;
 
 pub mod flags {
@@ -22,17 +22,17 @@ pub mod flags {
     pub const ACK: u8 = 0x10;
 }
 
-/// A run of the stream, the end not included.
+/// A half-open range of sequence numbers.
 pub type Range = (Sequence, Sequence);
 
-/// The sender's clock, and the one of ours that it has seen last.
+/// The timestamps option: TSval and TSecr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Timestamps {
     pub value: u32,
     pub echo: u32,
 }
 
-/// What stands in a header, whichever way it goes.
+/// The fields and options of a TCP header, without ports and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Header {
     pub sequence: Sequence,
@@ -54,7 +54,7 @@ pub struct SackBlocks {
 }
 
 impl SackBlocks {
-    /// A block more than there is room for is left out: the next segment tells it again.
+    /// Adds a block, or drops it if the list is full; the next segment reports it again.
     pub fn push(&mut self, range: Range) {
         if let Some(slot) = self.ranges.get_mut(self.count) {
             *slot = range;
@@ -67,7 +67,7 @@ impl SackBlocks {
     }
 }
 
-/// A header that contradicts itself.
+/// The header or an option has an invalid length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Malformed;
 
@@ -76,7 +76,7 @@ impl Header {
         self.flags & flag != 0
     }
 
-    /// Sequence numbers that a segment with this header and so much payload takes.
+    /// SEG.LEN: the payload length, plus one each for SYN and FIN.
     pub const fn sequence_length(&self, payload: usize) -> usize {
         payload + self.has(flags::SYN) as usize + self.has(flags::FIN) as usize
     }
@@ -101,7 +101,7 @@ impl Header {
     }
 
     fn parse_options(&mut self, mut rest: &[u8]) -> Result<(), Malformed> {
-        // Nearly every segment: two fillers, timestamps, nothing else.
+        // Fast path: two NOPs and timestamps.
         if let [1, 1, 8, 10, numbers @ ..] = rest
             && numbers.len() == 8
         {
@@ -138,7 +138,7 @@ impl Header {
             }
             (8, numbers) if numbers.len() == 8 => self.timestamps = Some(timestamps_of(numbers)),
             (2..=5 | 8, _) => return Err(Malformed),
-            // What is not known is passed over (RFC 9293, section 3.1).
+            // Unknown options are skipped (RFC 9293, section 3.1).
             _ => {}
         }
         Ok(())
@@ -199,7 +199,7 @@ impl Header {
     }
 }
 
-/// All that we send at once fits: 20 + 4 + 12 + 4 in a SYN, 20 + 12 + 28 in any other.
+/// Cannot overflow: a SYN needs 20 + 4 + 12 + 4 bytes, any other header 20 + 12 + 28.
 struct Writer<'a> {
     buffer: &'a mut [u8; HEADER_BYTES_MAX],
     length: usize,
@@ -217,7 +217,7 @@ fn sequence_at(bytes: &[u8]) -> Sequence {
     Sequence::new(read_u32(bytes))
 }
 
-/// The number in the first four bytes; 0 when there are fewer, which no caller hands in.
+/// Reads a big-endian `u32`; 0 if `bytes` is too short, which callers rule out.
 fn read_u32(bytes: &[u8]) -> u32 {
     bytes
         .first_chunk()

@@ -1,4 +1,4 @@
-//! A segment comes to a connection (RFC 9293 3.10.7, RFC 5961, RFC 7323).
+//! Processing of incoming segments (RFC 9293 3.10.7, RFC 5961, RFC 7323).
 
 use crate::connection::{Connection, State};
 use crate::context::TcpContext;
@@ -8,7 +8,7 @@ use crate::types::{TcpCloseReason, TcpEvent};
 use rayos_base::time::Instant;
 
 impl Connection {
-    /// The header that is returned is to be sent without the connection: a reset.
+    /// Processes a segment. Returns a reset for the caller to send, if one is needed.
     pub fn on_segment(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -52,7 +52,7 @@ impl Connection {
         self.on_payload(context, &header, payload)
     }
 
-    /// The checks before anything is believed.
+    /// Checks timestamp, sequence number, flags and ACK. Returns whether processing continues.
     fn validate(&mut self, context: &mut TcpContext<'_>, header: &Header, payload: &[u8]) -> bool {
         let now = context.now;
         let is_reset = header.has(flags::RST);
@@ -98,8 +98,8 @@ impl Connection {
         true
     }
 
-    /// Data that does not fit is always answered: its sender waits. Anything else could be
-    /// an answer to our answer.
+    /// Acknowledges an unacceptable segment: always if it has data or a FIN, as its sender is waiting; otherwise
+    /// rate-limited, to avoid ACK loops.
     fn ack_unacceptable(&mut self, now: Instant, header: &Header, payload: &[u8]) {
         if payload.is_empty() && !header.has(flags::FIN) {
             self.ack_rate_limited(now);
@@ -116,7 +116,7 @@ impl Connection {
         }
     }
 
-    /// Only a reset at the very place that we expect ends the connection.
+    /// Only a reset with exactly the expected sequence number closes the connection.
     fn on_reset(&mut self, context: &mut TcpContext<'_>, header: &Header) {
         if header.sequence != self.receiver.next {
             self.challenge_ack(context);
@@ -214,7 +214,7 @@ impl Connection {
         }
     }
 
-    /// Says whether the window changed, and whether it has grown.
+    /// Updates the send window. Returns whether it changed and whether it grew.
     fn update_window(&mut self, header: &Header) -> (bool, bool) {
         let sender = &mut self.sender;
         let (sequence, ack) = sender.last_window_update;
@@ -256,7 +256,7 @@ impl Connection {
         }
         let end = header.sequence + payload.len();
         if self.is_released && end.is_after(self.receiver.next) && !self.receiver.is_ended {
-            // Nobody will read it, and the other side should know (RFC 2525, section 2.17).
+            // The data will never be read, so reset the connection (RFC 2525, section 2.17).
             self.close_with(TcpCloseReason::Aborted);
             return Some(self.reset());
         }
@@ -284,7 +284,7 @@ impl Connection {
         }
     }
 
-    /// What breaks the connection off at the other side.
+    /// Builds the reset that aborts this connection.
     pub fn reset(&self) -> Header {
         Header {
             sequence: self.sender.next,
@@ -295,7 +295,7 @@ impl Connection {
     }
 }
 
-/// The answer to a segment that belongs to no connection (RFC 9293, section 3.10.7.1).
+/// Builds the reset for a segment that belongs to no connection (RFC 9293, section 3.10.7.1).
 pub fn reset_for(header: &Header, payload: usize) -> Header {
     if header.has(flags::ACK) {
         return Header {

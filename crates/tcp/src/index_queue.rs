@@ -1,4 +1,4 @@
-//! Who is to be looked at: each number waits once, in its turn.
+//! A FIFO queue of indexes without duplicates.
 
 use alloc::boxed::Box;
 
@@ -19,7 +19,7 @@ impl IndexQueue {
         }
     }
 
-    /// Changes nothing when the number waits already.
+    /// Does nothing if the index is already queued.
     pub fn push(&mut self, index: u16) {
         if core::mem::replace(&mut self.is_queued[usize::from(index)], true) {
             return;

@@ -1,7 +1,6 @@
-//! A segment comes in, and finds whom it is for.
+//! Demultiplexing of incoming segments.
 //!
-//! A connection, one that is half open, the memory of one that is over, a listener, or
-//! nobody.
+//! A segment goes to a connection, a half-open entry, a TIME-WAIT entry or a listener, if any matches.
 
 use crate::Tcp;
 use crate::connection::{Connection, State};
@@ -81,7 +80,7 @@ impl Tcp {
         }
     }
 
-    /// A stranger confirms something: an answer that was not remembered, or nothing.
+    /// Accepts an ACK that carries a valid SYN cookie; otherwise sends a reset.
     fn on_cookie_ack(
         &mut self,
         now: Instant,
@@ -102,8 +101,7 @@ impl Tcp {
         }
     }
 
-    /// Somebody asks for a connection: it costs little until he has confirmed that it was
-    /// him, and nothing while many ask.
+    /// Answers a SYN with a half-open entry, or with a cookie if that table is full.
     fn on_syn(&mut self, now: Instant, flow: Flow, listener: u16, header: &Header) {
         let has_capacity = self
             .listeners
@@ -164,8 +162,8 @@ impl Tcp {
             return;
         }
         if header.has(flags::SYN) {
-            // The same request again, or a new one: a peer that does not know our answer
-            // resets it, and then its new request is heard.
+            // A retransmitted or new SYN. A peer that does not recognise our SYN-ACK resets it, and its next SYN is
+            // then accepted.
             half_open.is_due = true;
             half_open.was_retransmitted = true;
             self.syn_ack_queue.push(index);
@@ -188,15 +186,15 @@ impl Tcp {
         if is_old || !is_in_window {
             self.counters.unacceptable += 1;
         } else if header.acknowledgement == known.initial_sequence + 1 {
-            // Without room the peer takes it for a loss and tries again; so do we.
+            // If there is no capacity, both sides treat the segment as lost and retransmit.
             self.admit(now, &known, header, payload);
         } else {
-            // It may confirm an answer from before there was a place to remember it.
+            // The ACK may be for a cookie sent before this entry existed.
             self.on_cookie_ack(now, known.flow, known.listener, header, payload);
         }
     }
 
-    /// The peer has confirmed: now it has a connection, if there is room.
+    /// Creates the connection after the final ACK of the handshake, if there is capacity.
     fn admit(&mut self, now: Instant, half_open: &HalfOpen, header: &Header, payload: &[u8]) {
         let Some(listener) = self.listeners.get(half_open.listener) else {
             return;
@@ -237,7 +235,7 @@ impl Tcp {
             return;
         };
         if header.has(flags::RST) {
-            // RFC 1337: a late reset must not end the wait.
+            // RFC 1337: a late reset must not end TIME-WAIT.
             return;
         }
         if time_wait.allows_reuse(header) && self.listeners.find(&time_wait.flow).is_some() {
@@ -254,8 +252,8 @@ impl Tcp {
         }
     }
 
-    /// A router says that packets larger than `mtu` do not get to `remote`. `sequence` is
-    /// that of the segment it quotes; a message about none of ours is ignored.
+    /// Handles an ICMP report that packets larger than `mtu` cannot reach `remote`. It is ignored unless the quoted
+    /// `sequence` is in flight.
     pub fn on_path_mtu(
         &mut self,
         now: Instant,
@@ -277,8 +275,8 @@ impl Tcp {
         }
     }
 
-    /// A router or the host says that `remote` cannot be reached; `end` is how a connection
-    /// ends for which that is the answer.
+    /// Handles an ICMP report that `remote` is unreachable. `end` is the close reason if the connection fails as a
+    /// result.
     pub fn on_unreachable(
         &mut self,
         now: Instant,
@@ -298,16 +296,16 @@ impl Tcp {
         };
         self.with_connection(now, index, |connection, _| {
             connection.soft_error = Some(end);
-            // An open connection outlives such messages (RFC 5927, section 4); whoever waits
-            // for one to open is told at once (RFC 5461, section 4.1).
+            // An established connection survives these messages (RFC 5927, section 4); a connection attempt fails at
+            // once (RFC 5461, section 4.1).
             if matches!(connection.state, State::SynSent { .. }) {
                 connection.close_with(end);
             }
         });
     }
 
-    /// The connection that has just that sequence number on its way: whoever only guesses
-    /// the endpoints does not know it.
+    /// Finds the connection if `sequence` is in flight on it, so guessing the endpoints is not enough to forge an ICMP
+    /// error.
     fn find_quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
         let hash = self.flows.hash(flow);
         let Some(FlowSlot::Connection(index)) = self.lookup(hash, flow) else {
@@ -324,7 +322,7 @@ impl Tcp {
     }
 }
 
-/// Ports and addresses that nobody can have.
+/// Whether the flow has a port or address that no TCP endpoint can have.
 fn has_invalid_endpoint(flow: &Flow) -> bool {
     let address = flow.remote.address;
     flow.local.port == 0

@@ -1,8 +1,8 @@
-//! TCP (RFC 9293): connections as machines between segments and byte streams.
+//! TCP (RFC 9293): state machines that turn segments into byte streams.
 //!
-//! Limits: `TCP_CONNECTIONS_MAX` and its neighbours; memory is what `new` was given.
-//! Nothing is allocated after `new`. Segments come in by `on_segment`; whatever is due
-//! goes out by `transmit`, which the loop calls at the end of each tick.
+//! Limits: `TCP_CONNECTIONS_MAX` and the other `TCP_*` limits; buffer memory is set in `new`.
+//! Nothing is allocated after `new`. Segments enter through `on_segment` and leave through `transmit`, which the main
+//! loop calls at the end of each tick.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -79,10 +79,10 @@ use table::ConnectionTable;
 use time_wait::{TimeWait, TimeWaitTable};
 use timers::Timers;
 
-/// Memory for buffers that a connection has on average; an idle one needs none. 32 MiB, which
-/// a machine with 1 GiB gives, make 16,384 connections.
+/// Average buffer memory per connection; an idle one needs none. A 1 GiB machine gives TCP 32 MiB, enough for 16,384
+/// connections.
 const BUFFER_BYTES_PER_CONNECTION: usize = 2048;
-/// Released connections that may still have something to say, among all.
+/// At most one in this many connections may be an orphan: released, but not yet closed.
 const CONNECTIONS_PER_ORPHAN: usize = 8;
 
 /// All connections and listeners of the machine.
@@ -90,42 +90,42 @@ pub struct Tcp {
     secret: Secret,
     pool: ChunkPool,
     counters: TcpCounters,
-    /// Requests for a connection that were answered.
+    /// Number of SYNs answered.
     syns_answered: u64,
     table: ConnectionTable,
     flows: FlowTable,
     timers: Timers,
     listeners: Listeners,
-    /// Accepted connections, and released ones, by the addresses of their peers.
+    /// Inbound and orphaned connections, grouped by peer address.
     inbound: PeerGroups,
     orphans: PeerGroups,
     orphans_max: usize,
     half_opens: HalfOpenTable,
     time_waits: TimeWaitTable,
     replies: ReplyQueue,
-    /// Who has something to send, and whose user has something to be told.
+    /// Connections with something to send, and half-open ones whose SYN-ACK is due.
     send_queue: IndexQueue,
     syn_ack_queue: IndexQueue,
-    /// One list for each audience.
+    /// Connections with pending events; one queue per socket owner.
     event_queues: [IndexQueue; TCP_AUDIENCES_MAX],
-    /// Whose user could not write for want of memory, and how many of them are to try again now.
+    /// Connections whose write failed for lack of memory, and how many of them to wake now.
     starved: IndexQueue,
     starved_to_wake: usize,
-    /// Moves on with each port that is chosen (RFC 6056).
+    /// Counter for ephemeral port selection (RFC 6056).
     port_step: u64,
-    /// The time of the last call that knew it.
+    /// The most recent time passed in by a caller.
     now: Instant,
-    /// Answers that were not remembered may be confirmed until then.
+    /// SYN cookies are accepted until this time.
     cookies_until: Instant,
-    /// Memory has come back, and servers that wanted some are to be asked again.
+    /// Memory was freed, so servers waiting for it must be polled again.
     has_freed_memory: bool,
-    /// When the network took nothing last, and was not tried since.
+    /// When the sink reported `Busy`; cleared by the next `transmit`.
     busy_since: Option<Instant>,
 }
 
 impl Tcp {
-    /// `secret` is random and never leaves the machine; `buffer_bytes` is what the buffers
-    /// of all connections may take together.
+    /// `secret` must be random and never leave the machine. `buffer_bytes` limits the total buffer memory of all
+    /// connections.
     pub fn new(secret: [u8; 16], buffer_bytes: usize) -> Self {
         let pool = ChunkPool::new(buffer_bytes);
         let connections =
@@ -161,7 +161,7 @@ impl Tcp {
         }
     }
 
-    /// A card reads sent bytes at this address, until `unpin`.
+    /// Keeps the send buffer at `address` from being reused until `unpin`, while a NIC reads it.
     pub fn pin(&mut self, address: usize) {
         self.pool.pin(address);
     }
@@ -223,7 +223,7 @@ impl Tcp {
         }
     }
 
-    /// An id is there while the connection has a user.
+    /// Lists all connections. Released ones have no id.
     pub fn connections(&self) -> impl Iterator<Item = (Option<ConnectionId>, ConnectionView)> {
         self.table.iter().map(|(index, connection)| {
             let id = (!connection.is_released).then(|| self.table.id(index));
@@ -231,12 +231,12 @@ impl Tcp {
         })
     }
 
-    /// Has a connection become ready to be accepted since the last call?
+    /// Whether a connection became ready to accept since the last call.
     pub fn take_accept_ready(&mut self) -> bool {
         core::mem::take(&mut self.listeners.is_accept_ready)
     }
 
-    /// Silent clients that the listeners of a port have let go.
+    /// Number of idle connections that the listeners on `port` have closed.
     pub fn idle_closed(&self, port: u16) -> u64 {
         let listeners = self.listeners().filter(|listener| listener.port == port);
         listeners.map(|listener| listener.idle_closed).sum()
@@ -246,13 +246,13 @@ impl Tcp {
         self.listeners.views()
     }
 
-    /// The window that a SYN of ours tells: what memory allows, without a scale.
+    /// The unscaled window to advertise in a SYN, limited by available memory.
     fn initial_window(&self, group: u16) -> u16 {
         let bytes = rayos_base::limits::TCP_CHUNK_BYTES + self.pool.growth_bytes(group);
         u16::try_from(bytes).unwrap_or(u16::MAX)
     }
 
-    /// Lets a connection do something and sees to what follows from it.
+    /// Runs `act` on a connection, then updates its queues and timer.
     fn with_connection<T>(
         &mut self,
         now: Instant,
@@ -270,7 +270,7 @@ impl Tcp {
         Some(result)
     }
 
-    /// Enters a connection in the lists that its new state asks for.
+    /// Updates the queues and timer of a connection to match its state.
     fn update_queues(&mut self, index: u16) {
         let Some(connection) = self.table.get(index) else {
             return;
@@ -293,7 +293,7 @@ impl Tcp {
         self.touch(index);
     }
 
-    /// Whoever uses the connection is to hear of it.
+    /// Queues the connection for event delivery to its owner.
     fn notify_owner(&mut self, index: u16) {
         let owner = self.table.get(index).map(|it| usize::from(it.owner));
         if let Some(list) = owner.and_then(|it| self.event_queues.get_mut(it)) {
@@ -332,7 +332,7 @@ impl Tcp {
                 self.enter_time_wait(now, time_wait, is_ack_due);
             }
         }
-        // Whoever would have accepted it never hears of it.
+        // A connection that was not accepted yet is dropped without notice.
         let was_unaccepted = self.detach_from_listener(index).is_some();
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -345,7 +345,7 @@ impl Tcp {
         }
     }
 
-    /// A connection is over in good order: its end is remembered, and confirmed if owed.
+    /// Records a closed connection in the TIME-WAIT table and sends the final ACK if it is due.
     fn enter_time_wait(&mut self, now: Instant, time_wait: TimeWait, is_ack_due: bool) {
         if let Some(oldest) = self.time_waits.eviction_candidate() {
             self.counters.time_wait_dropped += 1;

@@ -1,7 +1,7 @@
-//! Ports that take connections, each with those that wait to be accepted.
+//! Listening ports and their accept queues.
 //!
-//! A server that speaks second hears of a connection only when its peer has said something
-//! (as with Linux' TCP_DEFER_ACCEPT). Until then nobody but TCP has to know it.
+//! A deferred listener queues a connection only once the peer has sent data, like Linux's TCP_DEFER_ACCEPT. Until then
+//! the server needs no state for it.
 
 use crate::flow::Flow;
 use crate::lists::{Links, List};
@@ -18,11 +18,10 @@ pub struct Listener {
     pub address: Option<IpAddr>,
     pub port: u16,
     pub backlog: usize,
-    /// Those that can be accepted.
     accept_queue: List,
-    /// Set for a server that speaks second: how long a silent connection is kept for it.
+    /// Set for a deferred listener: how long a connection may stay without data.
     pub idle_timeout: Option<Duration>,
-    /// Silent connections that were closed after that.
+    /// Number of connections closed by `idle_timeout`.
     pub idle_closed: u64,
 }
 
@@ -109,7 +108,7 @@ impl Listeners {
         Some(listener)
     }
 
-    /// A connection can be accepted.
+    /// Adds a connection to the accept queue.
     pub fn enqueue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
@@ -118,7 +117,7 @@ impl Listeners {
         }
     }
 
-    /// It is accepted, or over.
+    /// Removes an accepted or closed connection from the accept queue.
     pub fn dequeue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
@@ -144,7 +143,7 @@ impl Listeners {
         self.slots.get(usize::from(index))?.listener.as_ref()
     }
 
-    /// Who takes a connection to there; one address goes before all addresses.
+    /// Finds the listener for a flow, preferring a specific address over the wildcard.
     pub fn find(&self, flow: &Flow) -> Option<u16> {
         let mut found = None;
         for (index, slot) in self.slots.iter().enumerate() {

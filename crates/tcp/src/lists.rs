@@ -1,4 +1,4 @@
-//! Many lists over numbered members, through one table of links.
+//! Doubly linked lists of indexes that share one table of links.
 //!
 //! Invariant: a member is in one list at most.
 
@@ -62,7 +62,7 @@ impl Links {
         list.count += 1;
     }
 
-    /// Only a member of that list.
+    /// `member` must be in `list`.
     pub fn remove(&mut self, list: &mut List, member: u16) {
         let Link { previous, next } = self.0[usize::from(member)];
         match self.0.get_mut(usize::from(previous)) {

@@ -1,6 +1,6 @@
-//! A connection sends what is due (RFC 9293, section 3.8).
+//! The transmit path of a connection (RFC 9293, section 3.8).
 //!
-//! First what was lost, then what is new, then a mere confirmation.
+//! Retransmissions go first, then new data, then a pure ACK.
 
 use crate::connection::{Connection, State, ip_and_tcp_bytes};
 use crate::context::{TcpContext, clock_at};
@@ -12,20 +12,20 @@ use crate::sequence::Sequence;
 use crate::types::TcpCloseReason;
 use rayos_base::limits::TCP_DEPARTURE_BYTES_MAX;
 
-/// Departures of one connection before the next one has its turn.
+/// Sends by one connection before it yields to the next.
 const SENDS_PER_ROUND: usize = 4;
 
-/// How a connection's turn has ended.
+/// The result of `Connection::transmit`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransmitStatus {
     Done,
-    /// There is more, and it is somebody else's turn.
+    /// The connection may have more to send, but yields to the others.
     More,
-    /// The network takes nothing now.
+    /// The sink accepts no packets now.
     Busy,
 }
 
-/// A piece of the stream that is to go out.
+/// A range of the stream to send.
 #[derive(Clone, Copy, Debug)]
 struct SendRange {
     start: Sequence,
@@ -66,7 +66,7 @@ impl Connection {
         match self.state {
             State::SynSent { .. } => self.close_with(TcpCloseReason::Unreachable),
             State::SynReceived { .. } => {}
-            // The timers try again; a route may come back.
+            // The timers will retry; the route may come back.
             _ => {
                 self.receiver.ack_due = AckDue::No;
                 self.sender.is_probe_due = false;
@@ -170,7 +170,7 @@ impl Connection {
         TransmitStatus::More
     }
 
-    /// The header of everything but a SYN.
+    /// Builds the header for any segment but a SYN.
     fn header(&self, context: &TcpContext<'_>) -> Header {
         let mss = self.receive_mss();
         let mut header = Header {
@@ -187,7 +187,7 @@ impl Connection {
         header
     }
 
-    /// After a pause the window of congestion may not be what the path takes any more.
+    /// Adjusts the congestion window, which may be stale after an idle period.
     fn restart_after_idle(&mut self, context: &TcpContext<'_>) {
         let sender = &mut self.sender;
         if sender.scoreboard.is_empty() && sender.unsent() > 0 {
@@ -198,7 +198,7 @@ impl Connection {
         }
     }
 
-    /// What goes out next, if anything may. `whole` is the largest departure.
+    /// The next range to send, if any. `batch_max` is the largest payload of one send.
     fn next_range(&mut self, mss: usize, batch_max: usize) -> Option<SendRange> {
         if self.sender.scoreboard.lost() > 0 {
             if let Some(range) = self.lost_range(mss, batch_max) {
@@ -224,7 +224,7 @@ impl Connection {
         Some(self.range(sent.start, sent.bytes().min(max), SendReason::Lost))
     }
 
-    /// Repeats or adds a segment so that a lost tail shows (RFC 8985, section 7.3).
+    /// Picks a new or repeated segment as the tail loss probe (RFC 8985, section 7.3).
     fn tail_probe(&mut self, mss: usize) -> Option<SendRange> {
         if !self.sender.is_probe_due {
             return None;
@@ -245,7 +245,7 @@ impl Connection {
         Some(self.range(last.end - bytes, bytes, SendReason::TailProbe))
     }
 
-    /// So many sequence numbers from `start`: the last may be the end of the stream.
+    /// The range of `length` sequence numbers from `start`; the last may be the FIN.
     fn range(&self, start: Sequence, length: usize, reason: SendReason) -> SendRange {
         let sender = &self.sender;
         let bytes = length.min(sender.data_end().saturating_since(start));
@@ -277,7 +277,7 @@ impl Connection {
         Some(self.range(sender.next, bytes, SendReason::New))
     }
 
-    /// How much new data may go out now (RFC 9293, section 3.8.6.2.1).
+    /// Bytes of new data that may be sent now (RFC 9293, section 3.8.6.2.1).
     fn new_bytes(&self, mss: usize, batch_max: usize, unsent: usize) -> Option<usize> {
         let sender = &self.sender;
         let in_flight = sender.scoreboard.in_flight();
@@ -294,8 +294,8 @@ impl Connection {
             return (is_forced || (is_worth_it && sender.scoreboard.is_empty()))
                 .then(|| window.min(unsent).min(mss));
         }
-        // With a device that cuts, one large departure is cheaper than some small ones:
-        // what is on its way will open the window soon.
+        // With segmentation offload one large send is cheaper than several small ones, and ACKs for the data in flight
+        // will open the window soon.
         let is_worth_waiting = batch_max > mss
             && in_flight > 0
             && sender.phase == Phase::Open
@@ -303,8 +303,8 @@ impl Connection {
         (!is_worth_waiting).then(|| limit - limit % mss)
     }
 
-    /// The tail of what was written: a short segment waits while another one is on its way
-    /// (RFC 896 as changed by Minshall), unless nothing will follow.
+    /// Nagle's algorithm (RFC 896, Minshall's variant): holds back a short final segment while another is in flight,
+    /// unless the stream is shut down.
     fn nagle_bytes(&self, mss: usize, unsent: usize) -> Option<usize> {
         let sender = &self.sender;
         let short = unsent % mss;
@@ -340,7 +340,7 @@ impl Connection {
         TransmitStatus::Done
     }
 
-    /// Notes what is on its way now, whether or not somebody on the way refused it.
+    /// Records the range as in flight, even if the sink rejected it.
     fn on_sent(&mut self, context: &mut TcpContext<'_>, range: &SendRange, mss: usize) {
         let now = context.now;
         let segments = range.bytes.div_ceil(mss).max(1) as u64;
@@ -393,7 +393,7 @@ impl Connection {
         self.sender.arm(now, mss, has_sack);
     }
 
-    /// An empty segment, when one is owed; also what asks whether a window is still closed.
+    /// Sends a pure ACK or a window probe, if one is due.
     fn send_ack(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -405,8 +405,8 @@ impl Connection {
             let mut header = *header;
             let mut payload: &[&[u8]] = &[];
             if is_probe {
-                // What was confirmed long ago is always answered (RFC 9293, section 3.8.6.1),
-                // but without data only once in a while (RFC 5961, section 7).
+                // A segment with an old sequence number gets an ACK (RFC 9293, section 3.8.6.1). Include a byte,
+                // because ACKs for empty ones are rate-limited (RFC 5961, section 7).
                 header.sequence = self.sender.unacked - 1;
                 payload = &[&[0]];
             }
@@ -427,7 +427,7 @@ impl Connection {
         TransmitStatus::Done
     }
 
-    /// Everything without payload; a refusal is counted and otherwise like a loss.
+    /// Sends a control segment. A rejection is counted and otherwise treated as a loss.
     fn send(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -449,7 +449,7 @@ impl Connection {
     }
 }
 
-/// Hands a segment, or a row of them, to the network.
+/// Passes a segment, or a batch of segments, to the sink.
 pub fn send_from(
     flow: crate::flow::Flow,
     sink: &mut dyn SegmentSink,
@@ -469,13 +469,13 @@ pub fn send_from(
     })
 }
 
-/// The largest segment that we can take on a path.
+/// The MSS to advertise for a route with this MTU.
 pub fn advertised_mss(mtu: usize, remote: core::net::IpAddr) -> u16 {
     let bytes = mtu.saturating_sub(ip_and_tcp_bytes(remote)).max(88);
     u16::try_from(bytes).unwrap_or(u16::MAX)
 }
 
-/// What `emit` will make of it.
+/// Length of the header as written by `emit`.
 fn header_bytes(header: &Header) -> usize {
     let mut bytes = HEADER_BYTES;
     if header.timestamps.is_some() {

@@ -1,4 +1,4 @@
-//! What is due goes out: deadlines, answers, then each connection in turn.
+//! The transmit loop: timers, replies, then connections in round-robin order.
 
 use crate::Tcp;
 use crate::connection::ip_and_tcp_bytes;
@@ -9,15 +9,15 @@ use crate::segment::{SegmentSink, SendError};
 use crate::types::TcpEvent;
 use rayos_base::time::{Duration, Instant};
 
-/// After so many refusals in a row the network is taken to be full for everybody.
+/// Consecutive `Busy` results after which the sink counts as full for all connections.
 const BUSY_STREAK_MAX: usize = 16;
-/// The network is tried again at the latest after that.
+/// Maximum delay before a busy sink is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
-/// Of those who wait for memory: there is hardly more at once.
+/// Starved connections woken per tick; there is rarely memory for more at once.
 const WAKEUPS_PER_TICK: usize = 256;
 
 impl Tcp {
-    /// Sends whatever is due, a connection at a time in turn; stops when the sink is busy.
+    /// Sends everything that is due, serving connections round-robin, until the sink is busy.
     pub fn transmit(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         self.busy_since = None;
         self.now = now;
@@ -28,7 +28,7 @@ impl Tcp {
         self.wake_starved();
     }
 
-    /// Memory has come back: whoever could not write tries again, in turn.
+    /// Wakes starved writers in order once memory has been freed.
     fn wake_starved(&mut self) {
         self.has_freed_memory = self.pool.take_wakeup();
         if self.has_freed_memory {
@@ -50,7 +50,7 @@ impl Tcp {
         }
     }
 
-    /// When `transmit` is to be called though nothing happens.
+    /// When `transmit` must next be called, even without input.
     pub fn next_deadline(&self) -> Option<Instant> {
         let has_work = self.send_queue.len() > 0
             || self.syn_ack_queue.len() > 0
@@ -102,7 +102,7 @@ impl Tcp {
                 return;
             };
             if reply.header.has(flags::SYN) {
-                // The answer to a request that is not remembered says what the path takes.
+                // A cookie SYN-ACK gets its MSS from the route.
                 let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
                 let remote = reply.flow.remote.address;
                 let route = sink.route(tenant, Some(local), remote);
@@ -162,8 +162,8 @@ impl Tcp {
         }
     }
 
-    /// Each connection in turn, until nobody has anything or the network has no room. One
-    /// that waits for its neighbour's address does not keep the others.
+    /// Serves connections round-robin until all are done or the sink is full. One that waits for neighbour resolution
+    /// does not block the others.
     fn transmit_connections(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         let mut busy_streak = 0;
         while busy_streak < BUSY_STREAK_MAX.min(self.send_queue.len()) {

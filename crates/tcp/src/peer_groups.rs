@@ -1,13 +1,12 @@
-//! Connections grouped by peer address, the quietest of each group first.
+//! Connections grouped by peer address, each group in LRU order.
 //!
-//! A keyed hash puts addresses into `GROUPS` groups, so counting needs no search and no
-//! memory per address. Addresses in one group share its fate; nobody outside can arrange
-//! that.
+//! A keyed hash maps addresses to `GROUPS` groups, so counting needs no search and no memory per address. Colliding
+//! addresses share their limits, but an attacker cannot force a collision.
 
 use crate::lists::{Links, List};
 use alloc::boxed::Box;
 
-/// More than the addresses of an ordinary day; finding the largest group is a short scan.
+/// More than the usual number of peers, yet few enough to scan for the largest group.
 pub const GROUPS: usize = 1024;
 
 pub struct PeerGroups {
@@ -40,7 +39,7 @@ impl PeerGroups {
         self.count -= 1;
     }
 
-    /// The connection made progress: it is the last of its group to go.
+    /// Marks the connection as the most recently active of its group.
     pub fn touch(&mut self, group: u16, connection: u16) {
         let group = &mut self.groups[usize::from(group)];
         self.links.remove(group, connection);
@@ -59,7 +58,7 @@ impl PeerGroups {
         self.groups[usize::from(group)].count()
     }
 
-    /// The quietest connection of the largest group, and the size of that group.
+    /// The least recently active connection of the largest group, and the size of that group.
     pub fn eviction_candidate(&self) -> Option<(u16, usize)> {
         let largest = self.groups.iter().max_by_key(|group| group.count())?;
         Some((largest.first()?, largest.count()))

@@ -1,31 +1,31 @@
-//! What is lost: found by time, from what was sent later (RFC 8985).
+//! RACK: time-based loss detection (RFC 8985).
 
 use crate::scoreboard::{Scoreboard, SentRange};
 use crate::sequence::Sequence;
 use rayos_base::time::{Duration, Instant};
 
-/// Recoveries for which a wider window for reordering is kept.
+/// Number of recoveries for which a widened reordering window persists.
 const PERSISTENCE: u32 = 16;
-/// Segments behind a gap after which waiting for the gap is over.
+/// DupThresh: SACKed segments after which a hole counts as lost.
 const DUPLICATE_THRESHOLD: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Rack {
-    /// When the latest of what has arrived was sent, and where it ended.
+    /// Send time and end of the most recently sent range that was delivered.
     newest: Option<(Instant, Sequence)>,
     round_trip: Duration,
-    /// The highest end of what has arrived.
+    /// The highest sequence number delivered (RACK.fack).
     highest: Option<Sequence>,
     has_seen_reordering: bool,
     window_multiple: u32,
     persistence: u32,
-    /// Until this is confirmed, another needless retransmission widens nothing.
+    /// Further D-SACKs do not widen the window until this is acknowledged.
     widened_until: Option<Sequence>,
 }
 
 impl Rack {
-    /// A run has arrived. Of a run that was sent twice it may be known that the first
-    /// sending was what arrived; `minimum` is the shortest that a round trip can be.
+    /// Records a delivered range. `is_for_original` means that the ACK is known to predate a retransmission; `min_rtt`
+    /// is the shortest RTT seen.
     pub fn on_delivered(
         &mut self,
         now: Instant,
@@ -57,7 +57,7 @@ impl Rack {
         }
     }
 
-    /// The other side got something twice: we were too hasty.
+    /// Widens the reordering window after a spurious retransmission.
     pub fn on_dsack(&mut self, first: Sequence, next: Sequence) {
         if self
             .widened_until
@@ -69,7 +69,7 @@ impl Rack {
         }
     }
 
-    /// A whole recovery was needless: patience grows at once to what is likely to do.
+    /// Widens the reordering window sharply after a spurious recovery.
     pub fn on_spurious_recovery(&mut self) {
         self.has_seen_reordering = true;
         self.window_multiple = (2 * self.window_multiple + 2).min(16);
@@ -83,7 +83,7 @@ impl Rack {
         }
     }
 
-    /// Marks what is lost by now. Returns the bytes, and when to look again.
+    /// Marks overdue ranges as lost. Returns their size in bytes and when to check again.
     pub fn detect(
         &self,
         now: Instant,

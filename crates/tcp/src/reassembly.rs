@@ -1,27 +1,27 @@
-//! What has arrived beyond a gap, and how that is told (RFC 2018, 2883).
+//! Out-of-order ranges, and the SACK blocks for them (RFC 2018, 2883).
 //!
-//! Invariant: the runs are apart from each other, in order, and none is empty.
+//! Invariant: the ranges are sorted and non-empty, and do not touch.
 
 use crate::header::{Range, SACK_BLOCKS_SENT_MAX, SackBlocks};
 use crate::sequence::Sequence;
 use crate::spill_vec::{SpillVec, VecPool};
 use rayos_base::fixed::Full;
 
-/// Runs of a connection that has borrowed no long list.
+/// Number of ranges stored inline.
 const INLINE: usize = 4;
 
 #[derive(Default)]
 pub struct ReassemblyQueue {
     ranges: SpillVec<Range, INLINE>,
-    /// Where the runs begin that were told or changed last, the latest first.
+    /// Starts of the most recently updated ranges, newest first.
     latest: [Sequence; SACK_BLOCKS_SENT_MAX],
 }
 
-/// What was new in a run that has arrived.
+/// Whether an inserted range overlapped data already received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Insertion {
     New,
-    /// Some of it was there; the range is the first that was.
+    /// Holds the first overlapping part.
     Duplicate(Range),
 }
 
@@ -30,19 +30,19 @@ impl ReassemblyQueue {
         self.ranges.is_empty()
     }
 
-    /// Sees to room for another run, as far as there is memory.
+    /// Reserves space for another range, if the pool has memory.
     pub fn reserve(&mut self, pool: &mut VecPool<Range>) {
         if self.ranges.is_full() {
             self.ranges.spill(pool);
         }
     }
 
-    /// Forgets everything.
+    /// Clears the queue and returns borrowed memory.
     pub fn release(&mut self, pool: &mut VecPool<Range>) {
         self.ranges.release(pool);
     }
 
-    /// Would another run fit, or does this one touch one that is there?
+    /// Whether there is a free slot or the range can be merged with an existing one.
     pub fn can_insert(&self, start: Sequence, end: Sequence) -> bool {
         !self.ranges.is_full()
             || self
@@ -51,7 +51,7 @@ impl ReassemblyQueue {
                 .any(|run| !run.1.is_before(start) && !run.0.is_after(end))
     }
 
-    /// Notes that the bytes from `start` to `end` are there.
+    /// Records `start..end` as received.
     pub fn insert(&mut self, start: Sequence, end: Sequence) -> Result<Insertion, Full> {
         let first = self.ranges.partition_point(|run| run.1.is_before(start));
         let last = self.ranges.partition_point(|run| !run.0.is_after(end));
@@ -79,7 +79,7 @@ impl ReassemblyQueue {
         Ok(insertion)
     }
 
-    /// The stream has come to `next`: the end of what is there in one run from it.
+    /// Removes the ranges that `next` has reached. Returns the new end of the in-order data.
     pub fn advance(&mut self, next: Sequence) -> Sequence {
         let mut end = next;
         while let Some(run) = self.ranges.first().copied()
@@ -91,14 +91,14 @@ impl ReassemblyQueue {
         end
     }
 
-    /// The first range of `start..end` that is there already.
+    /// The first part of `start..end` that was already received.
     pub fn overlap(&self, start: Sequence, end: Sequence) -> Option<Range> {
         let run = self.ranges.iter().find(|run| run.1.is_after(start))?;
         let shared = (run.0.later(start), run.1.earlier(end));
         shared.0.is_before(shared.1).then_some(shared)
     }
 
-    /// Tells the sender: the duplicate first, then the runs, the latest first.
+    /// The SACK blocks to send: the D-SACK block, then the ranges, newest first.
     pub fn blocks(&self, duplicate: Option<Range>) -> SackBlocks {
         let mut blocks = SackBlocks::default();
         if let Some(range) = duplicate {

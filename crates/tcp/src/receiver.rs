@@ -1,8 +1,8 @@
-//! The way in: what has arrived, may arrive, is to be confirmed.
+//! The receive side: buffering, the receive window and ACK scheduling.
 //!
-//! Invariants: the ring's front is the oldest byte that the user has not consumed,
-//! `readable` before `next`; the window's edge never moves back; nothing is stored beyond
-//! it. Bytes behind a gap lie in the ring where they belong.
+//! Invariants: the front of the ring is the oldest unconsumed byte, `readable` bytes before `next`; the right edge of
+//! the window never moves back, and nothing is stored beyond it. Out-of-order bytes are stored at their final offset in
+//! the ring.
 
 use crate::chunks::ChunkPool;
 use crate::context::TcpContext;
@@ -13,17 +13,16 @@ use crate::sequence::Sequence;
 use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 
-/// What a connection may have unread at first; it doubles while the user keeps up.
+/// Initial size of the receive buffer; it doubles while the reader keeps up.
 const INITIAL_CAPACITY: usize = 128 * 1024;
-/// How long a confirmation may wait for data to travel with (RFC 9293, section 3.8.6.3).
+/// Maximum delay of an ACK (RFC 9293, section 3.8.6.3).
 const ACK_DELAY: Duration = Duration::from_millis(40);
-/// Confirmations that are sent at once at the start, while the peer's window is small, and
-/// after one that has waited in vain.
+/// Number of undelayed ACKs at the start, while the peer's window is small, and after a delayed-ACK timeout.
 const QUICK_ACKS: u8 = 16;
-/// A timestamp that old says nothing any more (RFC 7323, section 5.5).
+/// A recorded timestamp is invalid after this time (RFC 7323, section 5.5).
 const TIMESTAMP_LIFETIME: Duration = Duration::from_secs(24 * 86_400);
 
-/// When the peer is to be told what has arrived.
+/// When the next ACK is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AckDue {
     No,
@@ -33,31 +32,31 @@ pub enum AckDue {
 
 pub struct Receiver {
     pub ring: Ring,
-    /// The next byte in order.
+    /// RCV.NXT: the next sequence number expected.
     pub next: Sequence,
     /// Bytes before `next` that the user has not consumed.
     pub readable: usize,
     pub reassembly: ReassemblyQueue,
-    /// The end of what the peer was told that it may send.
+    /// The right edge of the advertised window.
     pub edge: Sequence,
     pub window_shift: u8,
     capacity: usize,
-    /// When this is reached, the capacity is looked at again.
+    /// The capacity is reconsidered when `next` reaches this.
     measure_end: Sequence,
-    /// The sequence number of the end of the stream, once it has arrived.
+    /// The sequence number of the FIN, once received.
     pub end: Option<Sequence>,
     pub is_ended: bool,
     pub ack_due: AckDue,
     unacked: usize,
     quick_acks: u8,
     duplicate: Option<Range>,
-    /// The `next` that the peer was told last.
+    /// The value of `next` in the last ACK sent.
     last_ack_sent: Sequence,
     timestamp: Option<(u32, Instant)>,
 }
 
 impl Receiver {
-    /// `next` is the first byte of the stream, behind the peer's SYN.
+    /// `next` is the first byte of the stream, after the peer's SYN.
     pub fn new(next: Sequence, ring: Ring, window_shift: u8, edge: Sequence) -> Self {
         Self {
             ring,
@@ -79,7 +78,7 @@ impl Receiver {
         }
     }
 
-    /// The peer's first sequence number is known: the stream begins at `next`.
+    /// Starts the stream at `next` once the peer's initial sequence number is known.
     pub const fn restart(&mut self, next: Sequence, window: usize) {
         self.next = next;
         self.edge = next.wrapping_add(window);
@@ -95,7 +94,7 @@ impl Receiver {
         self.timestamp = Some((value, now));
     }
 
-    /// Is it older than one that was seen before (RFC 7323, section 5.3)?
+    /// Whether `value` is older than the recorded timestamp (PAWS, RFC 7323, section 5.3).
     pub fn is_old_timestamp(&self, now: Instant, value: u32) -> bool {
         self.timestamp.is_some_and(|(recent, at)| {
             Sequence::new(value).is_before(Sequence::new(recent))
@@ -103,14 +102,14 @@ impl Receiver {
         })
     }
 
-    /// A segment that begins at `start` is acceptable: its timestamp may be the next echo.
+    /// Updates the timestamp to echo, given an acceptable segment that begins at `start`.
     pub fn update_timestamp(&mut self, now: Instant, start: Sequence, value: u32) {
         if !start.is_after(self.last_ack_sent) && !self.is_old_timestamp(now, value) {
             self.timestamp = Some((value, now));
         }
     }
 
-    /// RFC 9293, section 3.4: does any of it lie in the window?
+    /// Whether any part of the segment is in the window (RFC 9293, section 3.4).
     pub fn is_acceptable(&self, start: Sequence, length: usize) -> bool {
         let window = self.edge.since(self.next);
         match (length, window) {
@@ -121,8 +120,8 @@ impl Receiver {
         }
     }
 
-    /// Takes the payload of an acceptable segment. `segment` is the largest that the peer
-    /// sends on the wire. Says whether there is something new to read.
+    /// Stores the payload of an acceptable segment. `mss` is the largest payload that the peer sends on the wire.
+    /// Returns whether there is something new to read.
     pub fn receive(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -159,7 +158,7 @@ impl Receiver {
         before != (self.next, self.is_ended)
     }
 
-    /// The stream ends once; an end that contradicts what has arrived is none.
+    /// Records the first FIN that is consistent with the data received.
     fn record_fin(&mut self, end: Sequence) {
         let is_beyond = self.reassembly.overlap(end, end + RING_BYTES_MAX).is_none();
         let is_possible = !end.is_before(self.next) && !end.is_after(self.edge) && is_beyond;
@@ -168,7 +167,7 @@ impl Receiver {
         }
     }
 
-    /// Cuts off what is there already and what the window has no room for.
+    /// Trims bytes that were already received or are beyond the window.
     fn trim<'a>(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -244,8 +243,8 @@ impl Receiver {
         }
     }
 
-    /// At once for every second full segment, for one that was a row of them, and at the
-    /// start; else within `CONFIRM_WITHIN`.
+    /// Acknowledges every second full segment, coalesced segments and quick-ACK segments at once; anything else within
+    /// `ACK_DELAY`.
     fn schedule_ack(&mut self, now: Instant, bytes: usize, mss: usize) {
         self.unacked += bytes;
         let is_due = self.unacked >= 2 * mss || bytes > mss;
@@ -256,14 +255,13 @@ impl Receiver {
         }
     }
 
-    /// No data has come to travel with the confirmation, and the peer may have sent nothing
-    /// more before it: the next ones do not wait.
+    /// Re-enters quick-ACK mode: there was no data to carry the ACK, and the peer may have been waiting for it.
     pub const fn on_ack_timeout(&mut self) {
         self.ack_due = AckDue::Now;
         self.quick_acks = QUICK_ACKS;
     }
 
-    /// A whole capacity has come in and the user has kept up: it may be more.
+    /// Doubles the capacity if a buffer's worth of data has arrived and the reader kept up.
     fn maybe_grow(&mut self) {
         if self.next.is_before(self.measure_end) {
             return;
@@ -284,27 +282,26 @@ impl Receiver {
         count
     }
 
-    /// What may be unread now: what the user keeps up with, as far as there is memory.
+    /// The buffer capacity, limited by available memory.
     fn effective_capacity(&self, pool: &ChunkPool) -> usize {
         let capacity = self.capacity.min(self.ring.max_capacity(pool));
         let capacity = capacity.max(self.ring.owned_bytes());
         capacity.min(RING_BYTES_MAX)
     }
 
-    /// The largest window that a header can tell.
+    /// The largest window that a header can advertise.
     const fn window_max(&self) -> usize {
         (u16::MAX as usize) << self.window_shift
     }
 
-    /// How far the window could reach now.
+    /// The right edge that the free buffer space would allow.
     fn target_edge(&self, pool: &ChunkPool) -> Sequence {
         let free = self.effective_capacity(pool).saturating_sub(self.readable);
         self.next + free.min(self.window_max())
     }
 
-    /// Has the user made so much room, and has the peer so little left, that it should
-    /// know at once? Otherwise the next confirmation tells it. Both are measured against
-    /// what the peer can be told at all, else it would wait for ever.
+    /// Whether the window has opened enough, and the peer has little enough left, for an immediate window update. Both
+    /// thresholds are relative to the largest window that can be advertised; otherwise the peer could wait for ever.
     pub fn needs_window_update(&self, pool: &ChunkPool, mss: usize) -> bool {
         let capacity = self.effective_capacity(pool).min(self.window_max());
         let capacity = capacity.max(TCP_CHUNK_BYTES);
@@ -317,8 +314,8 @@ impl Receiver {
             || (left == 0 && opened >= mss.min(TCP_CHUNK_BYTES / 2))
     }
 
-    /// The edge that the next header may tell. It moves in steps that are worth a segment
-    /// (RFC 9293, section 3.8.6.2.2).
+    /// The right edge for the next header. It moves in steps of about a segment to avoid silly windows (RFC 9293,
+    /// section 3.8.6.2.2).
     fn edge_to_advertise(&self, pool: &ChunkPool, mss: usize) -> Sequence {
         let wanted = self.target_edge(pool);
         if wanted.saturating_since(self.edge) >= mss.min(TCP_CHUNK_BYTES / 2) && !self.is_ended {
@@ -334,19 +331,19 @@ impl Receiver {
         window.min(usize::from(u16::MAX)) as u16
     }
 
-    /// What the peer is to be told of gaps; a duplicate is told once.
+    /// The SACK blocks for the next header; a duplicate is reported once.
     pub fn sack_blocks(&self) -> crate::header::SackBlocks {
         self.reassembly.blocks(self.duplicate)
     }
 
-    /// A whole segment was there already (RFC 2883).
+    /// Records a fully duplicate segment for D-SACK (RFC 2883).
     pub fn record_duplicate(&mut self, start: Sequence, end: Sequence) {
         if start.is_before(end) && !end.is_after(self.next) {
             self.duplicate = Some((start, end));
         }
     }
 
-    /// A segment has carried the confirmation and the window.
+    /// Records that a segment carried the current ACK and window.
     pub fn on_ack_sent(&mut self, pool: &ChunkPool, mss: usize) {
         self.edge = self.edge_to_advertise(pool, mss);
         if self.unacked > 0 {

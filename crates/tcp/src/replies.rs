@@ -1,4 +1,4 @@
-//! Answers that belong to no connection; few, because strangers cause them.
+//! Stateless replies; limited in number, since any peer can trigger them.
 
 use crate::flow::Flow;
 use crate::header::Header;
@@ -37,8 +37,8 @@ impl ReplyQueue {
         }
     }
 
-    /// The network did not take it. Half of the room is kept for new replies: a flood from
-    /// addresses that nobody has would fill the rest for good.
+    /// Requeues a reply after the sink was busy. Half of the queue is reserved for new replies, because a flood from
+    /// unreachable addresses would otherwise fill it permanently.
     pub fn requeue(&mut self, reply: StatelessReply) {
         match self.queue.len() < TCP_REPLIES_MAX / 2 {
             true => self.queue.push_back(reply),
@@ -46,7 +46,7 @@ impl ReplyQueue {
         }
     }
 
-    /// A reset to somebody we do not know, unless there were enough in this second.
+    /// Queues a reply to an unknown peer, subject to the per-second limit.
     pub fn push_rate_limited(&mut self, now: Instant, flow: Flow, header: Header) {
         if now.since(self.period_start) >= Duration::from_secs(1) {
             self.period_start = now;

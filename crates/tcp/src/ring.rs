@@ -1,8 +1,7 @@
-//! A stretch of a byte stream in pieces of memory, with holes.
+//! A sparse ring buffer built from pooled chunks.
 //!
-//! Places are counted from the front, the oldest byte that is still needed. An empty ring
-//! has no pieces; one with a few bytes has a slip, which is the beginning of a piece; a long
-//! one borrows a table for the numbers of its pieces.
+//! Offsets count from the front, the oldest byte still needed. An empty ring holds no chunks; one with a few bytes uses
+//! a small buffer in place of the start of a chunk; a large one borrows a table for its chunk indexes.
 
 use crate::chunks::{Chunk, ChunkPool};
 use crate::small_buffers::SmallBuffers;
@@ -11,24 +10,24 @@ use rayos_base::limits::{
     TCP_CHUNK_BYTES, TCP_DEPARTURE_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SLIP_BYTES,
 };
 
-/// Bytes that a ring holds wherever in a piece its front is.
+/// Guaranteed capacity, wherever the front is within its chunk.
 pub const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
-/// Pieces in which the payload of one departure may lie.
+/// Maximum number of chunks that the payload of one send can span.
 pub const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
-/// Pieces of a ring that has borrowed nothing: 56 KiB hold most answers.
+/// Number of inline chunk slots; 56 KiB is enough for most responses.
 const INLINE: usize = 8;
 
 const ABSENT: Chunk = Chunk::MAX;
 
 pub struct Ring {
     inline: [Chunk; INLINE],
-    /// In place of `few` while it has places.
+    /// Replaces `inline` when not empty.
     spilled: Vec<Chunk>,
-    /// Which of them the front is in, and where in it.
+    /// The slot of the front, and its offset within that chunk.
     first: usize,
     start: usize,
     owned: usize,
-    /// Whose share of the memory it uses.
+    /// The peer group charged for the memory.
     group: u16,
 }
 
@@ -51,7 +50,7 @@ impl Ring {
         }
     }
 
-    /// Nothing is stored any more: gives all memory back.
+    /// Discards the contents and releases all memory.
     pub fn clear(&mut self, pool: &mut ChunkPool) {
         if self.owned > 0 {
             for index in 0..self.slots().len() {
@@ -67,12 +66,12 @@ impl Ring {
         self.owned
     }
 
-    /// Bytes that have a place without taking more memory, when there are no holes.
+    /// Bytes that fit without further allocation, assuming no holes.
     pub const fn owned_bytes(&self) -> usize {
         (self.owned * TCP_CHUNK_BYTES).saturating_sub(self.start)
     }
 
-    /// Bytes that it may come to hold as things are; a piece at least, for it is kept.
+    /// The size that the ring could grow to now; at least one chunk, which the pool reserves.
     pub fn max_capacity(&self, pool: &ChunkPool) -> usize {
         let max = match self.spilled.is_empty() && pool.rings.is_empty() {
             true => (INLINE - 1) * TCP_CHUNK_BYTES,
@@ -82,7 +81,7 @@ impl Ring {
         (allocated + pool.growth_bytes(self.group)).min(max)
     }
 
-    /// Bytes that can be stored behind the first `length` right now.
+    /// Bytes that can be stored now after the first `length`.
     pub fn space_after(&self, pool: &ChunkPool, length: usize) -> usize {
         let allocated = self.owned_bytes().saturating_sub(length);
         let more = pool.available(self.group, self.owned) * TCP_CHUNK_BYTES;
@@ -92,7 +91,7 @@ impl Ring {
         }
     }
 
-    /// Stores bytes at a place, as many as there is memory for, and says how many.
+    /// Stores as much of `bytes` at `offset` as memory allows. Returns the number stored.
     pub fn store(&mut self, pool: &mut ChunkPool, offset: usize, bytes: &[u8]) -> usize {
         let mut stored = 0;
         while stored < bytes.len() {
@@ -107,7 +106,7 @@ impl Ring {
         stored
     }
 
-    /// Memory for the bytes at a place, at most `length` and only to the end of a piece.
+    /// Allocates and returns up to `length` bytes at `offset`, within one chunk.
     pub fn slice_mut<'a>(
         &mut self,
         pool: &'a mut ChunkPool,
@@ -137,7 +136,7 @@ impl Ring {
         Some(&mut buffer[within..end])
     }
 
-    /// The bytes at a place up to the end of their piece, at most `length`.
+    /// Up to `length` bytes at `offset`, within one chunk.
     pub fn slice<'a>(&self, pool: &'a ChunkPool, offset: usize, length: usize) -> &'a [u8] {
         match self.locate(offset) {
             Some((index, within)) if self.slots()[index] != ABSENT => {
@@ -149,7 +148,7 @@ impl Ring {
         }
     }
 
-    /// The bytes at a place, in as many pieces as they lie in.
+    /// The bytes at `offset` as one slice per chunk, and the number of slices.
     pub fn slices<'a>(
         &self,
         pool: &'a ChunkPool,
@@ -170,7 +169,7 @@ impl Ring {
         (slices, count)
     }
 
-    /// Moves the front: what is before it is not needed any more.
+    /// Discards `bytes` from the front.
     pub fn advance(&mut self, pool: &mut ChunkPool, bytes: usize) {
         self.start += bytes;
         while self.start >= TCP_CHUNK_BYTES {

@@ -1,7 +1,7 @@
-//! Takes connections out of this machine as plain data, and puts them back.
+//! Saves connections as plain data and restores them.
 //!
-//! The peer notices nothing, as long as no segment reaches TCP in between. Bytes behind a gap
-//! are left for the peer to send again, and the congestion window begins anew.
+//! This is invisible to the peer, provided that no segment reaches TCP in between. Out-of-order data is left for the
+//! peer to retransmit, and the congestion window is reset.
 
 use crate::Tcp;
 use crate::chunks::ChunkPool;
@@ -39,7 +39,7 @@ const STATES: [State; 6] = [
 #[derive(Serialize, Deserialize)]
 pub struct SavedConnection {
     endpoints: (Endpoint, Endpoint),
-    /// In `STATES`.
+    /// Index into `STATES`.
     state: usize,
     is_outbound: bool,
     is_released: bool,
@@ -59,14 +59,14 @@ pub struct SavedConnection {
 #[derive(Serialize, Deserialize)]
 struct Direction {
     next: Sequence,
-    /// Those that are not confirmed, or not read.
+    /// Unacknowledged (outgoing) or unread (incoming) data.
     bytes: Vec<u8>,
     window: usize,
     window_shift: u8,
     is_ended: bool,
 }
 
-/// The connections of a port that have no user yet, or none any more.
+/// The connections of a port that are not yet accepted or already released.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedPort {
     connections: Vec<SavedConnection>,
@@ -91,13 +91,13 @@ const fn flow((local, remote): (Endpoint, Endpoint)) -> Flow {
     }
 }
 
-/// With which this machine's timestamps go on from `clock`.
+/// The offset that makes this machine's timestamps continue from `clock`.
 const fn clock_offset(now: Instant, clock: u32) -> u32 {
     clock.wrapping_sub(clock_at(now, 0))
 }
 
 impl Tcp {
-    /// Forgets the connection without telling the peer. `None` if it is not open; then it stays.
+    /// Saves and removes a connection without notifying the peer. Returns `None`, leaving it alone, if it is not open.
     pub fn save(&mut self, now: Instant, id: ConnectionId) -> Option<SavedConnection> {
         self.save_at(now, self.table.index_of(id)?)
     }
@@ -111,7 +111,7 @@ impl Tcp {
         Some(saved)
     }
 
-    /// Saves whatever is left at a local endpoint.
+    /// Saves all remaining connections of a local endpoint.
     pub fn save_port(&mut self, now: Instant, local: Endpoint) -> SavedPort {
         let mut saved = SavedPort::default();
         for index in self.table.indexes() {
@@ -226,7 +226,8 @@ impl Tcp {
         Some(())
     }
 
-    /// Gives the hash of a flow, unless it is in use. Its address may have been here before.
+    /// Returns the hash of a flow unless it is in use. Drops any TIME-WAIT entry, as the address may have been on this
+    /// machine before.
     fn vacate(&mut self, flow: &Flow) -> Option<u32> {
         let hash = self.flows.hash(flow);
         if let Some(FlowSlot::TimeWait(index)) = self.lookup(hash, flow) {

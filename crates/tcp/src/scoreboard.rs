@@ -1,22 +1,21 @@
-//! What was sent and is not confirmed: runs that share time and fate.
+//! The scoreboard: unacknowledged ranges with their send time and state.
 //!
-//! Invariants: the runs follow each other without a gap; the byte counts of each fate are
-//! those of the runs. A list that is full joins new runs to the last one, and leaves a run
-//! whole that a SACK block would have cut.
+//! Invariants: the ranges are contiguous, and the per-state byte counts match them. When the list is full, new data is
+//! merged into the last range and SACK blocks do not split ranges.
 
 use crate::sequence::Sequence;
 use crate::spill_vec::{SpillVec, VecPool};
 use rayos_base::time::Instant;
 
-/// Runs of a connection that has borrowed no long list.
+/// Number of ranges stored inline.
 const INLINE: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeState {
     InFlight,
-    /// The other side has it and keeps it until the gap before it is filled.
+    /// Selectively acknowledged; the peer holds it until the preceding hole is filled.
     Sacked,
-    /// Taken for lost, to be sent again.
+    /// Considered lost; awaits retransmission.
     Lost,
 }
 
@@ -27,7 +26,7 @@ pub struct SentRange {
     pub sent: Instant,
     pub state: RangeState,
     pub was_retransmitted: bool,
-    /// Its parts were sent at different times, of which `sent` is the last.
+    /// Merged from parts sent at different times; `sent` is the latest.
     pub is_mixed: bool,
 }
 
@@ -66,17 +65,17 @@ impl Scoreboard {
         self.ranges.iter()
     }
 
-    /// Is there a place for another run of new data, or one to join it to?
+    /// Whether new data can get a range of its own or be merged into the last one.
     pub fn can_push(&self) -> bool {
         self.ranges.len() < self.push_limit() || self.ranges.last().is_some_and(is_mergeable)
     }
 
-    /// Places for new data: some are left for runs that are cut.
+    /// Slots for new data; the rest is reserved for splits.
     const fn push_limit(&self) -> usize {
         self.ranges.capacity() - self.ranges.capacity() / 4
     }
 
-    /// Something may be lost, or much is on its way: a long list gives a sharper picture.
+    /// Switches to a larger list, for finer tracking during loss or with much data in flight.
     pub fn spill(&mut self, pool: &mut VecPool<SentRange>) {
         self.ranges.spill(pool);
     }
@@ -87,14 +86,13 @@ impl Scoreboard {
         }
     }
 
-    /// Forgets everything.
+    /// Clears the scoreboard and returns borrowed memory.
     pub fn release(&mut self, pool: &mut VecPool<SentRange>) {
         self.ranges.release(pool);
         (self.in_flight, self.sacked, self.lost) = (0, 0, 0);
     }
 
-    /// New data was sent. `alike` is how far apart two times may be to count as one when
-    /// the list gets long.
+    /// Records newly sent data. Once the list is half full, send times within `tolerance_ns` count as equal.
     pub fn push(&mut self, start: Sequence, end: Sequence, now: Instant, tolerance_ns: u64) {
         self.in_flight += end.since(start);
         let is_long = self.ranges.len() >= self.ranges.capacity() / 2;
@@ -121,7 +119,7 @@ impl Scoreboard {
         invariant!(pushed.is_ok(), "more was sent than can be remembered");
     }
 
-    /// Everything before `end` has arrived for good; `visit` sees what was not known to.
+    /// Removes everything before `end`; calls `visit` for ranges not SACKed before.
     pub fn acknowledge(&mut self, end: Sequence, mut visit: impl FnMut(&SentRange)) {
         let mut passed = 0;
         while let Some(range) = self.ranges.get(passed).copied()
@@ -144,7 +142,7 @@ impl Scoreboard {
         self.drop_first(passed);
     }
 
-    /// A SACK block; `visit` sees what was not known to have arrived.
+    /// Applies a SACK block; calls `visit` for newly SACKed ranges.
     pub fn mark_sacked(
         &mut self,
         start: Sequence,
@@ -179,7 +177,7 @@ impl Scoreboard {
         }
     }
 
-    /// Takes for lost what `is_lost` says, and returns how many bytes that were.
+    /// Marks the in-flight ranges that match `is_lost` as lost. Returns their size in bytes.
     pub fn mark_lost(&mut self, mut is_lost: impl FnMut(&SentRange) -> bool) -> usize {
         let before = self.lost;
         for index in 0..self.ranges.len() {
@@ -191,7 +189,7 @@ impl Scoreboard {
         self.lost - before
     }
 
-    /// Takes the first bytes for lost, and no more than that where it can be cut.
+    /// Marks the first `bytes` as lost, or the whole first range if it cannot be split.
     pub fn mark_first_lost(&mut self, bytes: usize) {
         let Some(range) = self.ranges.first().copied() else {
             return;
@@ -204,8 +202,8 @@ impl Scoreboard {
         }
     }
 
-    /// Nothing was heard for long: all is lost. What the other side said to have is
-    /// believed, unless it is the very first, which it would have confirmed.
+    /// Marks everything in flight as lost after a timeout. SACKs are retained unless the very first range is SACKed,
+    /// which means that the peer reneged.
     pub fn mark_all_lost(&mut self) {
         let has_reneged = self
             .ranges
@@ -218,7 +216,7 @@ impl Scoreboard {
         }
     }
 
-    /// What was taken for lost is not: it counts as on its way again.
+    /// Marks all lost ranges as in flight again.
     pub fn mark_none_lost(&mut self) {
         for index in 0..self.ranges.len() {
             if self.ranges[index].state == RangeState::Lost {
@@ -227,7 +225,7 @@ impl Scoreboard {
         }
     }
 
-    /// The first run that is to be sent again.
+    /// The first range to retransmit.
     pub fn first_lost(&self) -> Option<&SentRange> {
         if self.lost == 0 {
             return None;
@@ -237,7 +235,7 @@ impl Scoreboard {
             .find(|range| range.state == RangeState::Lost)
     }
 
-    /// Bytes from `start` to `end`, all of one run, were sent again.
+    /// Records the retransmission of `start..end`, which must lie within one range.
     pub fn mark_retransmitted(&mut self, start: Sequence, end: Sequence, now: Instant) {
         let mut index = self
             .ranges
@@ -245,7 +243,7 @@ impl Scoreboard {
         let Some(range) = self.ranges.get(index).copied() else {
             return;
         };
-        // Without a place for a cut the whole run counts as sent again.
+        // If the range cannot be split, all of it counts as retransmitted.
         if range.start.is_before(start) && self.split(index, start) {
             index += 1;
         }
@@ -274,7 +272,7 @@ impl Scoreboard {
         self.ranges[index].state = state;
     }
 
-    /// Makes two runs of one; says whether there was a place for that.
+    /// Splits a range in two. Returns false if the list is full.
     fn split(&mut self, index: usize, at: Sequence) -> bool {
         let front = self.ranges[index];
         if self
@@ -288,7 +286,7 @@ impl Scoreboard {
         true
     }
 
-    /// Of what has arrived, the time does not matter any more: one run is enough.
+    /// Merges a SACKed range into a SACKed predecessor; their send times no longer matter.
     fn merge_sacked(&mut self, index: usize) -> bool {
         if index > 0 && self.ranges[index - 1].state == RangeState::Sacked {
             self.ranges[index - 1].end = self.ranges[index].end;
@@ -298,7 +296,7 @@ impl Scoreboard {
         false
     }
 
-    /// Runs that were sent again one after the other at the same time are one.
+    /// Merges adjacent ranges that were retransmitted at the same time.
     fn merge_retransmitted(&mut self, index: usize) {
         if index == 0 {
             return;

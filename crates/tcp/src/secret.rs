@@ -1,7 +1,6 @@
-//! Numbers that outsiders must not guess: sequences, ports, clocks.
+//! Unpredictable initial sequence numbers, ports and timestamp offsets.
 //!
-//! RFC 6528 and RFC 6056 ask for a keyed hash of the endpoints; it is SipHash-2-4 as
-//! Aumasson and Bernstein published it.
+//! RFC 6528 and RFC 6056 call for a keyed hash of the endpoints. This uses SipHash-2-4, by Aumasson and Bernstein.
 
 use crate::flow::Flow;
 use crate::peer_groups::GROUPS;
@@ -9,7 +8,7 @@ use crate::sequence::Sequence;
 use core::net::IpAddr;
 use rayos_socket::fairness::ClientKey;
 
-/// What a number is for; the same endpoints give unrelated numbers for each.
+/// Domain separator: the same endpoints give unrelated values for each purpose.
 #[derive(Clone, Copy)]
 pub enum Purpose {
     InitialSequence = 1,
@@ -44,7 +43,7 @@ impl Secret {
         self.hash(&message)
     }
 
-    /// Vouches for a SYN with that sequence number, in that period.
+    /// The cookie hash for a SYN with this sequence number in this period.
     pub fn cookie(&self, flow: &Flow, sequence: Sequence, period: u32) -> u32 {
         let number = self.number(Purpose::Cookie, flow);
         let mut message = [0; 16];

@@ -1,10 +1,10 @@
-//! Between TCP and IP: a segment that has arrived, and one that is to be sent.
+//! The interface between TCP and IP: incoming and outgoing segments.
 
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Endpoint;
 
-/// A segment whose checksum was right. `header` and `payload` are the frame's own bytes.
+/// A received segment with a valid checksum. `header` and `payload` borrow from the frame.
 #[derive(Clone, Copy, Debug)]
 pub struct IncomingSegment<'a> {
     pub tenant: Tenant,
@@ -13,46 +13,45 @@ pub struct IncomingSegment<'a> {
     /// The TCP header with its options.
     pub header: &'a [u8],
     pub payload: &'a [u8],
-    /// Did a router on the way mark congestion in the IP header (RFC 3168)?
+    /// Whether the IP header has the Congestion Experienced mark (RFC 3168).
     pub is_congestion_marked: bool,
 }
 
-/// A segment to be sent; or a row of them, which the sink or the device cuts apart.
+/// A segment to send. The sink or the device (TSO) splits it if it exceeds `segment_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct OutgoingSegment<'a> {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
-    /// The TCP header with its options; its checksum is the sink's affair.
+    /// The TCP header with its options; the sink fills in the checksum.
     pub header: &'a [u8],
-    /// The payload in pieces, in order; pieces may be empty.
+    /// The payload as consecutive slices, which may be empty.
     pub payload: &'a [&'a [u8]],
-    /// Payload bytes of one segment on the wire; a longer payload is a row of segments.
+    /// The maximum payload of one segment on the wire.
     pub segment_bytes: usize,
     pub is_ecn_capable: bool,
 }
 
-/// What is known of the way to an address.
+/// The properties of the path to an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Route {
-    /// The address of ours that packets to there come from.
+    /// The local address to send from.
     pub source: IpAddr,
-    /// Bytes of the largest IP packet.
+    /// The path MTU.
     pub mtu: usize,
-    /// Payload bytes that one `Departure` may carry: one segment, or more where the
-    /// device cuts them apart.
+    /// The maximum payload of an `OutgoingSegment`: one wire segment, or more with TSO.
     pub payload_bytes_max: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendError {
-    /// No frame is free or the neighbour is being asked for; try again when told.
+    /// No buffer is free or the neighbour is being resolved; retry when notified.
     Busy,
-    /// There is no way to that address.
+    /// There is no route to the address.
     Unreachable,
-    /// The firewall does not let it out.
+    /// The firewall denied the packet.
     Forbidden,
-    /// It is larger than anything that can be sent there.
+    /// The packet exceeds the maximum size for the path.
     TooLarge,
 }
 

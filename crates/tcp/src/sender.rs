@@ -1,7 +1,7 @@
-//! The way out: what waits, what is on its way, what may be sent.
+//! The send side: buffer, windows and timers.
 //!
-//! Invariants: `first` <= `next`; the ring's front is the byte `first`; flights cover
-//! `first..next`. The end of the stream takes one sequence number behind the last byte.
+//! Invariants: `unacked` <= `next`; the front of the ring is the byte `unacked`; the scoreboard covers `unacked..next`.
+//! The FIN takes the sequence number after the last byte.
 
 use crate::chunks::ChunkPool;
 use crate::rack::Rack;
@@ -13,44 +13,44 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
 use rayos_socket::rtt::RttEstimator;
 
-/// What is kept for sending however small the window of congestion is.
+/// Minimum size of the send buffer, however small the congestion window is.
 const QUEUE_BYTES_MIN: usize = 256 * 1024;
-/// How long a single segment may wait for the other side's delayed acknowledgement.
+/// Allowance for the peer's delayed ACK when a single segment is in flight.
 const DELAYED_ACKNOWLEDGEMENT: Duration = Duration::from_millis(100);
-/// Room for the other side's own scheduling before a tail probe.
+/// Allowance for the peer's scheduling delay before a tail probe, in nanoseconds.
 const PROBE_SLACK: u64 = 10_000_000;
 
-/// Probes of a closed window never get rarer than that.
+/// Maximum interval between zero-window probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// How losses are dealt with.
+/// The loss recovery state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     Open,
-    /// Something was found lost; over when `until` is confirmed. The rest is the
-    /// proportional reduction of RFC 6937.
+    /// Fast recovery, which ends when `until` is acknowledged. The other fields are for proportional rate reduction
+    /// (RFC 6937).
     Recovery {
         until: Sequence,
         initial_in_flight: usize,
         delivered: usize,
         sent: usize,
     },
-    /// Nothing was heard; everything is sent again.
+    /// Recovery after a timeout; everything is retransmitted.
     Loss {
         until: Sequence,
     },
 }
 
-/// What was before a loss, should it turn out to be none (RFC 4015).
+/// The congestion state to restore if a loss proves spurious (RFC 4015).
 #[derive(Clone, Copy, Debug)]
 pub struct Undo {
     pub window: usize,
     pub threshold: Option<usize>,
-    /// Our clock when something was first sent again.
+    /// Our timestamp at the first retransmission.
     pub clock: u32,
 }
 
-/// A probe for a lost tail that is not answered yet (RFC 8985, section 7).
+/// An outstanding tail loss probe (RFC 8985, section 7).
 #[derive(Clone, Copy, Debug)]
 pub struct TailProbe {
     pub end: Sequence,
@@ -58,18 +58,18 @@ pub struct TailProbe {
 }
 
 pub struct Sender {
-    /// The oldest byte that is not confirmed, and the next one to be sent for the first time.
+    /// SND.UNA and SND.NXT: the oldest unacknowledged byte and the first unsent one.
     pub unacked: Sequence,
     pub next: Sequence,
     pub ring: Ring,
     /// Bytes in the ring.
     pub queued: usize,
-    /// The user writes nothing more; the end of the stream has been sent.
+    /// The owner has shut down writing.
     pub is_finished: bool,
     pub has_sent_fin: bool,
     pub window: usize,
     pub window_max: usize,
-    /// The segment that told the window: its sequence number and acknowledgement.
+    /// SND.WL1 and SND.WL2: sequence and ACK numbers of the last window update.
     pub last_window_update: (Sequence, Sequence),
     pub window_shift: u8,
     pub scoreboard: Scoreboard,
@@ -79,7 +79,7 @@ pub struct Sender {
     pub phase: Phase,
     pub undo: Option<Undo>,
     pub tail_probe: Option<TailProbe>,
-    /// Acknowledgements in a row that say nothing new, from a peer without SACK.
+    /// Consecutive duplicate ACKs from a peer without SACK.
     pub duplicate_acks: u32,
     /// The retransmission timer counts from here.
     pub rto_start: Instant,
@@ -90,20 +90,20 @@ pub struct Sender {
     pub is_window_probe_due: bool,
     /// The end of the last short segment.
     pub short_end: Sequence,
-    /// A round trip ends when this is confirmed; the most that was in flight in it.
+    /// The sequence number whose ACK ends this round trip, and the round's peak of bytes in flight.
     pub round_end: Sequence,
     pub peak_in_flight: usize,
     pub last_sent: Instant,
     pub retransmitted: u64,
-    /// Probes of a closed window: how far apart, and how many in a row had no answer.
+    /// Zero-window probes: the backoff exponent, and the number unanswered in a row.
     pub window_probes: u32,
     pub window_probes_unanswered: u32,
-    /// Fewer than a quarter of the buffer was free when the user wrote last.
+    /// A write left less than a quarter of the buffer free.
     pub was_low: bool,
 }
 
 impl Sender {
-    /// `first` is the first byte of the stream, behind the SYN.
+    /// `unacked` is the first byte of the stream, after the SYN.
     pub fn new(unacked: Sequence, ring: Ring, mss: usize) -> Self {
         Self {
             unacked,
@@ -141,7 +141,7 @@ impl Sender {
         }
     }
 
-    /// Behind the last byte that was written.
+    /// The sequence number after the last byte written.
     pub fn data_end(&self) -> Sequence {
         self.unacked + self.queued
     }
@@ -151,22 +151,22 @@ impl Sender {
         self.data_end().saturating_since(self.next)
     }
 
-    /// The end of the stream is still to be sent.
+    /// Whether the FIN has yet to be sent.
     pub const fn is_fin_pending(&self) -> bool {
         self.is_finished && !self.has_sent_fin
     }
 
-    /// Everything, the end of the stream included, has been confirmed.
+    /// Whether everything, including the FIN, has been acknowledged.
     pub fn is_fin_acked(&self) -> bool {
         self.has_sent_fin && self.unacked == self.next
     }
 
-    /// Bytes by which the peer's window reaches beyond what was sent.
+    /// The unused part of the peer's window, in bytes.
     pub fn usable_window(&self) -> usize {
         (self.unacked + self.window).saturating_since(self.next)
     }
 
-    /// Bytes of the buffer: enough for two windows of congestion, as memory allows.
+    /// Size of the send buffer: enough for two congestion windows, as memory allows.
     pub fn capacity(&self, pool: &ChunkPool) -> usize {
         let wanted = QUEUE_BYTES_MIN.max(2 * self.congestion.window());
         wanted.min(self.ring.max_capacity(pool))
@@ -177,7 +177,7 @@ impl Sender {
             return 0;
         }
         let free = self.capacity(pool).saturating_sub(self.queued);
-        // What a piece that is there has room for can always be written.
+        // Free space in chunks already allocated is always writable.
         let allocated = self.ring.owned_bytes().min(RING_BYTES_MAX);
         let free = free.max(allocated.saturating_sub(self.queued));
         free.min(self.ring.space_after(pool, self.queued))
@@ -217,7 +217,7 @@ impl Sender {
         }
     }
 
-    /// Nobody will ask for anything of it any more.
+    /// Returns all buffers to the pool.
     pub fn release(&mut self, pool: &mut ChunkPool) {
         self.ring.clear(pool);
         self.scoreboard.release(&mut pool.sent_ranges);
@@ -228,7 +228,7 @@ impl Sender {
         self.space(pool) > quarter
     }
 
-    /// Sets the timers after something was sent or confirmed.
+    /// Sets the timers after data was sent or acknowledged.
     pub fn arm(&mut self, now: Instant, mss: usize, has_sack: bool) {
         self.probe_at = None;
         if self.scoreboard.is_empty() {
@@ -237,7 +237,7 @@ impl Sender {
             if !is_blocked {
                 self.persist_at = None;
             } else if self.persist_at.is_none() {
-                // A window that is only small is used after the first wait.
+                // No backoff for a small but open window: it is used after the first timeout.
                 let backoffs = match self.usable_window() {
                     0 => self.window_probes.min(16),
                     _ => 0,
@@ -269,7 +269,7 @@ impl Sender {
         self.rto_start + self.rtt.rto()
     }
 
-    /// The next moment at which something is to be done though nothing is heard.
+    /// The earliest deadline of the send timers.
     pub fn deadline(&self) -> Option<Instant> {
         if self.scoreboard.is_empty() {
             return self.persist_at;

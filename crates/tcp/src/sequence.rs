@@ -3,7 +3,7 @@
 use core::ops::{Add, Sub};
 use serde::{Deserialize, Serialize};
 
-/// A place in the endless stream of one direction.
+/// A position in the byte stream of one direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Sequence(u32);
 
@@ -24,12 +24,12 @@ impl Sequence {
         other.is_before(self)
     }
 
-    /// Bytes from `earlier` to here; only for a place that is known not to be before it.
+    /// Distance from `earlier`, which must not be after `self`.
     pub const fn since(self, earlier: Self) -> usize {
         self.0.wrapping_sub(earlier.0) as usize
     }
 
-    /// Bytes from `earlier` to here, 0 when this is the earlier one.
+    /// Distance from `earlier`, or 0 if that is after `self`.
     pub const fn saturating_since(self, earlier: Self) -> usize {
         if self.is_after(earlier) {
             self.since(earlier)
@@ -38,7 +38,7 @@ impl Sequence {
         }
     }
 
-    /// The place so many bytes further on; `+` where a constant is not wanted.
+    /// The `const` equivalent of `+`.
     pub const fn wrapping_add(self, bytes: usize) -> Self {
         Self(self.0.wrapping_add(bytes as u32))
     }

@@ -1,18 +1,18 @@
-//! Small pieces of memory, for requests and answers of a few bytes.
+//! Small buffers for short requests and responses.
 
 use crate::chunks::Chunk;
 use alloc::vec::Vec;
 use rayos_base::limits::{TCP_CHUNKS_MAX, TCP_CONNECTIONS_MAX, TCP_SLIP_BYTES};
 
-/// One for so many bytes of all buffers, as many as there are connections.
+/// One small buffer per this much buffer memory, which is one per connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
-/// Smaller numbers are those of whole pieces.
+/// Lower indexes refer to full chunks.
 const FIRST: usize = TCP_CHUNKS_MAX;
 
 const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 
 pub struct SmallBuffers {
-    /// Grows when no used one is free, so memory is touched when it is needed.
+    /// Grows when the free list is empty, so memory is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
     count: usize,
@@ -54,7 +54,7 @@ impl SmallBuffers {
         }))
     }
 
-    /// False for a whole piece.
+    /// Returns false for a full chunk.
     pub fn release(&mut self, chunk: Chunk) -> bool {
         let is_small = Self::is_small(chunk);
         if is_small {
@@ -68,7 +68,7 @@ impl SmallBuffers {
         (chunk as usize - FIRST) * TCP_SLIP_BYTES
     }
 
-    /// `None` for a whole piece.
+    /// `None` for a full chunk.
     pub fn get(&self, chunk: Chunk) -> Option<&[u8]> {
         if !Self::is_small(chunk) {
             return None;

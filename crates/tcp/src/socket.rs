@@ -1,4 +1,4 @@
-//! What a service does with connections: listen, connect, read, write, end.
+//! The socket API: listen, connect, read, write and close.
 
 use crate::connection::{Connection, State};
 use crate::flow::{Flow, FlowSlot};
@@ -15,12 +15,12 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
 use rayos_socket::stream::SocketOwner;
 
-/// Ports of ours that connections to elsewhere use.
+/// Number of ephemeral ports.
 const EPHEMERAL_PORTS: u64 = 28_232;
 
 impl Tcp {
-    /// Takes connections to a port, at one address or at all of the tenant's. So many may
-    /// wait to be accepted.
+    /// Listens on a port, at one address or at all of the tenant's. Up to `backlog` connections may wait to be
+    /// accepted.
     pub fn listen(
         &mut self,
         tenant: Tenant,
@@ -31,8 +31,8 @@ impl Tcp {
         self.listeners.insert(tenant, local, port, backlog, None)
     }
 
-    /// The same for a server that answers requests: `accept` tells of a connection when its
-    /// peer has said something, and silent ones are closed after `patience`.
+    /// Like `listen`, but `accept` returns a connection only once its peer has sent data. Idle connections are closed
+    /// after `timeout`.
     pub fn listen_deferred(
         &mut self,
         tenant: Tenant,
@@ -45,7 +45,7 @@ impl Tcp {
             .insert(tenant, local, port, backlog, Some(timeout))
     }
 
-    /// Stops listening; connections that nobody has accepted are broken off.
+    /// Stops listening and aborts connections not yet accepted.
     pub fn unlisten(&mut self, listener: ListenerId) {
         let Some(listener_index) = self.listeners.index_of(listener) else {
             return;
@@ -65,14 +65,14 @@ impl Tcp {
         self.listeners.remove(listener_index);
     }
 
-    /// The oldest connection that was opened and not taken yet.
+    /// Takes the oldest connection from the accept queue.
     pub fn accept(&mut self, listener: ListenerId) -> Option<ConnectionId> {
         let listener_index = self.listeners.index_of(listener)?;
         let index = self.listeners.first_waiting(listener_index)?;
         self.detach_from_listener(index);
         let connection = self.table.get_mut(index)?;
         connection.idle_timeout = None;
-        // That it is open is what the caller learns by this very call.
+        // Accepting implies `Opened`.
         connection.events &= !(1 << TcpEvent::Opened as u8);
         if connection.events != 0 {
             self.notify_owner(index);
@@ -80,7 +80,7 @@ impl Tcp {
         Some(self.table.id(index))
     }
 
-    /// From now on, this audience hears of the connection.
+    /// Delivers the connection's events to `owner` from now on.
     pub fn set_owner(&mut self, id: ConnectionId, owner: SocketOwner) {
         let Some(index) = self.table.index_of(id) else {
             return;
@@ -133,7 +133,7 @@ impl Tcp {
         Ok(self.table.id(index))
     }
 
-    /// A port of ours without a connection to there (RFC 6056, section 3.3.4).
+    /// Picks an ephemeral port that has no connection to `remote` (RFC 6056, section 3.3.4).
     fn ephemeral_flow(
         &mut self,
         tenant: Tenant,
@@ -161,7 +161,7 @@ impl Tcp {
         Err(TcpError::PortsFull)
     }
 
-    /// RFC 6528: a clock of 4 us and what only we can know.
+    /// RFC 6528: a 4 us clock plus a keyed hash of the flow.
     pub(crate) fn initial_sequence(&self, now: Instant, flow: &Flow) -> Sequence {
         let clock = (now.as_nanos() / 4_000) as u32;
         let hash = self.secret.number(Purpose::InitialSequence, flow) as u32;
@@ -196,7 +196,7 @@ impl Tcp {
         self.reschedule(index);
     }
 
-    /// The oldest received bytes that lie in one run; there may be more behind them.
+    /// The first contiguous slice of received data; more may follow.
     pub fn readable(&self, id: ConnectionId) -> &[u8] {
         match self.table.of(id) {
             Some(connection) => {
@@ -217,7 +217,7 @@ impl Tcp {
         self.reschedule(index);
     }
 
-    /// Bytes that were written and that the peer has not confirmed.
+    /// Bytes written but not yet acknowledged.
     pub fn unacked_bytes(&self, id: ConnectionId) -> usize {
         let connection = self.table.of(id);
         connection.map_or(0, |connection| connection.sender.queued)
@@ -233,16 +233,15 @@ impl Tcp {
         }
     }
 
-    /// Takes as many bytes as fit and says how many. Without memory that is none; the loop
-    /// runs again as soon as some has come back.
+    /// Queues as many bytes as fit and returns the count, which is 0 without memory. The main loop runs again as soon
+    /// as memory is freed.
     pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
         self.fill(id, |connection, context| {
             connection.sender.write(context.pool, bytes)
         })
     }
 
-    /// Lets `fill` write in place, at most `count` bytes and only those that lie in one
-    /// run, and say how many it wrote.
+    /// Lets `fill` write directly into a contiguous buffer of at most `count` bytes. `fill` returns the number written.
     pub fn write_with(
         &mut self,
         id: ConnectionId,
@@ -284,7 +283,7 @@ impl Tcp {
         written
     }
 
-    /// Nothing more is written; what was written goes out, then the end of the stream.
+    /// Shuts down writing: queued data is sent, followed by a FIN.
     pub fn shutdown(&mut self, id: ConnectionId) {
         if let Some(index) = self.table.index_of(id) {
             self.shutdown_at(index);
@@ -307,7 +306,7 @@ impl Tcp {
         self.reschedule(index);
     }
 
-    /// Breaks the connection off; the id stays until it is released.
+    /// Resets the connection; the id stays valid until it is released.
     pub fn abort(&mut self, id: ConnectionId) {
         if let Some(index) = self.table.index_of(id) {
             self.abort_at(index);
@@ -327,14 +326,14 @@ impl Tcp {
         self.on_closed(index);
     }
 
-    /// Nobody will use the id again. What was written still goes out.
+    /// Invalidates the id. Queued data is still sent.
     pub fn release(&mut self, id: ConnectionId) {
         if let Some(index) = self.table.index_of(id) {
             self.release_at(index);
         }
     }
 
-    /// After something that brings nothing to an end.
+    /// Updates the send queue and timer after a change that cannot close the connection.
     pub(crate) fn reschedule(&mut self, index: u16) {
         let Some(connection) = self.table.get(index) else {
             return;
@@ -350,18 +349,18 @@ impl Tcp {
         }
     }
 
-    /// `None` when the id names nothing (any more).
+    /// `None` if the id is invalid or stale.
     pub fn status(&self, id: ConnectionId) -> Option<TcpStatus> {
         self.table.of(id).map(Connection::status)
     }
 
-    /// Ours first.
+    /// The local and remote endpoints.
     pub fn endpoints(&self, id: ConnectionId) -> Option<(Endpoint, Endpoint)> {
         let connection = self.table.of(id)?;
         Some((connection.flow.local, connection.flow.remote))
     }
 
-    /// Is there a connection between these two, open or just ended?
+    /// Whether a connection exists between the endpoints, including in TIME-WAIT.
     pub fn is_connected(&self, tenant: Tenant, local: Endpoint, remote: Endpoint) -> bool {
         let flow = Flow {
             tenant,
@@ -371,7 +370,7 @@ impl Tcp {
         self.lookup(self.flows.hash(&flow), &flow).is_some()
     }
 
-    /// The next thing that happened to a connection of that audience; each is told once.
+    /// Takes the next event for the connections of `owner`; each is delivered once.
     pub fn next_event(&mut self, owner: SocketOwner) -> Option<(ConnectionId, TcpEvent)> {
         const ORDER: [TcpEvent; 4] = [
             TcpEvent::Opened,

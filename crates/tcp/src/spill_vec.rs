@@ -1,13 +1,12 @@
-//! Lists that are short in place and long only while they have to be.
+//! Small inline vectors that spill into pooled memory when needed.
 //!
-//! The memory of long lists is taken once and lent. Without any left a list stays short,
-//! and its owner lives with a coarser picture.
+//! The pool is allocated once. If it is empty, a vector stays inline and its owner tracks less detail.
 
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Vec as Short};
 
-/// Memory for long lists: empty, each with the same capacity.
+/// A pool of empty vectors of equal capacity.
 pub struct VecPool<T>(Vec<Vec<T>>);
 
 impl<T> VecPool<T> {
@@ -24,7 +23,7 @@ impl<T> VecPool<T> {
         self.0.pop()
     }
 
-    /// A list that was never lent has no memory to give back.
+    /// Returns a vector to the pool; one without capacity is ignored.
     pub fn release(&mut self, mut list: Vec<T>) {
         if list.capacity() > 0 {
             list.clear();
@@ -40,7 +39,7 @@ impl<T> VecPool<T> {
 
 pub struct SpillVec<T, const FEW: usize> {
     inline: Short<T, FEW>,
-    /// Without capacity while the list is short.
+    /// Has no capacity while the items are inline.
     spilled: Vec<T>,
 }
 
@@ -65,7 +64,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         }
     }
 
-    /// Makes it long, if it is not and there is memory.
+    /// Moves inline items into a pooled vector, if one is available.
     pub fn spill(&mut self, pool: &mut VecPool<T>) {
         if !self.is_spilled()
             && let Some(spilled) = pool.take()
@@ -76,7 +75,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         }
     }
 
-    /// Empties it and gives the memory back.
+    /// Clears the vector and returns borrowed memory.
     pub fn release(&mut self, pool: &mut VecPool<T>) {
         self.inline.clear();
         pool.release(core::mem::take(&mut self.spilled));

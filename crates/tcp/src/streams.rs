@@ -1,4 +1,4 @@
-//! TCP connections as byte streams, for those who do not care that it is TCP.
+//! Implements `Streams` for TCP.
 
 use crate::{ListenerId, Tcp, TcpError, TcpOptions, TcpState};
 use core::net::IpAddr;
@@ -14,14 +14,14 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 #[derive(Clone, Default)]
 pub struct ServicePorts {
     listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
-    /// Without one, all addresses of the node.
+    /// `None` listens on all addresses of the node.
     address: Option<IpAddr>,
-    /// Who hears of connections that come to these ports, or begin here.
+    /// Receives the events of connections accepted or opened through these ports.
     pub owner: SocketOwner,
 }
 
 impl ServicePorts {
-    /// For a server that asks for `next_news`.
+    /// For a server that polls `next_event`.
     pub fn owned_by(owner: SocketOwner) -> Self {
         Self {
             owner,
@@ -41,8 +41,7 @@ impl ServicePorts {
         self.register(port, listener)
     }
 
-    /// For a server that answers requests: clients that say nothing cost it nothing, and are
-    /// let go after `patience`.
+    /// Listens with deferred accept: silent clients cost the server nothing, and are dropped after `timeout`.
     pub fn listen_for_requests(
         &mut self,
         tcp: &mut Tcp,
@@ -62,7 +61,7 @@ impl ServicePorts {
         inserted.map(|_| ()).map_err(|_| TcpError::ListenersFull)
     }
 
-    /// Connections that nobody has accepted are broken off.
+    /// Stops listening and resets unaccepted connections.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) {
         if let Some(listener) = self.listeners.remove(&port) {
             tcp.unlisten(listener);
@@ -70,12 +69,12 @@ impl ServicePorts {
     }
 }
 
-/// Lives for one step of those who use streams.
+/// Borrows TCP for one step of a stream user.
 pub struct TcpStreams<'a> {
     pub now: Instant,
     pub tcp: &'a mut Tcp,
     pub ports: &'a ServicePorts,
-    /// The address of ours that packets to an address come from.
+    /// Selects the source address for a destination.
     pub source_of: &'a mut dyn FnMut(IpAddr) -> Option<IpAddr>,
 }
 

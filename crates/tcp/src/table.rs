@@ -1,11 +1,11 @@
-//! The slots of the connections; an id of a former life finds nothing.
+//! The connection table, with generations to detect stale ids.
 
 use crate::connection::Connection;
 use crate::types::ConnectionId;
 use alloc::vec::Vec;
 
-/// Slots beyond the capacity, for connections that are over and not released yet: who gives
-/// way to a newcomer keeps his slot until his user has heard of it.
+/// Extra slots for connections that are closed but not yet released: an evicted connection keeps its slot until its
+/// owner has been notified.
 const ENDED_MAX: usize = 128;
 
 struct Slot {
@@ -14,7 +14,7 @@ struct Slot {
 }
 
 pub struct ConnectionTable {
-    /// Grows when no used slot is free, so memory is touched when it is needed.
+    /// Grows when the free list is empty, so memory is only touched on demand.
     slots: Vec<Slot>,
     free: Vec<u16>,
     capacity: usize,
@@ -31,7 +31,7 @@ impl ConnectionTable {
         }
     }
 
-    /// Numbers of connections are below this.
+    /// Exclusive upper bound of connection indexes.
     pub const fn slot_count(connections: usize) -> usize {
         connections + ENDED_MAX
     }
@@ -68,7 +68,7 @@ impl ConnectionTable {
         Some(connection)
     }
 
-    /// Ids that were given out find nothing any more.
+    /// Invalidates all ids issued for this slot.
     pub fn invalidate_ids(&mut self, index: u16) {
         let slot = &mut self.slots[usize::from(index)];
         slot.generation = slot.generation.wrapping_add(1);
@@ -101,7 +101,7 @@ impl ConnectionTable {
         self.get(self.index_of(id)?)
     }
 
-    /// All numbers that may be in use.
+    /// All indexes that may be in use.
     pub const fn indexes(&self) -> core::ops::Range<u16> {
         0..self.slots.len() as u16
     }

@@ -1,7 +1,6 @@
-//! Ended connections, remembered so that late segments meet somebody.
+//! The TIME-WAIT table, which handles late segments of closed connections.
 //!
-//! RFC 9293, section 3.6.1; RFC 7323; RFC 1337. Invariant: the oldest stands first; a full
-//! table forgets it early.
+//! RFC 9293, section 3.6.1; RFC 7323; RFC 1337. Invariant: the oldest entry is first; a full table drops it early.
 
 use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
@@ -10,11 +9,11 @@ use alloc::boxed::Box;
 use rayos_base::limits::TCP_TIME_WAIT_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Twice the life of a segment, which nobody lets live half a minute.
+/// Twice the maximum segment lifetime, taken as 30 s.
 const WAIT: Duration = Duration::from_secs(60);
 const NONE: u16 = u16::MAX;
 
-/// What answers for a connection that is over.
+/// The state needed to reply for a closed connection.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeWait {
     pub flow: Flow,
@@ -22,13 +21,13 @@ pub struct TimeWait {
     pub next_send: Sequence,
     pub next_receive: Sequence,
     pub window: u16,
-    /// Our clock's offset and the peer's latest, where they were used.
+    /// Our clock offset and the peer's latest timestamp, if timestamps were in use.
     pub clock: Option<(u32, u32)>,
     pub until: Instant,
 }
 
 impl TimeWait {
-    /// May this SYN begin a new connection between the same ends (RFC 6191)?
+    /// Whether this is a SYN that may reuse the endpoints (RFC 6191).
     pub fn allows_reuse(&self, header: &Header) -> bool {
         if header.flags & (flags::SYN | flags::ACK | flags::RST) != flags::SYN {
             return false;
@@ -63,7 +62,7 @@ struct Slot {
     next: u16,
 }
 
-/// A list through a fixed table, in the order in which they end; free slots are linked, too.
+/// A fixed table with entries linked in order of expiry, and a free list.
 pub struct TimeWaitTable {
     slots: Box<[Slot]>,
     oldest: u16,
@@ -97,12 +96,12 @@ impl TimeWaitTable {
         self.slots.get(usize::from(index))?.entry.as_ref()
     }
 
-    /// The oldest, when it has to make room for another.
+    /// The oldest entry, if the table is full.
     pub fn eviction_candidate(&self) -> Option<u16> {
         (self.free == NONE).then_some(self.oldest)
     }
 
-    /// The oldest, when its time is over.
+    /// The oldest entry, if it has expired.
     pub fn due(&self, now: Instant) -> Option<u16> {
         let until = self.next_deadline()?;
         (until <= now).then_some(self.oldest)
@@ -112,7 +111,7 @@ impl TimeWaitTable {
         Some(self.get(self.oldest)?.until)
     }
 
-    /// Only when nothing is in the way.
+    /// Returns `None` if the table is full.
     pub fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
         let index = self.free;
         let slot = self.slots.get_mut(usize::from(index))?;
@@ -136,7 +135,7 @@ impl TimeWaitTable {
         Some(entry)
     }
 
-    /// The peer has repeated its end: the wait begins anew.
+    /// Restarts the timer after a retransmitted FIN.
     pub fn restart(&mut self, now: Instant, index: u16) {
         if let Some(slot) = self.slots.get_mut(usize::from(index))
             && let Some(entry) = &mut slot.entry

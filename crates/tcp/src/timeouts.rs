@@ -1,4 +1,4 @@
-//! A connection's deadlines: what it does when nothing is heard.
+//! Connection timers: retransmission, delayed ACK, persist and keep-alive.
 
 use crate::connection::{Connection, State};
 use crate::context::TcpContext;
@@ -6,11 +6,11 @@ use crate::receiver::AckDue;
 use crate::types::TcpCloseReason;
 use rayos_base::time::{Duration, Instant};
 
-/// Requests for a connection before giving up: after about two minutes.
+/// SYN retransmissions before the attempt fails, after about two minutes.
 const SYN_RETRIES_MAX: u32 = 6;
-/// Time-outs in a row before giving up: after about a quarter of an hour.
+/// Consecutive timeouts before the connection fails, after about 15 minutes.
 const TIMEOUTS_MAX: u32 = 15;
-/// Questions to a peer that keeps silent, and the time between them.
+/// Number of keep-alive probes, and the interval between them.
 const KEEP_ALIVE_PROBES_MAX: u8 = 9;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(75);
 
@@ -120,7 +120,7 @@ impl Connection {
             return;
         }
         self.keep_alive_probes += 1;
-        // What is on its way already asks.
+        // Data in flight already acts as a probe.
         if self.sender.scoreboard.is_empty() {
             self.sender.is_window_probe_due = true;
         } else {

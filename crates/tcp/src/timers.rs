@@ -1,8 +1,7 @@
-//! Deadlines of many machines: a later one costs nothing.
+//! A timer heap in which postponing a deadline is free.
 //!
-//! A machine's entry may be earlier than its deadline, never later. When the entry comes
-//! up the machine is asked, and is entered anew if it has time left. So a deadline that
-//! moves on with every segment moves nothing here.
+//! An entry may be earlier than the real deadline, but never later. When it fires, its owner checks the deadline and
+//! rearms if time is left. A deadline that advances with every segment therefore leaves the heap untouched.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -10,10 +9,10 @@ use rayos_base::time::Instant;
 
 const UNARMED: u16 = u16::MAX;
 
-/// A heap over the numbers of machines.
+/// A min-heap of deadlines, one per id.
 pub struct Timers {
     heap: Vec<(Instant, u16)>,
-    /// Where in the heap a machine's entry is.
+    /// Heap position of each id.
     positions: Box<[u16]>,
 }
 
@@ -25,7 +24,7 @@ impl Timers {
         }
     }
 
-    /// Sees to it that the machine comes up at `deadline` at the latest.
+    /// Ensures that the timer fires no later than `deadline`.
     pub fn arm(&mut self, id: u16, deadline: Instant) {
         let position = self.positions[usize::from(id)];
         if position == UNARMED {
@@ -50,7 +49,7 @@ impl Timers {
         self.heap.first().map(|(deadline, _)| *deadline)
     }
 
-    /// A machine whose entry has come up; it is not armed any more.
+    /// Disarms and returns an expired timer.
     pub fn pop_due(&mut self, now: Instant) -> Option<u16> {
         let (deadline, id) = *self.heap.first()?;
         if deadline > now {

@@ -1,16 +1,16 @@
-//! What users of TCP see of it: names of connections, states, errors, events.
+//! Public TCP types: ids, states, errors and events.
 
 use core::fmt;
 use rayos_base::fixed::Handle;
 use rayos_base::time::Duration;
 
-/// Names one life of one connection.
+/// A generational handle to a connection.
 pub type ConnectionId = Handle;
 
-/// Names one life of one port that takes connections.
+/// A generational handle to a listener.
 pub type ListenerId = Handle;
 
-/// Where in its life a connection is (RFC 9293, section 3.3.2).
+/// The state of a connection (RFC 9293, section 3.3.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TcpState {
     SynSent,
@@ -55,29 +55,29 @@ impl TcpState {
     }
 }
 
-/// Why a connection is over.
+/// Why a connection closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TcpCloseReason {
-    /// Both sides have said that they are done.
+    /// Both sides closed normally.
     Finished,
-    /// The other side broke it off.
+    /// Reset by the peer.
     Reset,
-    /// Nobody listens there.
+    /// The remote port has no listener.
     Refused,
-    /// The other side has not answered for too long.
+    /// The peer stopped responding.
     TimedOut,
-    /// There is no route to its network.
+    /// There is no route to the peer's network.
     Unreachable,
-    /// Its network has no such host.
+    /// The peer's network has no such host.
     HostUnreachable,
-    /// The firewall does not let it out.
+    /// Blocked by the firewall.
     Forbidden,
-    /// We broke it off.
+    /// Aborted locally.
     Aborted,
 }
 
 impl TcpCloseReason {
-    /// A sentence for a user; what is not an error has none.
+    /// The message for users; `None` if this is not an error.
     pub const fn error(self) -> Option<&'static str> {
         match self {
             Self::Finished | Self::Aborted => None,
@@ -91,37 +91,37 @@ impl TcpCloseReason {
     }
 }
 
-/// What is to be known of a connection by who uses it.
+/// The status of a connection, as seen by its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TcpStatus {
     pub state: TcpState,
-    /// The other side sends nothing more, and everything it sent was consumed.
+    /// The peer has finished sending, and all its data was consumed.
     pub is_end_of_stream: bool,
-    /// Everything that was written has been confirmed.
+    /// All written data has been acknowledged.
     pub is_flushed: bool,
-    /// Set once the connection is over.
+    /// Set once the connection has closed.
     pub end: Option<TcpCloseReason>,
 }
 
-/// What has happened to a connection since its last event was taken.
+/// A readiness or state change of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TcpEvent {
     /// `connect` has succeeded.
     Opened,
     /// There is something new to read, or the end of the stream.
     Readable,
-    /// A quarter of the buffer for sending is free again.
+    /// A quarter of the send buffer is free again.
     Writable,
-    /// The connection is over; `status` says why. What was received can still be read.
+    /// The connection closed; `status` gives the reason. Received data can still be read.
     Closed,
 }
 
-/// What a user may choose for a connection.
+/// Per-connection socket options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TcpOptions {
-    /// Short segments wait until the one before them is confirmed (Nagle, as Minshall wrote it).
+    /// Delays a short segment until the previous one is acknowledged (Nagle, Minshall's variant).
     pub nagle: bool,
-    /// Asks a silent peer whether it is still there after so long.
+    /// Idle time before keep-alive probes start.
     pub keep_alive: Option<Duration>,
 }
 
@@ -134,18 +134,18 @@ impl Default for TcpOptions {
     }
 }
 
-/// Why something was refused.
+/// An error from `listen` or `connect`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TcpError {
-    /// Somebody listens there already.
+    /// The port already has a listener.
     PortInUse,
-    /// `TCP_LISTENERS_MAX` ports listen.
+    /// `TCP_LISTENERS_MAX` is reached.
     ListenersFull,
-    /// All connections, or the memory of their least buffers, are in use.
+    /// No connection slot, or no memory for minimal buffers, is left.
     ConnectionsFull,
-    /// All of our ports have a connection to that endpoint.
+    /// Every ephemeral port already has a connection to that endpoint.
     PortsFull,
-    /// Port 0, or an address that is nobody's.
+    /// Port 0 or an invalid address.
     BadEndpoint,
 }
 

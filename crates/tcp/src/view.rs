@@ -1,4 +1,4 @@
-//! What TCP tells of itself: counters, its tables, its connections.
+//! Counters, table usage and connection snapshots for monitoring.
 
 use crate::types::TcpState;
 use core::net::{IpAddr, SocketAddr};
@@ -90,7 +90,7 @@ pub struct TcpView {
     pub chunks: Usage,
 }
 
-/// A row of the table of connections; bytes and times as they are now.
+/// A snapshot of one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionView {
     pub tenant: Tenant,
@@ -98,12 +98,12 @@ pub struct ConnectionView {
     pub remote: Endpoint,
     pub state: TcpState,
     pub congestion_window_bytes: usize,
-    /// `None` until something was lost.
+    /// `None` during the initial slow start.
     pub slow_start_threshold_bytes: Option<usize>,
     /// `None` until measured.
     pub smoothed_round_trip: Option<Duration>,
     pub retransmit_after: Duration,
-    /// What the other side lets us send, and what we let it.
+    /// The window advertised by the peer.
     pub send_window_bytes: usize,
     pub receive_window_bytes: usize,
     pub segment_bytes: usize,
@@ -113,7 +113,7 @@ pub struct ConnectionView {
     pub retransmitted_bytes: u64,
 }
 
-/// Connections with an address, and maybe a port, at either end.
+/// Matches connections by address and optional port, at either end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionFilter {
     address: IpAddr,
@@ -143,7 +143,7 @@ impl ConnectionFilter {
     }
 }
 
-/// A port that takes connections.
+/// A snapshot of one listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListenerView {
     pub tenant: Tenant,
@@ -152,8 +152,8 @@ pub struct ListenerView {
     /// Connections that wait to be accepted.
     pub waiting: usize,
     pub backlog: usize,
-    /// Set for a server that speaks second: how long a silent connection is kept for it.
+    /// Set for a deferred listener: how long a connection may stay without data.
     pub idle_timeout: Option<Duration>,
-    /// Connections that said nothing for too long.
+    /// Number of connections closed by `idle_timeout`.
     pub idle_closed: u64,
 }

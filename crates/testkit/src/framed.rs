@@ -7,7 +7,7 @@ pub struct Answer {
     pub has_succeeded: bool,
 }
 
-/// What the bytes from a kernel mean.
+/// An event decoded from a kernel's output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The kernel waits for a line.
@@ -25,7 +25,7 @@ const EOT: u8 = 0x04;
 
 #[derive(Default)]
 enum State {
-    /// What comes here is the log of the boot.
+    /// Between frames; bytes here belong to the boot log.
     #[default]
     Outside,
     Answer(Vec<u8>),
@@ -33,7 +33,7 @@ enum State {
     Panic(Vec<u8>),
 }
 
-/// Cuts a stream of bytes into events.
+/// Splits a byte stream into events.
 #[derive(Default)]
 pub struct Decoder {
     state: State,

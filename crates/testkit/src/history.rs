@@ -1,4 +1,4 @@
-//! Is a history of a register linearizable? Knows nothing of Raft.
+//! A linearizability checker for register histories, independent of Raft.
 //!
 //! Each operation must seem to have happened at one moment between its call and its return. All
 //! orders that the times allow are tried, and no state twice (Wing and Gong; Lowe).
@@ -27,11 +27,11 @@ pub enum Answer {
 pub struct Operation {
     pub action: Action,
     pub called: u64,
-    /// When it returned, and what. Without an answer, it may happen at any later time, or never.
+    /// The return time and result. An unanswered operation may take effect at any later time, or never.
     pub returned: Option<(u64, Answer)>,
 }
 
-/// The most operations of one register that are judged.
+/// Maximum number of operations in one history.
 pub const OPERATIONS_MAX: usize = 64;
 
 pub fn apply(value: u64, action: Action) -> (u64, Answer) {
@@ -43,7 +43,7 @@ pub fn apply(value: u64, action: Action) -> (u64, Answer) {
     }
 }
 
-/// The register is 0 at first.
+/// Whether the history is linearizable, for a register that starts at 0.
 pub fn is_linearizable(operations: &[Operation]) -> bool {
     assert!(operations.len() <= OPERATIONS_MAX);
     let is_answered = |at: &usize| operations[*at].returned.is_some();
@@ -58,7 +58,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
         }
         let is_left = |at: &usize| done & 1 << at == 0;
         let left = || (0..operations.len()).filter(is_left);
-        // Whatever is next was called before any other of them returned.
+        // The next operation must have been called before any remaining one returned.
         let ends = left().filter_map(|at| operations[at].returned);
         let first_end = ends.map(|(end, _)| end).min().unwrap_or(u64::MAX);
         for at in left().filter(|at| operations[*at].called <= first_end) {
@@ -124,7 +124,7 @@ mod tests {
         assert!(is_linearizable(&unanswered));
     }
 
-    /// Every order of all operations, one after the other.
+    /// Brute-force reference: tries every permutation.
     fn try_all(operations: &[Operation], order: &mut Vec<usize>) -> bool {
         if order.len() == operations.len() {
             let mut value = 0;

@@ -1,4 +1,4 @@
-//! A certificate authority that follows from a secret (RFC 5280).
+//! A certificate authority derived from a secret (RFC 5280).
 //!
 //! Nodes with the same secret compute the same root, byte for byte, because ECDSA signatures are deterministic
 //! (RFC 6979). Its keys are P-256, since browsers do not accept Ed25519.
@@ -21,7 +21,7 @@ const DAY_SECS: u64 = 86_400;
 const LIFETIME_SECS: u64 = 7 * DAY_SECS;
 /// From 2020 to 2100.
 const ROOT_VALIDITY: Range<u64> = 1_577_836_800..4_102_444_800;
-/// Anybody with a certificate can test guesses of the secret; each costs so many hashes.
+/// Hashes per guess of the secret; anyone with a certificate can test guesses.
 const STRETCH_ROUNDS: usize = 1 << 15;
 
 const INTEGER: u8 = 0x02;
@@ -45,7 +45,7 @@ const COMMON_NAME: &[u8] = &[OID, 3, 0x55, 4, 3];
 const SERVER_AUTH: &[u8] = &[OID, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[OID, 8, 0x2b, 6, 1, 5, 5, 7, 3, 2];
 
-/// By their numbers below 2.5.29.
+/// X.509 extensions, numbered by their OID arc under 2.5.29.
 #[derive(Clone, Copy)]
 enum Extension {
     SubjectKeyId = 14,
@@ -113,7 +113,7 @@ impl Authority {
             .unwrap_or_default()
     }
 
-    /// A certificate with a new key, for names and addresses. The first of them is its subject.
+    /// Issues a certificate with a new key for the given names and addresses; the first is the subject.
     pub(crate) fn issue(
         &self,
         names: &[String],
@@ -133,7 +133,7 @@ impl Authority {
             Extension::AuthorityKeyId.with(&value(SEQUENCE, &[&value(KEY_ID, &[&self.key_id])])),
             Extension::AlternativeNames.with(&value(SEQUENCE, &[&alternatives])),
         ];
-        // It begins a day early, for clocks that are set to local time.
+        // Backdate by a day, for clocks that are set to local time.
         let now = provider.unix_secs();
         let validity = now.saturating_sub(DAY_SECS)..now + LIFETIME_SECS;
         let subject = names.first().ok_or(TlsError::Internal)?;

@@ -1,9 +1,9 @@
-//! A small cache that never waits: while another core uses it, it misses.
+//! A small non-blocking cache that misses while another core is using it.
 
 use alloc::collections::VecDeque;
 use spin::mutex::SpinMutex;
 
-/// The oldest entry makes room.
+/// The oldest entry is evicted when the cache is full.
 const ENTRIES_MAX: usize = 32;
 
 #[derive(Debug)]

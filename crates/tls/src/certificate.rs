@@ -16,7 +16,7 @@ use rustls::sign::CertifiedKey;
 #[derive(Clone, Debug)]
 pub struct Certificate {
     pub(crate) chain: Arc<CertifiedKey>,
-    /// Its DNS names, which may begin with `*.`.
+    /// DNS names, which may begin with `*.`.
     pub names: Vec<String>,
     pub key_kind: &'static str,
     pub expires_unix_secs: u64,
@@ -58,7 +58,7 @@ impl Certificate {
 pub struct Roots(pub(crate) RootCertStore);
 
 impl Roots {
-    /// Those that Mozilla trusts.
+    /// Mozilla's root store.
     pub fn public() -> Self {
         Self(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect())
     }
@@ -85,7 +85,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 /// `notAfter` of a certificate of version 3 (RFC 5280, 4.1).
 fn expiry(certificate: &[u8]) -> der::Result<u64> {
     let mut value = AnyRef::from_der(certificate)?;
-    // The signed part, its validity, and the end of that.
+    // Descend through `tbsCertificate` and `validity` to `notAfter`.
     for index in [0, 4, 1] {
         let mut fields = SliceReader::new(value.value())?;
         for _ in 0..=index {

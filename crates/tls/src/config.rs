@@ -1,4 +1,4 @@
-//! What a node presents and whom it trusts, in each of its roles.
+//! A node's certificates and trusted roots, for each of its roles.
 //!
 //! A connection needs its `Config` only for the handshake, so replacing it breaks no connection.
 
@@ -44,13 +44,14 @@ pub struct Config {
     node_client: (ClientConfig, Arc<Tickets>),
 }
 
-/// Is it a DNS name or an address, as certificates have them?
+/// Whether `name` is a valid DNS name or IP address.
 pub fn is_server_name(name: &str) -> bool {
     ServerName::try_from(name).is_ok()
 }
 
 impl Config {
-    /// Issues a certificate for the node's `names`. Clients that ask for no known name get `fallback`, or else that one.
+    /// Issues a certificate for the node's `names`. Clients that request no known name get `fallback`, or else this
+    /// certificate.
     pub fn new(
         provider: &Provider,
         (authority, names): (&Authority, &[String]),

@@ -9,18 +9,18 @@ use rustls::unbuffered::{
 };
 use rustls::{CommonState, HandshakeKind};
 
-/// Room for the header and tag of a record, and for a key update before it.
+/// Space for a record's header and tag, and for a preceding key update.
 const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
 pub struct Buffers {
-    /// From the peer. The caller only appends: what is left here is a part of a record or of a message.
+    /// Bytes from the peer. The caller only appends, since a partial record or message may remain here.
     pub incoming: Vec<u8>,
-    /// What was decrypted.
+    /// Decrypted application data.
     pub plain: Vec<u8>,
-    /// For the peer.
+    /// Bytes to send to the peer.
     pub outgoing: Vec<u8>,
-    /// The peer sends nothing more.
+    /// The peer has sent `close_notify`.
     pub is_ended: bool,
 }
 
@@ -51,7 +51,7 @@ impl From<UnbufferedServerConnection> for Connection {
 }
 
 impl Connection {
-    /// While it is, `receive` may take milliseconds.
+    /// During the handshake, `receive` may take milliseconds.
     pub fn is_handshaking(&self) -> bool {
         self.state().is_handshaking()
     }
@@ -69,7 +69,7 @@ impl Connection {
         self.run(buffers, Output::Bytes(bytes))
     }
 
-    /// Tells the peer that nothing more is sent.
+    /// Sends `close_notify`.
     pub fn finish(&mut self, buffers: &mut Buffers) -> Result<(), TlsError> {
         self.run(buffers, Output::CloseNotify)
     }
@@ -96,7 +96,7 @@ impl Connection {
         }
     }
 
-    /// Is there more to do?
+    /// Returns whether there is more to do.
     fn step(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<bool, TlsError> {
         let mut incoming = core::mem::take(&mut buffers.incoming);
         let (used, result) = match &mut self.0 {
@@ -116,7 +116,7 @@ impl Connection {
     }
 }
 
-/// Does what rustls asks for. Returns how many incoming bytes are used up, and whether there is more to do.
+/// Handles one rustls state. Returns the number of incoming bytes consumed, and whether there is more to do.
 fn handle_status<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     buffers: &mut Buffers,

@@ -1,7 +1,7 @@
 //! TLS 1.3 without I/O: rustls, its cryptography, and certificates.
 //!
-//! It is a crate because the cryptography is generic code, which would otherwise be compiled again with every change
-//! to the kernel. Nothing here waits for a lock: handshakes run on threads that the control loop preempts.
+//! This is a separate crate so that the generic cryptography is not recompiled with every kernel change. Nothing here
+//! waits for a lock: handshakes run on threads that the control loop preempts.
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 

@@ -11,7 +11,7 @@ use rustls::sign::CertifiedKey;
 
 #[derive(Debug)]
 pub struct Resolver {
-    /// The first one that fits is taken.
+    /// The first matching certificate is used.
     pub certificates: Vec<Certificate>,
     pub fallback: Arc<CertifiedKey>,
     pub authority: Authority,
@@ -26,7 +26,7 @@ impl Resolver {
         named.unwrap_or_else(|| self.fallback.clone())
     }
 
-    /// An exact name goes before a wildcard.
+    /// An exact name takes precedence over a wildcard.
     fn find(&self, name: &str, schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let with = |fits: &dyn Fn(&String) -> bool| {
             let mut named = self

@@ -28,7 +28,7 @@ fn client(name: &str) -> Role {
     Role::Client(name.into(), Alpn::Http1)
 }
 
-/// The client and the server each say a word; `wire` may change each flight. Was the session resumed?
+/// Sends one word each way; `wire` may modify each flight. Returns whether the session was resumed.
 fn exchange(
     sides: [(&Config, Role); 2],
     mut wire: impl FnMut(&mut Vec<u8>),
@@ -114,7 +114,7 @@ fn only_nodes_of_one_authority_accept_each_other() {
         connect_node(&foreign, Role::NodeClient),
         Err(TlsError::UnknownAuthority)
     );
-    // It has a ticket from the public port, and no certificate.
+    // The client has a ticket from the public port, but no certificate.
     assert_eq!(connect(&one, "node1", &server), Ok(false));
     assert_eq!(
         connect_node(&one, client("node1")),
@@ -154,7 +154,7 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
         };
         exchange(sides, wire).is_ok()
     });
-    // Only the version in the header of a record means nothing.
+    // Only the version field of a record header is ignored.
     assert!(unnoticed.count() <= offsets.count() / 20);
 }
 

@@ -1,8 +1,7 @@
 //! The command response buffer, CRB (PC Client Platform TPM Profile, 6.5.3).
 //!
-//! Limits: `ACCESSES_A_POLL_MAX` register accesses per poll; every phase has a timeout.
-//! Invariants: only buffers inside of the mapped registers are accessed; the locality is
-//! released after every exchange.
+//! Limits: `ACCESSES_PER_POLL_MAX` register accesses per poll; every phase has a timeout.
+//! Invariants: only buffers inside the mapped registers are accessed; the locality is released after every exchange.
 
 use crate::codec::packet::HEADER_BYTES;
 use crate::exchange::{CHUNK_BYTES, Exchange, Flow};
@@ -74,7 +73,7 @@ enum Phase {
     Read {
         at: usize,
     },
-    /// The answer has been read; waiting for the device to become idle.
+    /// The response has been read; waiting for the device to become idle.
     GoIdle {
         is_requested: bool,
     },
@@ -239,7 +238,7 @@ impl<R: Registers> Crb<R> {
         }
     }
 
-    /// There is no answer, whether the device cancels or not.
+    /// Waits for the cancellation; the command times out whether the device cancels it or not.
     fn cancel(&mut self, now: Instant) -> Result<Flow, TpmFault> {
         let fault = TpmFault::TimedOut {
             waited_for: "answer",
@@ -279,7 +278,7 @@ impl<R: Registers> Crb<R> {
         })
     }
 
-    /// A slow device is fine here, because the answer has arrived.
+    /// Requests the idle state. A timeout is harmless here, because the response has arrived.
     fn go_idle(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         if !is_requested {
             self.set(register::REQUEST, request::GO_IDLE);

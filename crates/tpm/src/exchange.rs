@@ -13,7 +13,7 @@ use rayos_base::tpm::{TpmFault, TpmInfo};
 pub const CHUNK_BYTES: usize = 32;
 /// Steps per poll. A step transfers a chunk and accesses at most three more registers.
 pub const STEPS_PER_POLL: usize = 4;
-/// The most register accesses per poll, including those that end an exchange.
+/// Maximum register accesses per poll, including those that end an exchange.
 pub const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
 
 /// The result of a step.
@@ -22,12 +22,12 @@ pub enum Flow {
     Continue,
     /// Poll again later.
     Wait,
-    /// The answer is complete.
+    /// The response is complete.
     End,
 }
 
 pub struct Exchange {
-    /// Holds the command, then the answer.
+    /// Holds the command, then the response.
     pub message: Box<[u8]>,
     pub length: usize,
     pub duration_max: Duration,
@@ -96,7 +96,7 @@ impl Exchange {
         self.next_poll
     }
 
-    /// The length in the answer's header, which has been received.
+    /// The length declared in the response header, which must have been received.
     pub fn declared(&self) -> Result<usize, TpmFault> {
         let field = self
             .message
@@ -118,7 +118,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the answer and counts the result.
+    /// Copies the response out, or counts the fault.
     pub fn end(
         &mut self,
         result: Result<(), TpmFault>,

@@ -1,6 +1,6 @@
 //! Shuts the TPM down before the machine reboots or powers off.
 //!
-//! Limits: waits for at most `PATIENCE`; nothing else is running any more.
+//! Limits: blocks for at most `SHUTDOWN_TIMEOUT`; nothing else is running any more.
 
 use crate::codec::packet::{ResponsePacket, emit};
 use crate::codec::session::Authorisation;
@@ -10,10 +10,10 @@ use rayos_base::tpm::{TpmFault, TpmPort};
 
 /// Much longer than needed, and much shorter than the watchdog's limit.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1000);
-/// More than the command and its answer; longer answers are not needed.
+/// Large enough for the shutdown command and its response; longer responses are not needed.
 const BYTES_MAX: usize = 64;
 
-/// Sends a shutdown (TPM 2.0 Library, part 3, 9.4); true if the TPM has answered.
+/// Sends a shutdown (TPM 2.0 Library, part 3, 9.4); returns whether it succeeded.
 ///
 /// Without a shutdown the TPM may count a failed authorisation attempt. A pending command
 /// is awaited first, because a TPM handles one at a time.

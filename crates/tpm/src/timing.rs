@@ -51,7 +51,6 @@ pub fn duration_max(command: &[u8]) -> Duration {
     }
 }
 
-/// When to poll next.
 pub fn next_poll(now: Instant, since: Instant) -> Instant {
     let eighth = Duration::from_nanos(now.since(since).as_nanos() / 8);
     now + eighth.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)

@@ -1,6 +1,6 @@
 //! The FIFO interface, TIS (PC Client Platform TPM Profile, 6.5.2).
 //!
-//! Limits: `ACCESSES_A_POLL_MAX` register accesses per poll; every phase has a timeout.
+//! Limits: `ACCESSES_PER_POLL_MAX` register accesses per poll; every phase has a timeout.
 //! Invariant: the locality is released after every exchange.
 
 use crate::codec::packet::HEADER_BYTES;
@@ -15,7 +15,7 @@ use rayos_base::tpm::TpmFault;
 pub mod register {
     pub const ACCESS: usize = 0x00;
     pub const STATUS: usize = 0x18;
-    /// The third byte of the status.
+    /// The last byte of the status register.
     pub const CANCEL: usize = 0x1b;
     pub const FIFO: usize = 0x24;
     pub const DEVICE_AND_VENDOR: usize = 0xf00;
@@ -67,7 +67,7 @@ enum Phase {
 pub struct Tis<R> {
     registers: R,
     phase: Phase,
-    /// Has the answer been requested a second time?
+    /// Whether the response has been requested a second time.
     has_retried: bool,
     exchange: Exchange,
 }
@@ -200,7 +200,7 @@ impl<R: Registers> Tis<R> {
             self.exchange.begin(now, TIMEOUT_A);
             return self.enter(Phase::Read { at: 0 });
         }
-        // It is ready for the next command, so it has dropped this one.
+        // The device is ready for the next command, so it has dropped this one.
         if is_valid && flags & status::COMMAND_READY != 0 && !self.has_retried {
             return Err(TpmFault::Aborted);
         }
@@ -234,7 +234,7 @@ impl<R: Registers> Tis<R> {
         self.enter(Phase::Check)
     }
 
-    /// A truncated answer: requests it once more.
+    /// Requests a truncated response once more.
     fn on_truncated(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
         if self.has_retried {
             return Err(TpmFault::TooShort { bytes: at });

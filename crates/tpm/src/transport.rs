@@ -11,7 +11,7 @@ pub trait Transport {
     fn exchange(&self) -> &Exchange;
     fn exchange_mut(&mut self) -> &mut Exchange;
     fn is_idle(&self) -> bool;
-    /// Starts with requesting the locality.
+    /// Enters the first phase, which requests the locality.
     fn start_claim(&mut self);
     fn step(&mut self, now: Instant) -> Result<Flow, TpmFault>;
     /// Leaves the device idle and releases the locality.

@@ -58,7 +58,7 @@ impl Volumes {
                 let is_degraded = self.is_degraded();
                 self.edit_live(volume, |live| {
                     live.tenant = None;
-                    // What is lost of it is so without a tenant, too.
+                    // A damaged volume stays degraded after it is detached.
                     if live.is_damaged || is_degraded {
                         live.transition(VolumeEvent::Damage);
                     }

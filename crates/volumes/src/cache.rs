@@ -1,8 +1,8 @@
-//! Map pages in memory: those in use, and those a transaction has changed.
+//! Cache of clean and dirty map pages.
 //!
-//! Limits: `VOLUME_MAP_PAGES`, of which `VOLUME_DIRTY_PAGES_MAX` are changed ones.
-//! Invariants: a changed page stays until it is on the disk; a page is known by its block and
-//! birth, so a block that was used anew never yields what stood there before.
+//! Limits: `VOLUME_MAP_PAGES`, of which at most `VOLUME_DIRTY_PAGES_MAX` are dirty.
+//! Invariants: a dirty page is not evicted until it is written; pages are keyed by block and birth generation, so a
+//! reused block never yields its old contents.
 
 use crate::data_path::is_medium_error;
 use crate::error::DamageKind;
@@ -14,7 +14,7 @@ use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_MAP_PAGES};
 use rayos_base::metric::Usage;
 use rayos_block::IoError;
 
-/// A page that could not be had, and from where it was to come.
+/// A failed page read, and the member it was read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadPage {
     pub kind: DamageKind,
@@ -22,7 +22,7 @@ pub struct BadPage {
 }
 
 impl BadPage {
-    /// A trouble that may be over the next time: it says nothing about what is on the disk.
+    /// Returns the error if it is transient, and so does not indicate damage on the disk.
     pub const fn transient_error(&self) -> Option<IoError> {
         match self.kind {
             DamageKind::Unreadable(error) if !is_medium_error(&error) => Some(error),
@@ -36,9 +36,9 @@ enum FrameState {
     Empty,
     Reading,
     Clean,
-    /// Changed by the open transaction, for this volume.
+    /// Modified by the open transaction; holds the volume's slot.
     Dirty(usize),
-    /// Changed by the transaction that is on its way to the disk.
+    /// Modified by the committing transaction.
     Sealed,
     Writing,
     Bad(BadPage),
@@ -62,7 +62,7 @@ pub struct MapCache {
 
 pub enum CacheLookup {
     Hit(usize),
-    /// On its way from or to the disk.
+    /// Being read or written.
     InFlight,
     Bad(BadPage),
     Absent,
@@ -79,7 +79,7 @@ impl MapCache {
         }
     }
 
-    /// Memory for one more page.
+    /// Adds a frame backed by `buffer`.
     pub fn add(&mut self, buffer: Buffer) {
         invariant!(
             buffer.capacity() >= BLOCK_BYTES,
@@ -100,7 +100,7 @@ impl MapCache {
         self.frames.len() == VOLUME_MAP_PAGES
     }
 
-    /// Forgets all pages; none may be on its way.
+    /// Drops all pages. None may be in flight.
     pub fn clear(&mut self) {
         for frame in &mut self.frames {
             frame.state = FrameState::Empty;
@@ -109,7 +109,7 @@ impl MapCache {
     }
 
     pub fn find(&mut self, pointer: &BlockPointer, position: PagePosition) -> CacheLookup {
-        // Of the place as well: who forged a pointer to a good page gets no other one by it.
+        // Match the position too, so that a forged pointer cannot pass one valid page off as another.
         let is_match = |frame: &Frame| {
             frame.state != FrameState::Empty
                 && frame.pointer == *pointer
@@ -136,7 +136,7 @@ impl MapCache {
         !self.frames.iter().any(is_match)
     }
 
-    /// Makes room for a page; `None` while everything is in use.
+    /// Picks the frame to evict; `None` if all are in use.
     fn pick_victim(&mut self) -> Option<usize> {
         let is_evictable = |frame: &Frame| {
             matches!(
@@ -169,7 +169,7 @@ impl MapCache {
         frame.used_at = self.clock;
     }
 
-    /// A frame for a page that is about to be read, and its memory.
+    /// Allocates a frame for a page read, and returns it with its buffer.
     pub fn begin_reading(
         &mut self,
         pointer: BlockPointer,
@@ -182,7 +182,7 @@ impl MapCache {
         Some((index, buffer))
     }
 
-    /// What is expected in a frame that was being read.
+    /// The pointer and position of the page expected in a frame.
     pub fn expected(&self, index: usize) -> (BlockPointer, PagePosition) {
         (self.frames[index].pointer, self.frames[index].position)
     }
@@ -193,7 +193,7 @@ impl MapCache {
         frame.buffer = buffer;
     }
 
-    /// Can so many more pages be changed?
+    /// Whether `count` more pages can be dirtied.
     pub fn can_dirty(&self, count: usize) -> bool {
         let is_pinned = |frame: &&Frame| {
             !matches!(
@@ -202,11 +202,11 @@ impl MapCache {
             )
         };
         let idle = self.frames.len() - self.frames.iter().filter(is_pinned).count();
-        // One path of pages has to find room beside them.
+        // Leave enough frames for one root-to-leaf path.
         self.dirty + count <= VOLUME_DIRTY_PAGES_MAX && count + 8 <= idle
     }
 
-    /// A page that the open transaction makes for a volume; without entries, or like another.
+    /// Creates a dirty page for a volume: empty, or a copy of frame `source`.
     pub fn create_dirty(
         &mut self,
         pointer: BlockPointer,
@@ -215,7 +215,7 @@ impl MapCache {
         source: Option<usize>,
     ) -> Option<usize> {
         let from = source.and_then(|from| Some((from, self.frames[from].buffer.take()?)));
-        // What it is to be like is not made room of, for it was used just now; but be sure.
+        // The source was just used, so it should not be the victim; check anyway.
         let index = self.pick_victim().filter(|index| Some(*index) != source);
         if let Some(index) = index {
             self.occupy(index, FrameState::Dirty(volume), pointer, position);
@@ -243,7 +243,7 @@ impl MapCache {
         buffer.map_or(&[], |buffer| &buffer.bytes()[..BLOCK_BYTES])
     }
 
-    /// Of a changed page.
+    /// The page must be dirty.
     pub fn bytes_mut(&mut self, index: usize) -> &mut [u8] {
         let frame = &mut self.frames[index];
         invariant!(
@@ -264,7 +264,7 @@ impl MapCache {
         matches!(self.frames[index].state, FrameState::Dirty(_))
     }
 
-    /// Changed pages of a level: frame and volume.
+    /// The frame and volume of each dirty page at `level`.
     pub fn dirty_at(&self, level: u8) -> impl Iterator<Item = (usize, usize)> {
         let of_level = move |(index, frame): (usize, &Frame)| match frame.state {
             FrameState::Dirty(volume) if frame.position.level == level => Some((index, volume)),
@@ -273,7 +273,7 @@ impl MapCache {
         self.frames.iter().enumerate().filter_map(of_level)
     }
 
-    /// What its bytes give from now on; they are not changed any more.
+    /// Freezes a page and records its checksum.
     pub fn seal(&mut self, index: usize, crc: u32) -> BlockPointer {
         if self.is_dirty(index) {
             self.dirty -= 1;
@@ -284,14 +284,14 @@ impl MapCache {
         frame.pointer
     }
 
-    /// One of the pages that are to be written.
+    /// A page that is waiting to be written.
     pub fn next_sealed(&self) -> Option<usize> {
         self.frames
             .iter()
             .position(|frame| frame.state == FrameState::Sealed)
     }
 
-    /// Its memory, to be written.
+    /// Takes a page's buffer for writing.
     pub fn begin_writing(&mut self, index: usize) -> Option<(BlockPointer, Buffer)> {
         let frame = &mut self.frames[index];
         let buffer = frame.buffer.take()?;
@@ -305,7 +305,7 @@ impl MapCache {
         frame.buffer = buffer;
     }
 
-    /// A changed page is not needed after all.
+    /// Discards a dirty page that is no longer needed.
     pub fn drop_dirty(&mut self, index: usize) {
         if self.is_dirty(index) {
             self.frames[index].state = FrameState::Empty;
@@ -313,7 +313,7 @@ impl MapCache {
         }
     }
 
-    /// A page could not be had: the next one who wants it tries again.
+    /// Drops failed reads, so that the next lookup retries them.
     pub fn clear_errors(&mut self) {
         for frame in &mut self.frames {
             if matches!(frame.state, FrameState::Bad(_)) {

@@ -1,8 +1,8 @@
-//! Pending changes of the table: made at a seal, answered when durable.
+//! Pending table changes: applied at seal time, completed once durable.
 //!
-//! Limits: `VOLUME_CHANGES_MAX` at the same time, looked at or not.
-//! Invariant: a change is made whole, in one transaction with the trees that it speaks of, or
-//! it is refused and nothing is changed.
+//! Limits: `VOLUME_CHANGES_MAX` at a time, including uncollected results.
+//! Invariant: a change is applied atomically, in the same transaction as the trees it affects, or is rejected without
+//! effect.
 
 use crate::Volumes;
 use crate::error::VolumeError;
@@ -15,7 +15,7 @@ use rayos_base::limits::VOLUME_CHANGES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 
-/// The largest volume: what four levels of pages can name.
+/// Largest volume that four levels of map pages can address.
 const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub enum VolumeChange {
         snapshot: VolumeName,
         name: VolumeName,
     },
-    /// A volume or a snapshot.
+    /// Deletes a volume or a snapshot.
     Delete {
         name: VolumeName,
     },
@@ -60,7 +60,7 @@ pub struct ChangeId(u64);
 pub struct ChangeQueue {
     pending: Table<PendingChange, VOLUME_CHANGES_MAX>,
     last: u64,
-    /// Changes that were made since boot.
+    /// Changes applied since boot.
     pub applied: u64,
 }
 
@@ -68,14 +68,14 @@ struct PendingChange {
     id: ChangeId,
     change: VolumeChange,
     progress: ChangeProgress,
-    /// Does somebody look for the answer?
+    /// Whether a caller will collect the result.
     is_awaited: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 enum ChangeProgress {
     Waiting,
-    /// Part of this transaction.
+    /// Part of the transaction with this generation.
     Sealed(u64),
     Done(Result<(), VolumeError>),
 }
@@ -98,7 +98,7 @@ impl ChangeQueue {
         self.pending.usage("VOLUME_CHANGES_MAX")
     }
 
-    /// Everything that waits ends so.
+    /// Fails all unfinished changes with `error`.
     pub fn fail_all(&mut self, error: &VolumeError) -> bool {
         let mut has_progressed = false;
         for pending in self.pending.iter_mut() {
@@ -122,7 +122,7 @@ impl ChangeQueue {
 }
 
 impl Volumes {
-    /// Takes on a change; `maybe_changed` says when it is durable.
+    /// Queues a change; `poll_change` reports when it is durable.
     pub fn change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
         self.check_ready()?;
         let capacity = self.changes.pending.check_capacity();
@@ -143,12 +143,12 @@ impl Volumes {
             progress: ChangeProgress::Waiting,
             is_awaited: true,
         };
-        // It was looked at whether there is room.
+        // Capacity was checked above.
         let _ = self.changes.pending.push(pending);
         Ok(id)
     }
 
-    /// What came of a change, once; `None` while it is on its way.
+    /// Takes the result of a change; `None` while it is in progress.
     pub fn poll_change(&mut self, id: ChangeId) -> Option<Result<(), VolumeError>> {
         let index = self
             .changes
@@ -165,7 +165,7 @@ impl Volumes {
         }
     }
 
-    /// Nobody looks for the answer any more.
+    /// Discards the result of a change, without cancelling it.
     pub fn forget_change(&mut self, id: ChangeId) {
         if let Some(pending) = self
             .changes
@@ -178,7 +178,7 @@ impl Volumes {
         self.changes.sweep();
     }
 
-    /// Is there one that can be made now?
+    /// Whether a waiting change can be applied now.
     pub(crate) fn has_ready_changes(&self) -> bool {
         self.changes.is_waiting()
             && self.changes.pending.iter().any(|pending| {
@@ -186,7 +186,7 @@ impl Volumes {
             })
     }
 
-    /// Some wait for what others have begun with their volume.
+    /// Detach and restore wait for running operations on their volume.
     fn can_apply(&self, change: &VolumeChange) -> bool {
         match change {
             VolumeChange::Detach { volume } => self.is_drained(volume),
@@ -220,7 +220,7 @@ impl Volumes {
             .is_some_and(|live| live.transition(event))
     }
 
-    /// Can it be done, as things stand?
+    /// Validates a change against the current state.
     pub(crate) fn check(&self, change: &VolumeChange) -> Result<(), VolumeError> {
         if self.lost_pages > 0 && !matches!(change, VolumeChange::Delete { .. }) {
             return Err(VolumeError::ReadOnly);
@@ -320,7 +320,7 @@ impl Volumes {
         slots.find(is_free).ok_or(VolumeError::TooManyVolumes)
     }
 
-    /// Makes the changes that wait, as many as the record has room for.
+    /// Applies as many waiting changes as fit into the record.
     pub(crate) fn apply_changes(&mut self, generation: u64, record: &mut JournalRecord) {
         for index in 0..self.changes.pending.len() {
             let pending = &self.changes.pending[index];
@@ -346,7 +346,7 @@ impl Volumes {
         self.changes.sweep();
     }
 
-    /// A transaction is durable: so are the changes in it.
+    /// Completes the changes of a transaction that has become durable.
     pub(crate) fn on_durable_changes(&mut self, generation: u64) {
         let mut has_deleted = false;
         for index in 0..self.changes.pending.len() {
@@ -370,14 +370,14 @@ impl Volumes {
         }
     }
 
-    /// A snapshot that was on its way is there, or is not going to be.
+    /// Ends the snapshotting state, whether or not the snapshot succeeded.
     fn on_change_done(&mut self, change: &VolumeChange) {
         if let VolumeChange::Snapshot { volume, .. } = change {
             self.on_event(volume, VolumeEvent::SnapshotDone);
         }
     }
 
-    /// Names of deleted volumes go when their blocks are free.
+    /// Frees the slots of deleted volumes once their blocks are released.
     pub(crate) fn purge_deleted(&mut self) {
         if self.is_giving_up() {
             return;

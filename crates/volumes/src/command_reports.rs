@@ -1,4 +1,4 @@
-//! Answers to commands on volumes.
+//! Formats the results of volume commands.
 
 use crate::Volumes;
 use crate::changes::VolumeChange;
@@ -11,10 +11,10 @@ use alloc::boxed::Box;
 use rayos_base::report::Report;
 use rayos_base::report::dump_from;
 
-/// What an errand has brought, for somebody who makes no report of it.
+/// Raw output of a command, for callers that need no report.
 pub struct VolumeOutput {
     pub block: Box<[u8]>,
-    /// Of the whole value.
+    /// Size of the whole value.
     pub size_bytes: u64,
     pub listing: KeyListing,
 }
@@ -124,7 +124,7 @@ impl Volumes {
     }
 }
 
-/// A change that was made.
+/// Displays a completed change.
 struct Done<'a>(&'a VolumeChange);
 
 impl core::fmt::Display for Done<'_> {

@@ -20,16 +20,16 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// A full pool that has to take trees apart first answers sooner.
+/// Long enough even for a full pool that must first reap deleted trees.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// So long a scrub is waited for; it goes on behind that.
+/// How long a command waits for a scrub, which then continues in the background.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(50);
 pub const BUSY: &str = "too many storage commands are running; try again";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeCommand {
     Change(VolumeChange),
-    /// Bytes of a volume, within one block.
+    /// Reads a byte range within one block.
     Read {
         volume: VolumeName,
         offset: u64,
@@ -58,7 +58,7 @@ pub enum VolumeCommand {
         key: VolumeKey,
     },
     Scrub,
-    /// A whole block, or a part of a value of at most a block: for transfers.
+    /// For transfers: a whole block, or up to one block of a value.
     WriteBlock {
         volume: VolumeName,
         offset: u64,
@@ -74,7 +74,7 @@ pub enum VolumeCommand {
 }
 
 impl VolumeCommand {
-    /// Does it need the directory of the objects, which one has at a time?
+    /// Whether the command needs exclusive use of the object directory.
     const fn needs_directory(&self) -> bool {
         use VolumeCommand::{Get, List, Object, Put, Remove};
         matches!(
@@ -88,9 +88,9 @@ pub struct VolumeCommands {
     slots: Vec<Slot>,
     high_water: usize,
     refused: u64,
-    /// Which place has the directory.
+    /// The slot that holds the directory.
     directory_owner: Option<usize>,
-    /// Wishes since boot.
+    /// Commands since boot.
     count: u64,
 }
 
@@ -99,9 +99,9 @@ struct Slot {
     state: SlotState,
     reply: Option<Sender<CompletedVolumeCommand>>,
     command: Option<Box<VolumeCommand>>,
-    /// Its place in the line for the directory.
+    /// Sequence number, which orders access to the directory.
     number: u64,
-    /// What was found, if keys were to be listed.
+    /// Result of a `List` command.
     listing: KeyListing,
 }
 
@@ -115,17 +115,17 @@ impl Slot {
 
 enum SlotState {
     Free,
-    /// It waits for the pool, or for another one to end.
+    /// Waiting for the pool or for another command.
     Starting,
     Changing(ChangeId),
     Reading,
     Writing,
     ObjectOperation,
-    /// Answered by then at the latest.
+    /// Holds the deadline for the reply.
     Scrubbing(Instant),
 }
 
-/// A command that has ended.
+/// A completed command and its result.
 pub struct CompletedVolumeCommand {
     pub(crate) command: Box<VolumeCommand>,
     pub(crate) result: Result<KeyOutcome, VolumeError>,
@@ -154,7 +154,7 @@ impl VolumeCommands {
         }
     }
 
-    /// Does somebody wait for the directory who came before the one at this place?
+    /// Whether a command older than the one in slot `index` is waiting for the directory.
     fn has_earlier(&self, index: usize) -> bool {
         let own = self.slots[index].number;
         let waits = |slot: &Slot| {
@@ -170,7 +170,7 @@ impl VolumeCommands {
         self.slots.iter().any(|slot| slot.buffer.is_none())
     }
 
-    /// Once for each place, when the first pool is mounted.
+    /// Called once per slot, when the first pool is mounted.
     pub fn add_buffer(&mut self, buffer: Buffer) {
         let mut slots = self.slots.iter_mut();
         if let Some(slot) = slots.find(|slot| slot.buffer.is_none()) {
@@ -207,7 +207,7 @@ impl Volumes {
         self.commands.used() < VOLUME_ERRANDS_MAX
     }
 
-    /// Takes on a wish.
+    /// Starts a command.
     pub fn start(
         &mut self,
         reply: Sender<CompletedVolumeCommand>,
@@ -227,12 +227,12 @@ impl Volumes {
         slot.state = SlotState::Starting;
         self.commands.high_water = self.commands.high_water.max(self.commands.used());
         self.begin_command(index);
-        // Or its request would wait for whatever wakes the loop next.
+        // Otherwise the request would wait for the next unrelated wake-up.
         self.has_more_work = true;
         Ok(())
     }
 
-    /// Gives up what nobody waits for, as far as it is not on its way.
+    /// Drops commands whose caller has gone, unless they have I/O in flight.
     fn drop_abandoned(&mut self) {
         let mut abandoned = Vec::new();
         for slot in &mut self.commands.slots {
@@ -256,7 +256,7 @@ impl Volumes {
     pub(crate) fn advance_commands(&mut self) -> bool {
         self.drop_abandoned();
         let mut has_progressed = false;
-        // Another machine's act is its own to look for.
+        // Operations started by other components are collected by them.
         if let Some(index) = self.commands.directory_owner
             && let Some((running, result)) = self.next_object()
         {
@@ -264,7 +264,7 @@ impl Volumes {
             self.commands.directory_owner = None;
             let slot = &mut self.commands.slots[index];
             slot.buffer = running.data;
-            // The next act has a list of its own.
+            // The next operation starts with an empty listing.
             slot.listing = core::mem::take(&mut self.objects.listing);
             self.finish_command(index, result);
         }
@@ -288,7 +288,7 @@ impl Volumes {
         has_progressed
     }
 
-    /// When somebody is told that a scrub still runs.
+    /// When to reply that a scrub is still running.
     pub(crate) fn command_deadline(&self) -> Option<Instant> {
         let deadlines = self.commands.slots.iter().map(|slot| match slot.state {
             SlotState::Scrubbing(until) => Some(until),
@@ -320,7 +320,7 @@ impl Volumes {
         }
     }
 
-    /// Begins what it can; what has to wait for the pool or the directory stays.
+    /// Starts a command, unless it must wait for the pool or the directory.
     fn begin_command(&mut self, index: usize) -> bool {
         if matches!(self.check_ready(), Err(VolumeError::Mounting)) {
             return false;
@@ -348,7 +348,7 @@ impl Volumes {
             VolumeCommand::Read { volume, offset, .. } => {
                 self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
             }
-            // The rest of the block stays as it is, so one after the other writes there.
+            // This is a read-modify-write, so writes to one block are serialised.
             VolumeCommand::Write { volume, offset, .. } => {
                 if self.is_writing_block(volume, *offset) {
                     return Err(VolumeError::Busy);
@@ -393,7 +393,7 @@ impl Volumes {
                 self.submit_command_object(index, volume, key, operation.clone())
             }
             VolumeCommand::Scrub => {
-                // Who wants another one waits for the one that runs.
+                // If a scrub is already running, wait for that one.
                 match self.start_scrub() {
                     Ok(()) | Err(VolumeError::Scrubbing) => {}
                     Err(error) => return Err(error),
@@ -403,7 +403,7 @@ impl Volumes {
         }
     }
 
-    /// Is a text being written into that block?
+    /// Whether a `Write` command is in progress on the block at `offset`.
     fn is_writing_block(&self, volume: &VolumeName, offset: u64) -> bool {
         let block = |offset: u64| offset / BLOCK_BYTES as u64;
         let is_match = |slot: &Slot| {

@@ -1,7 +1,7 @@
 //! Transactions: one is open for changes, one is being written.
 //!
-//! Invariants: pages are written and flushed before their record is appended; what a
-//! transaction gives up is free only when its record is durable.
+//! Invariants: pages are written and flushed before their record is appended; blocks released by a transaction are free
+//! only once its record is durable.
 
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
@@ -18,38 +18,38 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// Rows that say anew whether their volumes are whole, in one transaction; others wait.
+/// Maximum updates of a volume's damaged flag per transaction; the rest are deferred.
 const DAMAGED_ROWS_MAX: usize = 8;
 
-/// The transaction that takes changes.
+/// The transaction that accepts changes.
 pub struct OpenTransaction {
     pub generation: u64,
     pub released: DeferredFrees,
     /// When its first change was made.
     pub since: Option<Instant>,
-    /// Does somebody wait for it to be durable?
+    /// Whether a caller is waiting for it to become durable.
     pub is_commit_requested: bool,
-    /// Has the row of the pool changed?
+    /// Whether the pool row has changed.
     pub is_pool_changed: bool,
 }
 
-/// The transaction that is on its way.
+/// The transaction being committed.
 pub struct CommittingTransaction {
     stage: Stage,
     generation: u64,
     released: DeferredFrees,
-    /// Here while nobody fills it.
+    /// `None` only while it is being filled.
     record: Option<Box<JournalRecord>>,
     /// Pages that are being written.
     writing: usize,
     started_at: Instant,
-    /// The last one that is durable.
+    /// Generation of the last durable transaction.
     pub durable: u64,
     pub count: u64,
-    /// From the seal to the durable record, all together and the longest.
+    /// Total and maximum time from seal to durable record.
     pub latency_total: Duration,
     pub latency_max: Duration,
-    /// Where the table that is being appended begins.
+    /// First record of the checkpoint being appended.
     table: Option<Lsn>,
     table_rows: usize,
     pub checkpoints: u64,
@@ -63,7 +63,7 @@ enum Stage {
     Record,
     Journal(Lsn),
     Releasing,
-    /// The whole table goes into the journal.
+    /// Appending the whole table to the journal.
     Table,
     TableDurable(Lsn),
 }
@@ -79,7 +79,7 @@ impl OpenTransaction {
         }
     }
 
-    /// Begins anew, at a mount.
+    /// Resets the state for a mount.
     pub fn reset(&mut self) {
         self.released.clear();
         self.since = None;
@@ -91,7 +91,7 @@ impl OpenTransaction {
         self.since.is_some()
     }
 
-    /// Something was changed.
+    /// Marks the transaction as modified.
     pub fn touch(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
@@ -124,7 +124,7 @@ impl CommittingTransaction {
         self.stage == Stage::Idle
     }
 
-    /// Begins anew, at a mount.
+    /// Resets the state for a mount.
     pub fn reset(&mut self, generation: u64) {
         self.stage = Stage::Idle;
         self.released.clear();
@@ -137,7 +137,7 @@ impl CommittingTransaction {
         self.record.as_ref().map_or(&[], |record| record.bytes())
     }
 
-    /// The transaction on its way, if there is one.
+    /// Generation of the transaction being committed, if any.
     pub fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
             self.stage,
@@ -148,7 +148,7 @@ impl CommittingTransaction {
 }
 
 impl Volumes {
-    /// Closes the open transaction, if it is time for that.
+    /// Seals the open transaction if a commit is due.
     pub(crate) fn maybe_seal(&mut self) -> bool {
         if !self.commit.is_idle() {
             return false;
@@ -205,7 +205,7 @@ impl Volumes {
                     Some(live) => {
                         seal(&mut self.cache, frame, crc, &mut live.tree, live.levels);
                     }
-                    // Nobody has it any more; it is written and given up like others.
+                    // The volume is gone; its page is still written and released as usual.
                     None => drop(self.cache.seal(frame, crc)),
                 }
             }
@@ -232,7 +232,7 @@ impl Volumes {
         }
     }
 
-    /// Puts a row of our own into the table and the record. There is room: see `has_room_for`.
+    /// Adds a row to the table and the record. The caller ensures that it fits.
     pub(crate) fn put_row(&mut self, record: &mut JournalRecord, row: JournalRow) {
         let is_pushed = record.push(&row).is_ok();
         let result = self.table.apply(row);
@@ -358,8 +358,8 @@ impl Volumes {
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
-        // What it has written, and a member has not got, is known by now. There is room, for
-        // each change left more than it needs.
+        // By now it is known which members missed writes of this transaction. The row fits, because each change leaves
+        // spare space.
         let missed = self.unrecorded_stale_members();
         if missed != 0
             && let Some(mut record) = self.commit.record.take()
@@ -373,8 +373,8 @@ impl Volumes {
         journal.append(self.commit.bytes())
     }
 
-    /// A member that failed meanwhile is called stale before anybody is answered: what is
-    /// promised then need not be on its disk, and so nobody may take it for whole later.
+    /// Logs newly failed members as stale before any write is acknowledged. Their disks may lack that write, so they
+    /// must never be trusted as complete.
     fn log_stale_members(&mut self, missed: u8, journal: &mut dyn Journal) {
         let (Some(mut record), Some(mut pool)) =
             (self.commit.record.take(), self.table.pool().cloned())
@@ -383,7 +383,7 @@ impl Volumes {
         };
         pool.stale |= missed;
         record.begin(self.commit.generation);
-        // An empty record takes a row.
+        // A row always fits into an empty record.
         let _ = record.push(&JournalRow::Pool(pool));
         match journal.append(record.bytes()) {
             Ok(lsn) => {
@@ -396,7 +396,7 @@ impl Volumes {
         self.commit.record = Some(record);
     }
 
-    /// Says the whole table, so that the journal can forget what was before.
+    /// Appends the whole table, so that the journal can drop earlier records.
     fn append_table(&mut self, journal: &mut dyn Journal) {
         let Some(mut record) = self.commit.record.take() else {
             return;
@@ -408,7 +408,7 @@ impl Volumes {
     fn append_rows(&mut self, record: &mut JournalRecord, journal: &mut dyn Journal) {
         loop {
             record.begin(self.table.generation());
-            // There is room for these in each: a row that fits is far from filling it.
+            // The marker rows always fit: table rows leave spare space.
             let first = match self.commit.table {
                 None => JournalRow::TableBegin,
                 Some(_) => JournalRow::TableContinue,

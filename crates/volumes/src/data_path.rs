@@ -1,4 +1,4 @@
-//! Moves the data of requests, in one transfer or block by block.
+//! Transfers the data of requests, at once or in one-block segments.
 
 use crate::Volumes;
 use crate::error::{DamageKind, VolumeDamage, VolumeError};
@@ -16,18 +16,18 @@ use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_base::tenant::Tenant;
 use rayos_block::{IoError, SubmitIo};
 
-/// Of the pool's blocks, one in so many is kept for pages of maps.
+/// 1/n of the pool's blocks is reserved for map pages.
 const RESERVE_DIVISOR: u32 = 64;
 const RESERVE_BLOCKS: u32 = 16;
 
 impl Volumes {
-    /// Are there blocks for what a request writes, beside those for pages?
+    /// Whether a write fits without using the reserve for map pages.
     pub(crate) fn has_blocks(&self, slot: usize) -> bool {
         let Some(running) = &self.requests.slots[slot] else {
             return false;
         };
         let request = &running.request;
-        // Who removes something from a full pool writes to a directory.
+        // Deleting a key from a full pool still needs a directory write.
         let is_directory = request.caller == VolumeCaller::Objects && request.block < VALUES_AT;
         let reserve = match is_directory {
             true => PAGES_PER_CHANGE as u32,
@@ -40,7 +40,7 @@ impl Volumes {
         RESERVE_BLOCKS + self.counts.blocks() / RESERVE_DIVISOR
     }
 
-    /// There are none now; will there be some when what was given up is free?
+    /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.
     pub(crate) fn wait_for_blocks(&mut self, slot: usize) -> RequestStep {
         let may_free_blocks =
             self.is_giving_up() || !self.reaper.is_idle() || !self.commit.is_idle();
@@ -78,7 +78,7 @@ impl Volumes {
         })
     }
 
-    /// Does so much go to every member in one transfer?
+    /// Whether every member can transfer `blocks` blocks at once.
     fn fits_one_transfer(&self, blocks: usize, io: &dyn SubmitIo) -> bool {
         let mut members = self.members.iter();
         members.all(|(_, member)| {
@@ -165,7 +165,7 @@ impl Volumes {
         }
     }
 
-    /// Takes blocks for what is written, and begins to write.
+    /// Allocates blocks for a write and starts it.
     pub(crate) fn begin_write(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
         let blocks = self.requests.slots[slot]
             .as_ref()
@@ -182,7 +182,7 @@ impl Volumes {
             };
             let data = running.request.data.as_ref();
             running.pointers[segment] = BlockPointer {
-                // It was looked whether there are enough.
+                // `has_blocks` has checked that there are enough.
                 block: block.unwrap_or(0),
                 crc: data.map_or(0, |data| crc32c(block_of(data, segment))),
                 birth: 0,
@@ -235,7 +235,7 @@ impl Volumes {
         }
     }
 
-    /// A transfer of a request has ended.
+    /// Handles a completed transfer of a request.
     pub(crate) fn on_request_io(
         &mut self,
         slot: usize,
@@ -275,7 +275,7 @@ impl Volumes {
         let is_good =
             |segment: usize| crc32c(block_of(data, segment)) == running.pointers[segment].crc;
         if completed.result.is_err() || !segments.all(is_good) {
-            // Which block it is, and whether another member has it, is seen one by one.
+            // Retry block by block, to find the bad block and try other members.
             running.is_split = true;
             running.stage = RequestStage::Resolving;
         }
@@ -325,8 +325,7 @@ impl Volumes {
         }
     }
 
-    /// Some members did not have a block that another one had: they get it, if it still
-    /// lies there.
+    /// Read repair: rewrites a block on the first member that failed to supply it, if the map still points to it.
     fn maybe_repair(&mut self, slot: usize, segment: usize, completed: CompletedTransfer) {
         let first = completed
             .failed_members()
@@ -363,8 +362,7 @@ impl Volumes {
         }
     }
 
-    /// Writes a block to a member that had it wrong; it is held until that has ended, so that
-    /// nobody else writes there.
+    /// Rewrites a corrupt block on `member`. An extra reference prevents reallocation until the write completes.
     pub(crate) fn repair(&mut self, pointer: BlockPointer, member: usize, buffer: Buffer) {
         self.counts.increment(pointer.block);
         let spec = TransferSpec {
@@ -384,7 +382,7 @@ impl Volumes {
         self.bounce_buffers.extend(completed.buffer);
     }
 
-    /// Something of a volume is lost.
+    /// Records data loss and fails the request.
     pub(crate) fn on_damage(&mut self, slot: usize, damage: VolumeDamage) -> RequestStep {
         if let Some(running) = &self.requests.slots[slot] {
             self.record_damage(running.request.volume.slot, damage);
@@ -405,7 +403,7 @@ impl Volumes {
     }
 }
 
-/// Does the disk say that it cannot read what it has? Other troubles pass.
+/// Whether the medium is unreadable. All other errors are treated as transient.
 pub(crate) const fn is_medium_error(error: &IoError) -> bool {
     matches!(error, IoError::Disk(DiskError::Device { .. }))
 }

@@ -1,8 +1,7 @@
 //! The directory of a keyed volume.
 //!
-//! A key's hash names a bucket; it stands in that one or in the next few. Where it stands
-//! says where its bytes are, in one of two places by turns: the new value is written beside
-//! the old one, and the entry goes over to it in one step.
+//! A key is stored in the bucket selected by its hash, or in one of the next few. Each entry owns two value areas, used
+//! alternately: a new value is written to the spare one, and the entry then switches to it atomically.
 
 use crate::error::VolumeError;
 use crate::pointer::BLOCK_BYTES;
@@ -14,16 +13,16 @@ pub type VolumeKey = Text<VOLUME_KEY_MAX>;
 
 /// Blocks of the directory.
 pub const BUCKETS: u64 = 960;
-/// Buckets in which a key may stand.
+/// Buckets probed for a key.
 pub const BUCKETS_PER_KEY: usize = 4;
 const ENTRY_BYTES: usize = 128;
-/// The first place has the block's mark.
+/// The first slot of a block holds the magic.
 pub const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 /// The first block of values.
 pub const VALUES_AT: u64 = 1 << 16;
-/// Blocks of one value at most: 256 MiB.
+/// Maximum size of a value: 256 MiB.
 pub const VALUE_BLOCKS: u64 = 1 << 16;
-/// Blocks of a volume with keys; most are never there.
+/// Virtual size of a keyed volume; most blocks are never allocated.
 pub const KEYED_BLOCKS: u64 = VALUES_AT + BUCKETS * ENTRIES_PER_BUCKET as u64 * 2 * VALUE_BLOCKS;
 const MAGIC: &[u8; 8] = b"RAYKEYS1";
 
@@ -39,13 +38,13 @@ pub enum KeyState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyEntry {
     pub state: KeyState,
-    /// Which of its two places has the value.
+    /// Which of the two value areas is current.
     pub is_second: bool,
     pub bytes: u64,
     pub key: VolumeKey,
 }
 
-/// Where in the directory.
+/// Position of an entry in the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BucketSlot {
     pub bucket: u64,
@@ -53,7 +52,7 @@ pub struct BucketSlot {
 }
 
 impl BucketSlot {
-    /// The first block of one of its two places.
+    /// The first block of one of the slot's two value areas.
     pub const fn value_at(&self, is_second: bool) -> u64 {
         let number = self.bucket * ENTRIES_PER_BUCKET as u64 + self.index as u64;
         VALUES_AT + (2 * number + is_second as u64) * VALUE_BLOCKS
@@ -65,7 +64,7 @@ pub fn bucket_of(key: &str) -> u64 {
     u64::from(crc32c(key.as_bytes())) % (BUCKETS - BUCKETS_PER_KEY as u64 + 1)
 }
 
-/// The entries of a bucket; `None` where there is none.
+/// Parses an entry of a bucket; `None` if the slot is empty.
 pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<KeyEntry>, VolumeError> {
     let damaged = VolumeError::DirectoryDamaged { block: bucket };
     let at = (index + 1) * ENTRY_BYTES;
@@ -116,7 +115,7 @@ pub fn is_key(key: &str) -> bool {
     (1..=VOLUME_KEY_MAX).contains(&key.len()) && !key.contains(char::is_control)
 }
 
-/// Where a key stands, and the first free spot of its buckets.
+/// A key's entry, and the first free slot in its buckets.
 #[derive(Default)]
 pub struct KeyLookup {
     pub entry: Option<(BucketSlot, KeyEntry)>,

@@ -1,6 +1,7 @@
 //! Volumes that the cluster serves; their users treat them like any other.
 //!
-//! Limits: `VOLUME_REQUESTS_MAX` wait to be fetched. They take no place of the pool, which has to serve their replicas.
+//! Limits: `VOLUME_REQUESTS_MAX` queued requests. They do not use the pool's request slots, which are needed to serve
+//! their replicas.
 
 use crate::{
     BLOCK_BYTES, VolumeCaller, VolumeDone, VolumeError, VolumeId, VolumeName, VolumeOperation,
@@ -12,32 +13,32 @@ use rayos_base::failure::Failure;
 use rayos_base::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
 use rayos_base::oneshot::Sender;
 
-/// That of all of them, and of no volume in the pool.
+/// Slot number shared by all distributed volumes; no local volume has it.
 pub(crate) const SLOT: usize = VOLUMES_MAX;
 
 pub struct DistributedVolume {
     pub name: VolumeName,
     pub id: u32,
     pub blocks: u64,
-    /// May this node write to it?
+    /// Whether this node may write to the volume.
     pub is_attached: bool,
 }
 
-/// Creates a volume of that size, or deletes it.
+/// Creates a volume of size `bytes`, or deletes it if that is `None`.
 pub struct DistributedChange {
     pub name: VolumeName,
     pub bytes: Option<u64>,
     pub reply: Sender<Result<(), Failure>>,
 }
 
-/// What passes between the volumes and the cluster, which is a higher layer.
+/// Queues between the volumes and the cluster, which is a higher layer.
 #[derive(Default)]
 pub struct DistributedVolumes {
     /// `None` while the cluster has no distributed storage.
     pub volumes: Option<Vec<DistributedVolume>>,
     pub requests: Vec<VolumeRequest>,
     pub changes: Vec<DistributedChange>,
-    /// The pool's answers to `Asker::Replica`.
+    /// Completed requests of `VolumeCaller::Replica`.
     pub replica_done: Vec<VolumeDone>,
     pub(crate) done: VecDeque<VolumeDone>,
 }
@@ -93,7 +94,7 @@ impl Volumes {
             .filter(|it| !self.table.is_taken(&it.name))
     }
 
-    /// The cluster has served a request.
+    /// Handles a request completed by the cluster.
     pub fn on_distributed_done(&mut self, done: VolumeDone) {
         match done.request.caller {
             VolumeCaller::Command => self.on_command_io(done),
@@ -101,7 +102,7 @@ impl Volumes {
         }
     }
 
-    /// Random; with a volume's id, it tells that volume from all that ever had its name.
+    /// The pool's random id. Together with a volume's id, it distinguishes that volume from any other of the same name.
     pub fn pool_id(&self) -> Option<u64> {
         self.table.pool().map(|pool| pool.id)
     }

@@ -1,4 +1,4 @@
-//! Errors of volumes, with what the user can do.
+//! Volume errors, with advice for the user.
 
 use crate::page::PageError;
 use crate::row::{RowError, VolumeName};
@@ -11,9 +11,9 @@ use rayos_block::IoError;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeError {
     NotMounted,
-    /// The maps are being walked over.
+    /// The block maps are being scanned.
     Mounting,
-    /// Nothing can be written any more; what was durable is safe.
+    /// No more writes are possible; durable data is intact.
     PoolFailed(PoolFailure),
     /// A page of a map is lost, so it is not known which blocks are free.
     ReadOnly,
@@ -29,12 +29,12 @@ pub enum VolumeError {
         max_bytes: u64,
     },
     NoSpace,
-    /// An object volume holds no more than its size.
+    /// An object volume has reached its size limit.
     VolumeFull,
     OutOfRange {
         blocks: u64,
     },
-    /// Not in whole blocks, or without memory for them.
+    /// The request is not in whole blocks, or its buffer is missing or too small.
     BadRequest,
     Busy,
     Scrubbing,
@@ -49,7 +49,7 @@ pub enum VolumeError {
     NotAttached {
         name: VolumeName,
     },
-    /// A snapshot is restored only into the volume that it is of.
+    /// A snapshot can be restored only into its source volume.
     ForeignSnapshot,
     WrongKind {
         name: VolumeName,
@@ -57,7 +57,7 @@ pub enum VolumeError {
     },
     NeedsCluster,
     NotLocal,
-    /// Why the cluster has not served it.
+    /// The cluster failed the request, for this reason.
     Distributed(&'static str),
     Damaged {
         damage: VolumeDamage,
@@ -65,23 +65,23 @@ pub enum VolumeError {
     Io(IoError),
     NoObject,
     BadKey,
-    /// The buckets where the key could stand are full.
+    /// All buckets for the key are full.
     DirectoryFull,
-    /// What stands in the directory cannot be.
+    /// A directory entry is invalid.
     DirectoryDamaged {
         block: u64,
     },
-    /// The volume was taken away while the request ran.
+    /// The volume was deleted during the request.
     Gone,
-    /// A disk's pool is smaller than what it is to hold.
+    /// The disk's pool region is smaller than the pool.
     DiskTooSmall,
     TooManyDisks,
 }
 
-/// Where bytes are not those that were written.
+/// Location and kind of corrupt data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeDamage {
-    /// Block of the volume, or the first that a page of its map is for.
+    /// Block of the volume; for a map page, the first block it covers.
     pub block: u64,
     /// Sector of the disk.
     pub sector: u64,
@@ -96,7 +96,7 @@ pub enum DamageKind {
     Map(PageError),
 }
 
-/// Why a pool writes no more.
+/// Why a pool has stopped accepting writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PoolFailure {
     Disk(IoError),
@@ -106,7 +106,7 @@ pub enum PoolFailure {
     Row(RowError),
     /// The disk holds another pool, or another member of it.
     WrongPool,
-    /// There are no disks with it.
+    /// No member disk is available.
     NoMember,
 }
 
@@ -117,7 +117,7 @@ impl From<IoError> for VolumeError {
 }
 
 impl VolumeError {
-    /// Why a disk does not become a member.
+    /// The reason why a disk cannot join the pool.
     pub const fn join_error_message(&self) -> &'static str {
         match self {
             Self::DiskTooSmall => "the disk is smaller than the pool; use a larger one",

@@ -12,13 +12,13 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 
-/// Transfers that are kept for those who write.
+/// Transfer slots reserved for writers.
 const SPARE_TRANSFERS: usize = 32;
-/// Pages that a walk has read ahead.
+/// Maximum read-ahead of a walk, in pages.
 const READ_AHEAD_MAX: usize = 8;
 
 impl Volumes {
-    /// Begins to read a page, if there is room at the moment.
+    /// Starts a page read if a transfer slot and a frame are free.
     pub(crate) fn fetch(
         &mut self,
         pointer: BlockPointer,
@@ -43,7 +43,7 @@ impl Volumes {
         self.transfers.start(spec, Some(buffer), &self.members);
     }
 
-    /// Brings what a walk misses; says what cannot be had.
+    /// Fetches the page that a walk needs; fails if that page is unreadable.
     pub(crate) fn fetch_for(
         &mut self,
         walk: &TreeWalk,
@@ -55,7 +55,7 @@ impl Volumes {
                 self.fetch(pointer, position, priority);
                 let mut ahead = rayos_base::fixed::Vec::<_, READ_AHEAD_MAX>::new();
                 walk.visit_ahead(&mut self.cache, &mut |pointer, position| {
-                    // Others come later.
+                    // Any further pages are fetched later.
                     let _ = ahead.push((pointer, position));
                 });
                 for (pointer, position) in &ahead {
@@ -70,7 +70,7 @@ impl Volumes {
         }
     }
 
-    /// Looks at all transfers that have ended. Was there one?
+    /// Handles all completed transfers. Returns whether there were any.
     pub(crate) fn poll_transfers(&mut self) -> bool {
         let mut has_progressed = false;
         while let Some(completed) = self.transfers.next_completed() {
@@ -129,7 +129,7 @@ impl Volumes {
         }
     }
 
-    /// Where something is lost, said so that a person finds it.
+    /// Describes damage by disk and sector, for the user.
     pub(crate) fn damage(
         &self,
         block: u64,

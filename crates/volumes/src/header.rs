@@ -1,10 +1,10 @@
-//! Block 0 of a member: names the pool and the member.
+//! Block 0 of a member: identifies the pool and the member.
 
 use crate::pointer::BLOCK_BYTES;
 use rayos_base::crc32c::crc32c;
 
 const MAGIC: &[u8; 8] = b"RAYPOOL1";
-/// Bytes that say something; behind them stands their checksum.
+/// Length of the fields, which are followed by their checksum.
 const FIELDS_BYTES: usize = 22;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,7 +16,7 @@ pub struct MemberHeader {
 }
 
 impl MemberHeader {
-    /// `None`: nobody wrote it, or it was damaged.
+    /// Returns `None` if the header is missing or damaged.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(..FIELDS_BYTES)?;
         let crc = bytes.get(FIELDS_BYTES..)?.first_chunk()?;

@@ -1,50 +1,49 @@
-//! The log as the volumes need it: a trait, and `Log` behind it.
+//! The journal trait used by volumes, and its implementation for `Log`.
 
 use rayos_wal::{Log, LogError, LogStateView};
 
-/// A record's place in the journal.
+/// Log sequence number: a record's position in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Lsn(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JournalError {
-    /// There is no room at the moment.
+    /// There is no space at the moment.
     Full,
-    /// It takes nothing any more.
+    /// The journal has failed permanently.
     Failed,
 }
 
-/// A log of the kernel's, for one user.
+/// A write-ahead log with a single user.
 ///
-/// What is read again at the next mount is a prefix of what was appended, and has all in
-/// it that was durable.
+/// The next mount replays a prefix of the appended records that includes all durable ones.
 pub trait Journal {
     fn append(&mut self, record: &[u8]) -> Result<Lsn, JournalError>;
 
     fn is_durable(&self, lsn: Lsn) -> bool;
 
-    /// Takes it nothing any more? Then what is not durable never will be.
+    /// Whether the journal has failed, so that pending records will never become durable.
     fn has_failed(&self) -> bool;
 
-    /// Does it want the whole table, so that it can forget older records?
+    /// Whether the whole table should be appended, so that older records can be dropped.
     fn wants_checkpoint(&self) -> bool;
 
-    /// Records before this one are not needed; it and all behind it are durable.
+    /// Drops the records before `lsn`. That record and all later ones must be durable.
     fn checkpoint(&mut self, lsn: Lsn);
 
-    /// The next record begins with the whole table.
+    /// Announces that the next record starts a full copy of the table.
     fn begin_table(&mut self) {}
 
-    /// A bit for each member whose copy of the journal was lost since the last call; what it
-    /// has not got is durable without it as soon as the others say so.
+    /// Bitmask of the members whose journal copy was lost since the last call. Durability then depends only on the
+    /// remaining copies.
     fn take_lost(&mut self) -> u8 {
         0
     }
 }
 
-/// Part of the log's space that may be in use before it is to begin anew.
+/// A checkpoint is due when more than 1/n of the log is in use.
 const CHECKPOINT_DIVISOR: u64 = 2;
-/// More records than the whole table has.
+/// Exceeds the number of records in a full table.
 const RECORDS_MIN: u64 = 64;
 
 impl Journal for Log {
@@ -69,13 +68,13 @@ impl Journal for Log {
 
     fn wants_checkpoint(&self) -> bool {
         let view = self.view();
-        // What was given up counts as used until a superblock says so.
+        // Released space counts as used until a superblock records the release.
         let records = view.next.0.saturating_sub(view.first.0);
         records > RECORDS_MIN && view.used_sectors > view.area_sectors / CHECKPOINT_DIVISOR
     }
 
     fn checkpoint(&mut self, lsn: Lsn) {
-        // One that is refused is tried again, for the log is still too full.
+        // A rejected checkpoint is retried, because the log stays too full.
         let _ = Log::checkpoint(self, rayos_wal::Lsn(lsn.0));
     }
 }

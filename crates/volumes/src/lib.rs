@@ -1,4 +1,4 @@
-//! Volumes: named, checksummed, copied on write, over one pool of blocks.
+//! Named, checksummed, copy-on-write volumes over one pool of blocks.
 //!
 //! Data in use is never overwritten. A transaction writes data and changed map pages to free
 //! blocks, flushes, and appends one record with the new roots to the log. The blocks that it
@@ -90,9 +90,9 @@ use requests::VolumeRequests;
 use scrub::Scrub;
 use transfers::PoolTransfers;
 
-/// What was not made durable on somebody's wish is durable after so long.
+/// Longest delay before a commit if no caller requests one.
 pub const COMMIT_AFTER: Duration = Duration::from_secs(1);
-/// How often a step looks whether what it did makes more possible.
+/// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
 
 pub struct Volumes {
@@ -113,16 +113,15 @@ pub struct Volumes {
     objects: Objects,
     commands: VolumeCommands,
     bounce_buffers: Vec<Buffer>,
-    /// Trees of which a page is lost: while there is one, nothing is written.
+    /// Number of trees with a lost page. The pool is read-only while this is non-zero.
     lost_pages: u64,
-    /// Does the kernel log say so?
+    /// Whether the lost pages have been reported in the kernel log.
     is_loss_logged: bool,
-    /// Was something deleted of which a page was lost?
+    /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
-    /// Is it being unmounted?
     is_unmounting: bool,
     now: Instant,
-    /// Did the last step stop before it was through?
+    /// Whether work remains that needs another step immediately.
     has_more_work: bool,
 }
 
@@ -134,13 +133,13 @@ enum Phase {
 }
 
 impl Volumes {
-    /// On the heap at once, for it is large.
+    /// Allocates directly on the heap, because the struct is large.
     #[inline(never)]
     pub fn boxed() -> Box<Self> {
         Box::new(Self::new())
     }
 
-    /// Without a pool.
+    /// Creates an instance with no pool mounted.
     #[inline(never)]
     pub fn new() -> Self {
         let mut live = Vec::with_capacity(VOLUMES_MAX);
@@ -172,12 +171,12 @@ impl Volumes {
         }
     }
 
-    /// A disk has answered.
+    /// Handles a completed disk request.
     pub fn on_done(&mut self, done: IoDone) {
         self.transfers.on_done(done, &mut self.members);
     }
 
-    /// Goes on with everything that can go on.
+    /// Advances all state machines as far as possible.
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo, journal: &mut dyn Journal) {
         self.now = now;
         self.has_more_work = false;
@@ -208,7 +207,7 @@ impl Volumes {
         has_progressed | self.maybe_recount() | self.maybe_finish_unmount()
     }
 
-    /// Looks at the answers to the requests of its own machines. Was there one?
+    /// Handles completed internal requests. Returns whether there were any.
     fn poll_internal_requests(&mut self) -> bool {
         let mut has_progressed = false;
         while let Some(done) = self.requests.internal_done.pop() {
@@ -222,7 +221,7 @@ impl Volumes {
         has_progressed
     }
 
-    /// Is everything on the disk, and nothing on its way?
+    /// Whether everything is durable and no I/O is in flight.
     fn is_quiescent(&self) -> bool {
         let is_idle = self.commit.is_idle()
             && self.reaper.is_idle()
@@ -231,12 +230,12 @@ impl Volumes {
         is_idle && !self.open.has_changes() && !self.has_ready_changes()
     }
 
-    /// Has everything written to the disk that is not there yet.
+    /// Requests a commit of the open transaction.
     pub fn flush(&mut self) {
         self.open.is_commit_requested = true;
     }
 
-    /// Is everything on the disk that was written by now?
+    /// Whether all writes so far are durable.
     pub fn is_durable(&self) -> bool {
         let is_committed = self.commit.is_idle() && !self.open.has_changes();
         !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
@@ -251,7 +250,7 @@ impl Volumes {
         is_due
     }
 
-    /// Takes no more requests, has everything durable, and forgets the pool.
+    /// Stops accepting requests, commits, then drops the pool's state.
     pub fn unmount(&mut self) {
         self.is_unmounting = true;
         self.open.is_commit_requested = true;
@@ -265,13 +264,13 @@ impl Volumes {
         is_due
     }
 
-    /// The disk is gone or was laid out anew: whoever waits is told, and the pool forgotten.
+    /// Fails all waiting requests and drops the pool, after its disk was removed or reformatted.
     pub fn force_unmount(&mut self) {
         if self.is_mounted() {
             self.is_unmounting = true;
             self.phase = Phase::Failed(PoolFailure::NoMember);
         } else {
-            // A journal may have told of it already.
+            // The table may already have been replayed from a journal.
             self.drop_pool();
         }
     }
@@ -308,7 +307,7 @@ impl Volumes {
         matches!(self.phase, Phase::Ready)
     }
 
-    /// When it wants the next step though nothing happens.
+    /// Time of the next step if no event occurs.
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_more_work {
             return Some(self.now);
@@ -325,7 +324,7 @@ impl Volumes {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Why nothing can be asked for; `Ok` when it can.
+    /// Returns an error unless the pool accepts requests.
     fn check_ready(&self) -> Result<(), VolumeError> {
         match &self.phase {
             Phase::Ready if self.is_unmounting => Err(VolumeError::NotMounted),
@@ -342,7 +341,7 @@ impl Volumes {
         }
     }
 
-    /// How large a volume is.
+    /// The size of a volume in blocks.
     pub fn blocks_of(&self, volume: VolumeId) -> Option<u64> {
         let local = self.live_of(volume).map(|live| live.blocks);
         local.or_else(|| Some(self.distributed.get(volume)?.blocks))
@@ -362,7 +361,7 @@ impl Volumes {
 
 #[cfg(test)]
 impl Volumes {
-    /// All memory that it has, for the next one.
+    /// Returns all buffers, for reuse by the next instance.
     fn into_buffers(mut self) -> Vec<Buffer> {
         let mut buffers = core::mem::take(&mut self.bounce_buffers);
         buffers.extend(self.cache.into_buffers());

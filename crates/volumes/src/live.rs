@@ -17,25 +17,24 @@ pub struct LiveVolume {
     pub levels: u8,
     pub kind: VolumeKind,
     pub blocks: u64,
-    /// With what no transaction has taken along yet.
+    /// Includes the changes of the open transaction.
     pub tree: MapTree,
-    /// Is the tree another than that of the table?
+    /// Whether `tree` differs from the one in the table.
     pub is_dirty: bool,
-    /// Was something lost, so that the row has to say so?
+    /// Whether data was lost; persisted in the volume's row.
     pub is_damaged: bool,
     /// Requests that are running.
     pub pending: usize,
     pub counters: VolumeCounters,
-    /// Where something was lost last.
     pub last_damage: Option<VolumeDamage>,
-    /// Does the kernel log say so?
+    /// Whether the damage has been reported in the kernel log.
     pub is_damage_logged: bool,
     requests: Option<TokenBucket>,
     bytes: Option<TokenBucket>,
 }
 
 impl LiveVolume {
-    /// Was something lost that nobody has repaired since?
+    /// Whether there is unrepaired damage.
     pub const fn has_damage(&self) -> bool {
         self.is_damaged || self.last_damage.is_some()
     }
@@ -94,16 +93,16 @@ impl LiveVolume {
         live
     }
 
-    /// From now on it may be asked for so much.
+    /// Replaces the rate limits.
     pub fn set_limits(&mut self, limits: &VolumeLimits) {
-        // A tenth of a second at once, and the largest request always.
+        // Allow a burst of 100 ms, and at least the largest request.
         let bucket = |rate: u64, min_burst: u64| TokenBucket::new(rate, (rate / 10).max(min_burst));
         let largest = (VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES) as u64;
         self.requests = limits.requests_per_s.map(|rate| bucket(rate, 1));
         self.bytes = limits.bytes_per_s.map(|rate| bucket(rate, largest));
     }
 
-    /// May a request of so many bytes run? If not, when?
+    /// Admits a request of size `bytes`, or returns the time to retry.
     pub fn admit(&mut self, now: Instant, bytes: u64) -> Result<(), Instant> {
         let later = |at: Option<Instant>| at.unwrap_or(Instant::FAR_FUTURE);
         if let Some(requests) = &mut self.requests {
@@ -120,7 +119,7 @@ impl LiveVolume {
         Ok(())
     }
 
-    /// Goes on to the next state, if the event leads anywhere.
+    /// Applies a state transition. Returns `false` if the event is not allowed.
     pub fn transition(&mut self, event: VolumeEvent) -> bool {
         match self.state.after(event, self.tenant.is_some()) {
             Some(next) => {

@@ -1,7 +1,6 @@
-//! The disks of a pool: each holds the same blocks at the same places.
+//! The mirrored disks of a pool.
 //!
-//! Invariant: a member that missed a write is stale, and nothing is read from it until it
-//! was filled again.
+//! Invariant: a member that missed a write is stale, and serves no reads until it is resynced.
 
 use crate::pointer::BLOCK_SECTORS;
 use rayos_base::limits::VOLUME_REPLICAS_MAX;
@@ -10,11 +9,11 @@ use rayos_block::region::DiskRegion;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
     Healthy,
-    /// It is written to, and read from only to be compared.
+    /// Receives writes, but is read only for comparison.
     Resyncing,
-    /// It missed something, or failed.
+    /// Missed a write, or failed.
     Stale,
-    /// The pool has fewer disks, or this one is not there.
+    /// The index is unused, or its disk is missing.
     Absent,
 }
 
@@ -22,7 +21,7 @@ pub enum MemberState {
 pub struct PoolMember {
     pub region: Option<DiskRegion>,
     pub state: MemberState,
-    /// Requests that it failed.
+    /// Failed requests.
     pub errors: u64,
 }
 
@@ -53,7 +52,7 @@ impl PoolMembers {
         }
     }
 
-    /// Its disk is gone, or nothing more is to be asked of it.
+    /// Marks a member as absent, so that it gets no more I/O.
     pub fn remove(&mut self, member: usize) {
         if let Some(entry) = self.all.get_mut(member) {
             entry.region = None;
@@ -90,17 +89,17 @@ impl PoolMembers {
         members.filter_map(fits)
     }
 
-    /// Who may be read from.
+    /// Members that may serve reads.
     pub fn healthy(&self) -> impl Iterator<Item = usize> {
         self.in_state(&[MemberState::Healthy])
     }
 
-    /// Whom everything is written to.
+    /// Members that receive all writes.
     pub fn writable(&self) -> impl Iterator<Item = usize> {
         self.in_state(&[MemberState::Healthy, MemberState::Resyncing])
     }
 
-    /// Where a block is on a member's disk: the disk and the sector.
+    /// Maps a member's block to a disk and sector.
     pub fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member)?.region?;
         let (first, count) = (u64::from(block), u64::from(blocks));

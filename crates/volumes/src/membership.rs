@@ -1,6 +1,6 @@
 //! Members that join and leave while the pool is in use.
 //!
-//! Invariant: whoever comes is stale, is said to be so, and is filled before it is read from.
+//! Invariant: a new member is recorded as stale, and is resynced before it serves reads.
 
 use crate::error::{PoolFailure, VolumeError};
 use crate::members::MemberState;
@@ -13,23 +13,23 @@ use crate::{Phase, Volumes};
 use rayos_base::limits::VOLUME_REPLICAS_MAX;
 
 impl Volumes {
-    /// What the journal adds up to, read by somebody else; before `mount`.
+    /// Swaps in a table that the caller replayed from the journal. Call before `mount`.
     pub fn take_table(&mut self, table: &mut VolumeTable) {
         core::mem::swap(&mut self.table, table);
     }
 
-    /// There is a journal, and it cannot be read.
+    /// Fails the pool because its journal cannot be parsed.
     pub fn fail_replay(&mut self, error: RowError) {
         self.fail(PoolFailure::Row(error));
     }
 
-    /// The pool as its table has it.
+    /// The pool's row in the table.
     pub const fn pool(&self) -> Option<&PoolRow> {
         self.table.pool()
     }
 
-    /// Gives a disk a place among the members: its own one if it has one already, that of a
-    /// member that is not there, or a new one. It is filled when nothing else is walked over.
+    /// Assigns a disk a member index: its previous one, that of a missing member, or a new one. The resync starts once
+    /// no other walk is running.
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.check_ready()?;
         let pool = self.table.pool().ok_or(VolumeError::NotMounted)?;
@@ -58,7 +58,7 @@ impl Volumes {
         Ok(member)
     }
 
-    /// Their copies of the journal are lost: nothing more is asked of them.
+    /// Removes the members in the bitmask `lost`, whose journal copies are gone.
     pub(crate) fn drop_members(&mut self, lost: u8) {
         for member in (0..VOLUME_REPLICAS_MAX).filter(|member| lost >> member & 1 != 0) {
             self.members.remove(member);
@@ -68,7 +68,7 @@ impl Volumes {
         }
     }
 
-    /// Members that failed since the last look are to be in the table.
+    /// Schedules a table update if the set of stale members has changed.
     pub(crate) fn update_stale_members(&mut self) {
         if !matches!(self.phase, Phase::Ready) {
             return;

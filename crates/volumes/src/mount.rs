@@ -1,4 +1,4 @@
-//! Mounting: headers are read, then every map is walked over and counted.
+//! Mounting: reads the headers, then walks all maps to count references.
 
 use crate::error::{PoolFailure, VolumeError};
 use crate::header::MemberHeader;
@@ -22,27 +22,27 @@ use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};
 
-/// Entries that are looked at in one step.
+/// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 2048;
-/// The smallest pool: room for the pages of two transactions, and some data.
+/// The smallest pool: space for the pages of two transactions, and some data.
 const BLOCKS_MIN: u64 = 256;
 
-/// Where the pool of one member lies.
+/// Location of a member's copy of the pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemberLocation {
     pub region: DiskRegion,
-    /// The number of its copy of the journal.
+    /// Id of the member's copy of the journal.
     pub journal: u64,
 }
 
-/// The members that are there, each at its place.
+/// The available members, by member index.
 pub type MemberLocations = [Option<MemberLocation>; VOLUME_REPLICAS_MAX];
 
 pub struct MountProgress {
     stage: Stage,
     headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX],
     waiting: usize,
-    /// The root that is walked over.
+    /// Index of the next root to walk.
     root: usize,
     walk: TreeWalk,
 }
@@ -55,7 +55,7 @@ enum Stage {
 }
 
 impl Volumes {
-    /// A record that the journal still had, before `mount`; in their order.
+    /// Replays a journal record. Call in log order, before `mount`.
     pub fn replay(&mut self, record: &[u8]) -> Result<(), RowError> {
         let result = self.table.replay(record);
         if let Err(error) = result {
@@ -64,8 +64,7 @@ impl Volumes {
         result
     }
 
-    /// Begins to mount the pool that the replayed records tell of; `fresh` is the number of a
-    /// new one, if they tell of none.
+    /// Starts mounting the replayed pool. If there is none, creates one with id `new_id`.
     pub fn mount(
         &mut self,
         now: Instant,
@@ -246,14 +245,14 @@ impl Volumes {
         }
     }
 
-    /// Sees who can be read from.
+    /// Checks the headers, and marks members that cannot be trusted as stale.
     fn validate_members(
         &mut self,
         headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX],
     ) -> Result<(), PoolFailure> {
         let pool = self.table.pool().cloned().ok_or(PoolFailure::NoMember)?;
         if self.table.generation() == 0 {
-            // Nothing was ever said about it: what stands there is of a former pool.
+            // Nothing has been committed yet, so any headers belong to an earlier pool.
             return self
                 .members
                 .healthy()
@@ -272,7 +271,7 @@ impl Volumes {
             let is_expected = header
                 .as_ref()
                 .is_some_and(|header| is_ours(header) && usize::from(header.member) == index);
-            // A lone disk whose header is damaged is taken as it is: its maps are checked anyway.
+            // A sole disk is trusted even with a damaged header: its maps are verified anyway.
             let is_trusted = is_expected || pool.members == 1;
             let is_stale = pool.stale >> index & 1 != 0;
             if state == Some(MemberState::Healthy) && (is_stale || !is_trusted) {
@@ -286,7 +285,7 @@ impl Volumes {
             .ok_or(PoolFailure::NoMember)
     }
 
-    /// A header that is missing or damaged is written.
+    /// Rewrites missing or damaged headers.
     fn write_headers(&mut self, headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX]) {
         let pool = self.table.pool().map(|pool| pool.id);
         for member in 0..VOLUME_REPLICAS_MAX {
@@ -317,7 +316,7 @@ impl Volumes {
         }
     }
 
-    /// Counts for one step. Is there more to be done at once?
+    /// Runs one step of reference counting. Returns whether more can be done immediately.
     fn advance_counting(&mut self) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
             let Phase::Mounting(mounting) = &mut self.phase else {
@@ -388,7 +387,7 @@ impl Volumes {
         self.request_resync();
     }
 
-    /// A page of a map was lost, and now what had it is gone: perhaps all is whole again.
+    /// Rebuilds the reference counts after a deletion that may have removed the lost map pages.
     pub(crate) fn recount(&mut self) {
         let blocks = self.counts.blocks();
         self.counts.init(blocks, &mut || None);
@@ -401,7 +400,7 @@ impl Volumes {
         }));
     }
 
-    /// Members that failed and are not called stale in the table yet.
+    /// Bitmask of failed members that the table does not yet record as stale.
     pub(crate) fn unrecorded_stale_members(&self) -> u8 {
         let recorded = self.table.pool().map_or(0, |pool| pool.stale);
         self.stale_members() & !recorded
@@ -432,7 +431,7 @@ impl Volumes {
     }
 }
 
-/// Begins with a root, unless another one has it, too.
+/// Counts a reference to a root, and descends into it on the first one.
 fn enter_root(
     walk: &mut TreeWalk,
     table: &VolumeTable,

@@ -18,7 +18,7 @@ impl Volumes {
         data: Option<&Buffer>,
     ) -> Result<(), VolumeError> {
         let live = self.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        // A directory that was read before would be written over the one that comes.
+        // A directory block read before the restore would overwrite the restored one.
         if self.is_restore_waiting(&live.name) {
             return Err(VolumeError::Busy);
         }

@@ -1,9 +1,8 @@
 //! Values by key; each put and each delete is atomic.
 //!
-//! Limits: one at a time; a value has up to 256 MiB, and comes and goes in parts as large as
-//! a request.
-//! Invariant: an entry of the directory is written when its value is mapped, and what it
-//! replaced is given up behind it; so a power cut leaves the old value or the new one.
+//! Limits: one operation at a time; a value has up to 256 MiB, transferred in request-sized parts.
+//! Invariant: a directory entry is written after its value is mapped, and the old value is discarded after that, so a
+//! power cut leaves either the old value or the new one.
 
 use crate::Volumes;
 use crate::directory::{
@@ -21,32 +20,32 @@ pub use crate::directory::{KEYED_BLOCKS, VALUES_AT, VolumeKey};
 
 /// Blocks of the directory that are read at a time.
 pub const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
-/// Keys that one listing shows, and that its filters see; more are counted.
+/// Maximum keys in a listing, before filtering; further keys are only counted.
 pub const LISTED_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeyOperation {
-    /// A part of a value, which begins at a block; the last one makes it the key's.
+    /// Writes a part of a value at a block-aligned offset. The last part commits the value.
     Put {
         offset: u64,
         bytes: usize,
         is_last: bool,
     },
-    /// What fits into the memory, from there on.
+    /// Reads from `offset` as much as fits into the buffer.
     Get {
         offset: u64,
     },
-    /// The keys that begin so.
+    /// Lists the keys with a prefix.
     List,
     Remove,
 }
 
-/// What an act came to.
+/// Result of an object operation.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct KeyOutcome {
-    /// Of all of it.
+    /// Size of the whole value.
     pub bytes: u64,
-    /// Of it, in the memory that came along.
+    /// Bytes transferred through the caller's buffer.
     pub transferred: usize,
 }
 
@@ -58,7 +57,7 @@ pub struct KeyListing {
 }
 
 pub struct Objects {
-    /// Memory for the directory.
+    /// Buffer for directory blocks.
     buffer: Option<Buffer>,
     running: Option<RunningKeyOperation>,
     completed: Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)>,
@@ -76,21 +75,21 @@ pub struct RunningKeyOperation {
     slot: Option<BucketSlot>,
     old: Option<KeyEntry>,
     value: KeyOutcome,
-    /// Why it comes to nothing, once what it did is being undone.
+    /// The error to report once the rollback is complete.
     failure: Option<VolumeError>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Directory,
-    /// What a put that did not come to its end left.
+    /// Discarding the remains of an unfinished put.
     Clearing,
     Value,
     Entry,
-    /// What the key had before.
+    /// Discarding the key's previous value.
     OldValue,
     Flushing,
-    /// What a put wrote that came to nothing.
+    /// Discarding the data of a failed put.
     Undoing,
 }
 
@@ -124,8 +123,8 @@ impl Objects {
 }
 
 impl Volumes {
-    /// Begins an act; `false` while another one runs, and the memory comes back. What came
-    /// of it is to be had from `next_object`.
+    /// Starts an operation, whose result comes from `next_object`. Fails with `Busy` while another one runs. On error,
+    /// the buffer is returned.
     pub fn start_object(
         &mut self,
         number: u64,
@@ -167,7 +166,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// The act that has ended.
+    /// Takes the completed operation.
     pub fn next_object(
         &mut self,
     ) -> Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)> {
@@ -204,7 +203,7 @@ impl Volumes {
         }
     }
 
-    /// Memory of the directory is as long as the buckets of a key; other is of the asker.
+    /// Returns a request's buffer to its owner: the operation in the `Value` stage, else the directory.
     fn restore_object_buffer(&mut self, data: Option<Buffer>) {
         let is_value = self
             .objects
@@ -247,7 +246,7 @@ impl Volumes {
         }
     }
 
-    /// The value of a put that failed would count, and nobody could remove it.
+    /// Rolls back a failed put, whose value would otherwise use space that cannot be freed.
     fn undo(&mut self, error: VolumeError) {
         let slot = self.objects.running.as_ref().and_then(|running| {
             let is_put = matches!(running.operation, KeyOperation::Put { offset: 0, .. });
@@ -263,7 +262,7 @@ impl Volumes {
         self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
     }
 
-    /// Is one under way with this volume?
+    /// Whether an operation is running on `volume`.
     pub(crate) fn has_operation_on(&self, volume: &VolumeName) -> bool {
         let running = self.objects.running.as_ref();
         let live = running.and_then(|running| self.live_of(running.volume));
@@ -488,7 +487,7 @@ impl Volumes {
 }
 
 impl RunningKeyOperation {
-    /// Where a new value goes: not where the old one is.
+    /// The area for a new value: the one that does not hold the current value.
     fn is_second(&self) -> bool {
         match &self.old {
             Some(old) if old.state == KeyState::Complete => !old.is_second,

@@ -1,7 +1,7 @@
 //! The format of map pages.
 //!
-//! Invariant: a page that passed `check` has entries inside the pool, none written later than
-//! the page itself; whoever walks over checked pages ends, for levels only go down.
+//! Invariant: the entries of a page that passed `check` are inside the pool and no newer than the page. A walk over
+//! checked pages terminates, because levels strictly decrease.
 
 use crate::pointer::{BLOCK_BYTES, BlockPointer, POINTER_BYTES};
 use core::fmt;
@@ -9,26 +9,27 @@ use rayos_base::crc32c::crc32c;
 
 const HEADER_BYTES: usize = 64;
 pub const ENTRIES: usize = (BLOCK_BYTES - HEADER_BYTES) / POINTER_BYTES;
-/// 252 to the fourth: 15 TiB.
+/// Four levels address 252^4 blocks: 15 TiB.
 pub const LEVELS_MAX: u8 = 4;
 const MAGIC: u32 = u32::from_le_bytes(*b"RMAP");
 
-/// Which part of a volume a page is for. Entries of level 0 point to data.
+/// Position of a page in a volume's tree. Entries at level 0 point to data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PagePosition {
     pub level: u8,
-    /// The first block of the volume that it is for.
+    /// The first volume block that the page covers.
     pub first: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageError {
-    /// The bytes are not those that were written.
     Checksum,
-    /// The bytes are what somebody wrote, but no page, or one for another place.
+    /// The checksum matches, but the header is not that of the expected page.
     HeaderMismatch,
-    /// An entry names a block outside of the pool, or one of the future.
-    Entry { index: usize },
+    /// An entry points outside the pool, or is newer than the page.
+    Entry {
+        index: usize,
+    },
 }
 
 impl PagePosition {
@@ -39,17 +40,17 @@ impl PagePosition {
         }
     }
 
-    /// Blocks of the volume for one entry.
+    /// Volume blocks covered by one entry.
     pub const fn span(&self) -> u64 {
         (ENTRIES as u64).pow(self.level as u32)
     }
 
-    /// The entry for a block of the volume; only for blocks of this page.
+    /// Index of the entry for `block`, which this page must cover.
     pub const fn index_of(&self, block: u64) -> usize {
         (block.saturating_sub(self.first) / self.span()) as usize % ENTRIES
     }
 
-    /// The first block of the volume of an entry.
+    /// The first volume block covered by an entry.
     pub const fn first_of(&self, index: usize) -> u64 {
         self.first + index as u64 * self.span()
     }
@@ -63,12 +64,12 @@ impl PagePosition {
     }
 }
 
-/// Levels of pages that a volume of so many blocks needs; `None` when it is too large.
+/// Tree height for a volume of `blocks` blocks; `None` if it is too large.
 pub fn levels_for(blocks: u64) -> Option<u8> {
     (1..=LEVELS_MAX).find(|levels| blocks <= (ENTRIES as u64).pow(u32::from(*levels)))
 }
 
-/// Is this the page that the pointer wants?
+/// Verifies that `bytes` is the page that `pointer` refers to.
 pub fn check(
     bytes: &[u8],
     position: PagePosition,
@@ -92,7 +93,7 @@ pub fn check(
     }
 }
 
-/// Makes a page without entries.
+/// Initialises an empty page.
 pub fn init(bytes: &mut [u8], position: PagePosition, birth: u64) {
     bytes.fill(0);
     set_header(bytes, position, birth);

@@ -1,4 +1,4 @@
-//! A block pointer: place, checksum, and the transaction that wrote it.
+//! A block pointer: address, checksum, and the transaction that wrote it.
 
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -8,9 +8,8 @@ pub const POINTER_BYTES: usize = 16;
 
 /// An entry of a map page, or the root of a tree.
 ///
-/// The checksum stands with the pointer and not with the block, so that a write that
-/// the disk lost or put elsewhere is noticed, too: what stands there then has a good
-/// checksum of its own, but not this one.
+/// The checksum is stored in the pointer, not in the block. This also detects lost and misdirected writes, which leave
+/// a block that is self-consistent but wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BlockPointer {
     pub block: u32,
@@ -21,7 +20,7 @@ pub struct BlockPointer {
 }
 
 impl BlockPointer {
-    /// Nothing was written: it reads as zeroes. Block 0 is the pool's header.
+    /// A hole, which reads as zeroes. Block 0 is the pool's header.
     pub const NONE: Self = Self {
         block: 0,
         crc: 0,

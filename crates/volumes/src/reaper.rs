@@ -1,7 +1,7 @@
 //! Frees the blocks of deleted trees in the background.
 //!
-//! Invariant: a page keeps its last count until all below it was counted down; so it is not
-//! used anew while it is still to be read.
+//! Invariant: a page keeps its last reference until all its children are released, so it is not reused while it may
+//! still be read.
 
 use crate::Volumes;
 use crate::ref_counts::RefCounts;
@@ -13,15 +13,15 @@ use rayos_base::limits::VOLUME_DROPPED_MAX;
 use rayos_base::metric::Usage;
 use rayos_block::IoPriority;
 
-/// Entries that are looked at in one step.
+/// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 1024;
 
 pub struct Reaper {
     waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
     walk: TreeWalk,
-    /// Trees that were taken apart.
+    /// Trees freed.
     pub trees: u64,
-    /// Pages that could not be read: what only they had is free at the next mount.
+    /// Unreadable pages. Blocks that only they refer to are freed at the next mount.
     pub unreadable_pages: u64,
 }
 
@@ -44,7 +44,7 @@ impl Reaper {
         self.walk.is_done() && self.waiting.is_empty()
     }
 
-    /// One less has this tree; `false` when it cannot take it now.
+    /// Drops a reference to a tree. Returns `false` if the queue is full.
     pub fn release(&mut self, tree: DroppedTree, counts: &mut RefCounts) -> bool {
         if tree.pointer.is_none() {
             return true;
@@ -62,7 +62,7 @@ impl Reaper {
 }
 
 impl Volumes {
-    /// Goes on for one step. Is there more that can be done at once?
+    /// Runs one step. Returns whether more can be done immediately.
     pub(crate) fn reap(&mut self) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
             if self.reaper.walk.is_done() {
@@ -100,7 +100,7 @@ impl Volumes {
         }
     }
 
-    /// Was the page that is missing given up?
+    /// Fetches a missing page. Returns `true` if it is unreadable and was skipped.
     fn fetch_for_reaper(&mut self, miss: TreeMiss) -> bool {
         let walk = self.reaper.walk.clone();
         if self.fetch_for(&walk, miss, IoPriority::IDLE).is_ok() {
@@ -114,7 +114,7 @@ impl Volumes {
         true
     }
 
-    /// When the last tree is gone, so are the names of volumes that were deleted.
+    /// Purges deleted volumes once the last tree is freed.
     fn on_reaped(&mut self) {
         if self.reaper.walk.is_done() {
             self.reaper.trees += 1;

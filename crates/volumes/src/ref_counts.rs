@@ -1,18 +1,18 @@
 //! Reference counts of blocks; a block with none is free.
 //!
-//! Nothing of it is on the disk: it is counted anew at every mount, so it is never wrong there.
-//! A count that reaches `STUCK` stays, and its block is free again at the next mount.
+//! Counts are not stored on disk but rebuilt at every mount. A count that reaches `SATURATED` stays there, and its
+//! block cannot be freed until the next mount.
 
 use crate::pointer::BLOCK_BYTES;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 
 const SATURATED: u8 = u8::MAX;
-/// Blocks whose counts stand in one piece of memory.
+/// Blocks covered by one chunk.
 pub const CHUNK_BLOCKS: usize = 1 << 15;
-/// Bytes of such a piece: a byte a block, and a bit a block for whoever walks over all.
+/// Size of a chunk: one count byte and one visited bit per block.
 pub const CHUNK_BYTES: usize = CHUNK_BLOCKS + CHUNK_BLOCKS / 8;
-/// Pieces that are looked through for a run before single blocks have to do.
+/// Chunks searched for a contiguous run before falling back to single blocks.
 const RUN_CHUNKS_MAX: usize = 4;
 
 pub struct RefCounts {
@@ -21,7 +21,7 @@ pub struct RefCounts {
     used: u32,
     /// Where the last search ended.
     next: u32,
-    /// Blocks that were given up more often than they were pointed to.
+    /// Decrements of a count that was already zero.
     underflows: u64,
 }
 
@@ -31,7 +31,7 @@ struct Chunk {
 }
 
 impl RefCounts {
-    /// Without memory.
+    /// Does not allocate.
     pub const fn new() -> Self {
         Self {
             chunks: Vec::new(),
@@ -42,8 +42,8 @@ impl RefCounts {
         }
     }
 
-    /// For a pool of so many blocks, with memory for some: block 0 is in use, all others are
-    /// free. Says for how many it is.
+    /// Initialises the counts for `blocks` blocks, all free except block 0. Returns the number of blocks covered, which
+    /// is lower if memory runs out.
     pub fn init(&mut self, blocks: u32, take: &mut dyn FnMut() -> Option<Buffer>) -> u32 {
         let wanted = (blocks as usize).div_ceil(CHUNK_BLOCKS);
         if self
@@ -93,7 +93,7 @@ impl RefCounts {
         chunk.map_or(SATURATED, |chunk| chunk.counts.bytes()[at])
     }
 
-    /// One more points to it; says how many do now.
+    /// Adds a reference and returns the new count.
     pub fn increment(&mut self, block: u32) -> u8 {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk).filter(|_| block < self.blocks) else {
@@ -108,7 +108,7 @@ impl RefCounts {
         *count
     }
 
-    /// One less points to it; says how many do now. It is not free before `release`.
+    /// Drops a reference and returns the new count. At zero, the block is free.
     pub fn decrement(&mut self, block: u32) -> u8 {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk).filter(|_| block < self.blocks) else {
@@ -119,7 +119,7 @@ impl RefCounts {
             return SATURATED;
         }
         if *count == 0 {
-            // Somebody forged a map that names a page as data.
+            // A forged map refers to a page as data.
             self.underflows += 1;
             return SATURATED;
         }
@@ -131,7 +131,7 @@ impl RefCounts {
         *count
     }
 
-    /// So many blocks beside each other, which are in use once from now on.
+    /// Allocates `count` contiguous blocks, each with one reference.
     pub fn allocate_run(&mut self, count: u32) -> Option<u32> {
         if count == 0 || count > self.free() {
             return None;
@@ -172,14 +172,13 @@ impl RefCounts {
         None
     }
 
-    /// Forgets which blocks were seen.
     pub fn clear_visited(&mut self) {
         for chunk in &mut self.chunks {
             chunk.counts.bytes_mut()[CHUNK_BLOCKS..CHUNK_BYTES].fill(0);
         }
     }
 
-    /// Is it seen for the first time since they were forgotten?
+    /// Marks a block as visited. Returns whether this is the first visit.
     pub fn visit(&mut self, block: u32) -> bool {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk) else {

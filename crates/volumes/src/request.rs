@@ -5,23 +5,22 @@ use rayos_base::buffer::Buffer;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 
-/// Names one volume; one of a name that was given anew is another.
+/// Identifies a volume. A new volume that reuses a name has a different id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeId {
     pub slot: usize,
     pub id: u32,
 }
 
-/// Who asks; comes back with the answer.
+/// Origin of a request; returned with the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeCaller {
-    /// A command.
     Command,
     /// The directory of an object volume.
     Objects,
     /// A tenant to which the volume is attached.
     Tenant(Tenant),
-    /// Another machine of the kernel.
+    /// Another kernel component.
     Kernel,
     /// Distributed storage, for the replicas on this node.
     Replica,
@@ -31,12 +30,12 @@ pub enum VolumeCaller {
 pub enum VolumeOperation {
     Read,
     Write {
-        /// Is it answered when it is durable, and not before?
+        /// Whether the write completes only once it is durable.
         is_synced: bool,
     },
-    /// All writes that were answered before are durable when this is answered.
+    /// Completes once all previously completed writes are durable.
     Flush,
-    /// What was there reads as zeroes.
+    /// Unmaps the range, which then reads as zeroes.
     Discard,
 }
 
@@ -44,14 +43,14 @@ pub enum VolumeOperation {
 pub struct VolumeRequest {
     pub volume: VolumeId,
     pub caller: VolumeCaller,
-    /// The asker's own number; comes back with the answer.
+    /// Chosen by the caller; returned with the result.
     pub tag: u64,
     pub operation: VolumeOperation,
     /// The first block of the volume, in units of `BLOCK_BYTES`.
     pub block: u64,
     /// 0 for a flush; at most `VOLUME_REQUEST_BLOCKS_MAX` with data.
     pub blocks: u64,
-    /// What is written or filled; it may be longer.
+    /// Source or destination buffer; may be larger than needed.
     pub data: Option<Buffer>,
     pub priority: IoPriority,
 }

@@ -1,7 +1,7 @@
 //! Running requests and what each waits for.
 //!
-//! Limits: `VOLUME_REQUESTS_MAX`, ended ones included until they are fetched.
-//! Invariant: a request is answered once, with the memory that came with it.
+//! Limits: `VOLUME_REQUESTS_MAX`, including completed requests not yet collected.
+//! Invariant: a request completes exactly once, and returns its buffer.
 
 use crate::VolumeError;
 use crate::error::DamageKind;
@@ -15,23 +15,23 @@ use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestStage {
-    /// For its volume's limits, and for blocks.
+    /// Waiting for the volume's rate limits or for free blocks.
     Waiting,
-    /// Where do the blocks lie?
+    /// Looking up the block pointers.
     Resolving,
     Reading,
-    /// Something was not as it should be: does it still lie there?
+    /// A read failed; checking that the map still points to that block.
     Rechecking(SuspectBlock),
     Writing,
-    /// The map is to say where the new blocks are.
+    /// Inserting the new blocks into the map.
     Mapping,
-    /// All up to this block of the volume are given up.
+    /// Holds the next volume block to discard.
     Discarding(u64),
-    /// Until that transaction is durable.
+    /// Waiting for this generation to become durable.
     Committing(u64),
 }
 
-/// A block that could not be had, from any member.
+/// A block that no member could supply intact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SuspectBlock {
     pub segment: usize,
@@ -46,11 +46,11 @@ pub struct RunningRequest {
     pub started_at: Instant,
     pub was_throttled: bool,
     pub pointers: [BlockPointer; VOLUME_REQUEST_BLOCKS_MAX],
-    /// Is every block to be moved by itself?
+    /// Whether each block is transferred separately.
     pub is_split: bool,
     /// The first block that has no transfer yet.
     pub next_segment: usize,
-    /// Transfers that are on their way.
+    /// Transfers in flight.
     pub in_flight: usize,
     pub suspect: Option<SuspectBlock>,
     pub error: Option<VolumeError>,
@@ -58,12 +58,12 @@ pub struct RunningRequest {
 
 pub struct VolumeRequests {
     pub slots: Box<[Option<RunningRequest>]>,
-    /// In the order in which they came.
+    /// Slots in arrival order.
     pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
     pub done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
-    /// Of the volumes' own machines.
+    /// Completed requests of commands, objects and replicas.
     pub internal_done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
-    /// When the first that waits for its volume's limits may run.
+    /// When the first throttled request may run.
     pub ready_at: Option<Instant>,
     high_water: usize,
     refused: u64,
@@ -93,7 +93,7 @@ impl VolumeRequests {
         self.order.len() + self.done.len() + self.internal_done.len()
     }
 
-    /// A place for one more; `None` when all are taken.
+    /// Adds a request, or returns it if all slots are in use.
     pub fn add(&mut self, now: Instant, request: VolumeRequest) -> Result<(), VolumeRequest> {
         let used = self.used();
         let slot = self.slots.iter().position(Option::is_none);
@@ -113,13 +113,13 @@ impl VolumeRequests {
             suspect: None,
             error: None,
         });
-        // There are as many places as slots.
+        // `order` has capacity for every slot.
         let _ = self.order.push(slot);
         self.high_water = self.high_water.max(used + 1);
         Ok(())
     }
 
-    /// Takes one out that has ended.
+    /// Removes a completed request.
     pub fn remove(&mut self, slot: usize) -> Option<RunningRequest> {
         let at = self.order.iter().position(|other| *other == slot)?;
         self.order.remove(at);

@@ -1,7 +1,6 @@
 //! The format of table rows in the log.
 //!
-//! Invariant: what `Record::parse` yields is whole and means something by itself; whether it
-//! goes together with the other rows is the table's affair.
+//! Invariant: each row from `JournalRecord::parse` is valid on its own; the table checks consistency between rows.
 
 use crate::page::{LEVELS_MAX, levels_for};
 use crate::pointer::{BlockPointer, POINTER_BYTES};
@@ -17,7 +16,7 @@ pub type VolumeName = Text<VOLUME_NAME_MAX>;
 const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
 const COUNT_AT: usize = 12;
-/// Bytes of the rows of one change: of the pool, a volume and a snapshot.
+/// Maximum size of the rows of one change: a pool, a volume and a snapshot row.
 const CHANGE_BYTES_MAX: usize = 320;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +26,7 @@ pub enum VolumeKind {
     File,
 }
 
-/// A tree of map pages, and what it holds.
+/// The root and size of a tree of map pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MapTree {
     pub root: BlockPointer,
@@ -35,7 +34,7 @@ pub struct MapTree {
     pub map_pages: u64,
 }
 
-/// What a volume may be asked for in a second; `None`: as much as the disk gives.
+/// Rate limits of a volume; `None` is unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VolumeLimits {
     pub requests_per_s: Option<u64>,
@@ -47,18 +46,17 @@ pub struct PoolRow {
     pub id: u64,
     pub blocks: u32,
     pub members: u8,
-    /// A bit for each member that missed something.
+    /// Bitmask of members that missed a write.
     pub stale: u8,
-    /// The last number that a volume or a snapshot got.
+    /// The last id assigned to a volume or snapshot.
     pub last_id: u32,
-    /// The journals of its members, by the numbers that they got when they were made; 0 for
-    /// one whose disk nobody knows.
+    /// Journal id of each member, assigned when the journal was created; 0 if the disk is unknown.
     pub disks: [u64; VOLUME_REPLICAS_MAX],
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeRow {
-    /// Not 0, and never given again.
+    /// Non-zero and never reused.
     pub id: u32,
     pub name: VolumeName,
     pub kind: VolumeKind,
@@ -66,7 +64,7 @@ pub struct VolumeRow {
     pub is_damaged: bool,
     pub blocks: u64,
     pub tree: MapTree,
-    /// The snapshot that it came from last; 0 for none.
+    /// The latest snapshot in the volume's ancestry; 0 for none.
     pub latest_snapshot: u32,
     pub limits: VolumeLimits,
 }
@@ -76,9 +74,9 @@ pub struct SnapshotRow {
     pub id: u32,
     pub name: VolumeName,
     pub kind: VolumeKind,
-    /// The volume that it is of, which may be gone.
+    /// The source volume, which may have been deleted.
     pub volume: u32,
-    /// The one before it in its chain; 0 for none.
+    /// The previous snapshot in the chain; 0 for none.
     pub parent: u32,
     pub blocks: u64,
     pub tree: MapTree,
@@ -93,27 +91,27 @@ pub enum JournalRow {
     VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
     SnapshotDeleted(usize),
-    /// The whole table begins, in this record and those that go on with `More`. It counts,
-    /// instead of all that was before, once `Whole` has come.
+    /// Starts a full copy of the table, continued in records that begin with `TableContinue`. It replaces the earlier
+    /// state once `TableEnd` is read.
     TableBegin,
     TableContinue,
     TableEnd,
 }
 
-/// Why a record is none.
+/// Why a record is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowError {
-    /// No record of the volumes at all.
+    /// Not a volume record.
     BadMagic,
-    /// It ends too early, or has something behind its end.
+    /// Truncated, or has trailing bytes.
     Length,
-    /// A number, a name or a kind that cannot be.
+    /// An invalid number, name or kind.
     Value,
-    /// It does not go together with what stood before it.
+    /// Inconsistent with earlier records.
     Inconsistent,
 }
 
-/// One transaction's rows, on their way to the journal.
+/// The encoded rows of one transaction.
 pub struct JournalRecord(Vec<u8, VOLUME_RECORD_BYTES>);
 
 impl VolumeKind {
@@ -125,7 +123,7 @@ impl VolumeKind {
         }
     }
 
-    /// Is it asked for by keys, and not by blocks?
+    /// Whether the volume is accessed by key rather than by block.
     pub const fn has_keys(self) -> bool {
         matches!(self, Self::Object | Self::File)
     }
@@ -148,7 +146,7 @@ impl VolumeKind {
     }
 }
 
-/// Levels of the tree of a volume; a key's bytes may stand anywhere in the largest one.
+/// Tree height of a volume. Keyed volumes use the maximum, as values may be anywhere in that range.
 pub fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
     let levels = levels_for(blocks)?;
     Some(if kind.has_keys() { LEVELS_MAX } else { levels })
@@ -169,7 +167,7 @@ impl JournalRecord {
         record
     }
 
-    /// Empties it for another transaction.
+    /// Clears the record for a new transaction.
     pub fn begin(&mut self, generation: u64) {
         self.0.clear();
         // The capacity is far larger.
@@ -178,7 +176,7 @@ impl JournalRecord {
         let _ = self.0.extend_from_slice(&[0, 0]);
     }
 
-    /// Has it room for the rows of one more change?
+    /// Whether the rows of one more change fit.
     pub fn can_fit_change(&self) -> bool {
         self.0.len() + CHANGE_BYTES_MAX <= VOLUME_RECORD_BYTES
     }
@@ -191,7 +189,7 @@ impl JournalRecord {
         u16::from_le_bytes([self.0[COUNT_AT], self.0[COUNT_AT + 1]])
     }
 
-    /// Adds all of a row, or nothing of it.
+    /// Appends a row; on error, the record is unchanged.
     pub fn push(&mut self, row: &JournalRow) -> Result<(), Full> {
         let before = self.0.len();
         let result = self.emit(row);
@@ -218,7 +216,7 @@ impl JournalRecord {
             }
             JournalRow::Volume(slot, volume) => {
                 let tenant = volume.tenant.map_or(0, |tenant| tenant.index() + 1);
-                // The ninth bit of the tenant is beside the flag.
+                // The tenant's ninth bit is stored in the flags byte.
                 let flags = u8::from(volume.is_damaged) | ((tenant >> 8) as u8) << 1;
                 put(&[1, *slot as u8])?;
                 put(&volume.id.to_le_bytes())?;
@@ -253,7 +251,7 @@ impl JournalRecord {
         }
     }
 
-    /// The transaction's number; its rows go to `visit`, which stops it with an error.
+    /// Passes each row to `visit`, stopping at the first error. Returns the generation.
     pub fn parse(
         bytes: &[u8],
         visit: &mut dyn FnMut(u64, JournalRow) -> Result<(), RowError>,

@@ -1,9 +1,8 @@
-//! Walks all used blocks: to count, to check, or to fill a member.
+//! Walks all used blocks to count them, verify them or resync a member.
 //!
-//! A tree is held while it is walked over, as by a snapshot that is in memory only; so
-//! nothing of it is used anew meanwhile, whatever is written.
+//! A tree is pinned during its walk, like an in-memory snapshot, so concurrent writes cannot reuse its blocks.
 //!
-//! Limits: one walk at a time, `JOBS` blocks of it on their way.
+//! Limits: one walk at a time, with `JOBS` blocks in flight.
 
 use crate::error::{DamageKind, VolumeDamage};
 use crate::members::MemberState;
@@ -23,18 +22,18 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
 const JOBS: usize = 8;
-/// Entries that are looked at in one step.
+/// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 512;
-/// Memory and transfers that are left for requests.
+/// Bounce buffers and transfers reserved for requests.
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
 const DAMAGES_SHOWN: usize = 16;
-/// How long nothing is counted again, whatever was changed.
+/// Minimum interval between counting walks.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubMode {
-    /// Which blocks only one volume or snapshot has; reads maps only.
+    /// Counts the blocks exclusive to each volume or snapshot; reads maps only.
     Count,
     /// Reads every block from every member.
     Check,
@@ -48,13 +47,13 @@ pub struct ScrubProgress {
     pub started_at: Instant,
     pub ended_at: Option<Instant>,
     pub checked: u64,
-    /// Blocks that no member has.
+    /// Blocks with no intact copy.
     pub lost: u64,
-    /// Blocks that a member had wrong, and has right now.
+    /// Blocks rewritten on a member.
     pub repaired: u64,
 }
 
-/// A block that no member has.
+/// A block with no intact copy.
 #[derive(Clone, Debug)]
 pub struct LostBlock {
     /// The volume or the snapshot.
@@ -64,7 +63,7 @@ pub struct LostBlock {
 
 pub struct ScrubRun {
     pub progress: ScrubProgress,
-    /// The transaction that was the last one when it began.
+    /// The table's generation when the walk began.
     generation: u64,
     root: usize,
     pinned: Option<PinnedTree>,
@@ -76,7 +75,7 @@ pub struct ScrubRun {
 
 pub struct PinnedTree {
     tree: DroppedTree,
-    /// It is on the disks once this transaction is.
+    /// The tree is on disk once this generation is durable.
     since: u64,
 }
 
@@ -89,7 +88,7 @@ pub struct Scrub {
     pub lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     exclusive_blocks: Box<[Option<u64>]>,
     map_pages: u64,
-    /// What was counted is of this transaction.
+    /// Generation for which the counts are valid.
     counted: Option<u64>,
     counted_at: Instant,
 }
@@ -120,12 +119,12 @@ impl Scrub {
         self.run.is_none()
     }
 
-    /// That of the walk that runs.
+    /// Progress of the running walk.
     pub fn progress(&self) -> Option<ScrubProgress> {
         self.run.as_ref().map(|run| run.progress)
     }
 
-    /// Blocks that nobody else has, if nothing was changed since they were counted.
+    /// Blocks exclusive to a root, if the count is still current.
     pub fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
         self.exclusive_blocks[root].filter(|_| self.counted == Some(generation))
     }
@@ -136,7 +135,7 @@ impl Scrub {
 }
 
 impl Volumes {
-    /// Has everything read and compared, or filled where a member is behind.
+    /// Starts verifying all blocks, or a resync if a member is stale.
     pub fn start_scrub(&mut self) -> Result<(), crate::VolumeError> {
         self.check_ready()?;
         if !self.is_scrub_over() {
@@ -149,7 +148,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Is none wanted and none under way? Counting is none.
+    /// Whether no scrub is requested or running. Counting walks are ignored.
     pub(crate) fn is_scrub_over(&self) -> bool {
         let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count;
         self.scrub.requested.is_none() && !self.scrub.run.as_ref().is_some_and(is_scrub)
@@ -186,7 +185,7 @@ impl Volumes {
         }
     }
 
-    /// Does nobody want anything?
+    /// Whether there are no requests, commits or trees to reap.
     pub(crate) fn is_foreground_idle(&self) -> bool {
         let is_idle = self.commit.is_idle() && self.reaper.is_idle();
         is_idle && self.requests.is_empty() && !self.open.has_changes()
@@ -246,7 +245,7 @@ impl Volumes {
         true
     }
 
-    /// Everything is in the table at the moment: takes the tree that is wanted from there.
+    /// Pins the next tree if requested. Called after a seal, when the table is up to date.
     pub(crate) fn maybe_pin_root(&mut self) {
         if core::mem::take(&mut self.scrub.is_pin_requested) {
             self.pin_root();
@@ -330,14 +329,14 @@ impl Volumes {
         true
     }
 
-    /// A block is seen for the first time.
+    /// Handles the first visit to a block.
     fn on_block(&mut self, pointer: BlockPointer, block: u64, is_page: bool) {
         let Some(mut run) = self.scrub.run.take() else {
             return;
         };
         let root = run.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
         let counts = &self.counts;
-        // The walk itself holds the root once.
+        // The pin accounts for one reference to the root.
         let has_one = |block: u32| match Some(block) == root {
             true => counts.count(block) == 2,
             false => counts.count(block) == 1,
@@ -357,7 +356,7 @@ impl Volumes {
         }
     }
 
-    /// No member has it.
+    /// Records a block with no intact copy.
     pub(crate) fn on_lost(&mut self, block: u64, at: u32, member: usize, kind: DamageKind) {
         let damage = self.damage(block, at, member, kind);
         let Some(run) = &mut self.scrub.run else {
@@ -378,7 +377,7 @@ impl Volumes {
         }
     }
 
-    /// All of a tree was seen: gives it back.
+    /// Unpins a fully walked tree once its jobs are done.
     fn maybe_leave_root(&mut self) -> bool {
         if self.scrub.jobs.iter().any(Option::is_some) {
             return false;
@@ -401,7 +400,7 @@ impl Volumes {
         true
     }
 
-    /// All of a volume was read well.
+    /// Clears a volume's damage after a clean scrub.
     fn on_root_verified(&mut self, root: usize) {
         let is_degraded = self.is_degraded() || self.lost_pages > 0;
         if let Some(TreeRoot::Volume(slot)) = TreeRoot::at(root)
@@ -422,13 +421,13 @@ impl Volumes {
         };
         run.progress.ended_at = Some(self.now);
         self.scrub.map_pages = run.map_pages;
-        // What changed meanwhile was counted in part.
+        // Changes during the walk make the counts invalid.
         let generation = self.table.generation();
         let is_same = run.generation == generation && !self.open.has_changes();
         self.scrub.counted = is_same.then_some(generation);
         self.scrub.counted_at = self.now;
         if run.progress.repaired > 0 {
-            // Before something else is relied on, what was mended is flushed.
+            // Flush the repairs before anything relies on them.
             self.open.is_commit_requested = true;
             self.open.touch(self.now);
         }
@@ -451,7 +450,7 @@ impl Volumes {
             _ => MemberState::Stale,
         };
         self.members.set_state(member, next);
-        // There may be another one.
+        // Another member may be stale.
         if lost == 0 {
             self.request_resync();
         }

@@ -13,18 +13,18 @@ use rayos_block::IoPriority;
 #[derive(Clone, Copy)]
 pub struct ScrubJob {
     pub pointer: BlockPointer,
-    /// Of the volume.
+    /// Block number within the volume.
     pub block: u64,
     pub stage: ScrubJobStage,
-    /// Has it a transfer?
+    /// Whether a transfer has been started.
     pub is_submitted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ScrubJobStage {
-    /// From this member.
+    /// Verifying this member's copy.
     Checking(usize),
-    /// From any other, for this one has it wrong.
+    /// Reading from another member, because this one's copy is bad.
     Repairing(usize),
     Reading,
     Writing,
@@ -44,7 +44,7 @@ impl Volumes {
         self.submit_job(at);
     }
 
-    /// Has the block of a job read, as its stage says.
+    /// Starts the read for a job's current stage.
     pub(crate) fn submit_job(&mut self, at: usize) {
         let Some(job) = self.scrub.jobs[at].as_mut().filter(|job| !job.is_submitted) else {
             return;

@@ -1,7 +1,7 @@
 //! Serves read, write, discard and flush requests.
 //!
-//! Invariants: the map names a block only when its data is on the disk (in its cache at
-//! least); what is read is checked before it is handed out.
+//! Invariants: the map points to a block only once its data has reached the disk, or at least the disk's cache; data is
+//! verified before it is returned.
 
 use crate::Volumes;
 use crate::error::VolumeError;
@@ -17,20 +17,19 @@ use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::time::Duration;
 use rayos_block::SubmitIo;
 
-/// What one turn of a request came to.
+/// Outcome of advancing a request once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestStep {
-    /// It went on, and may be able to go on.
+    /// The request made progress, and may make more.
     Progressed,
-    /// It waits for something.
     Blocked,
-    /// The volume's limits do not let it run yet; nor those behind it.
+    /// The volume's rate limits delay this request and later ones.
     Throttled,
 }
 
 impl Volumes {
     #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
-    /// Puts a request in; its answer comes from `next_done`. What is refused comes back.
+    /// Queues a request, whose result comes from `next_done`. A rejected request is returned.
     pub fn submit(&mut self, request: VolumeRequest) -> Result<(), (VolumeError, VolumeRequest)> {
         if let Err(error) = self.check_request(&request) {
             return Err((error, request));
@@ -49,12 +48,12 @@ impl Volumes {
         Ok(())
     }
 
-    /// Requests that are taken at the moment.
+    /// Number of further requests that can be accepted.
     pub fn space(&self) -> usize {
         self.requests.space()
     }
 
-    /// The next request that has ended.
+    /// Takes the next completed request.
     pub fn next_done(&mut self) -> Option<VolumeDone> {
         let local = self.requests.done.pop();
         local.or_else(|| self.distributed.done.pop_front())
@@ -131,7 +130,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Goes on with all requests. Did one go on?
+    /// Advances all requests. Returns whether any made progress.
     pub(crate) fn serve(&mut self, io: &mut dyn SubmitIo) -> bool {
         self.requests.ready_at = None;
         let mut has_progressed = false;
@@ -152,7 +151,7 @@ impl Volumes {
                     }
                 }
             }
-            // One that has ended has made its place free for the next.
+            // If the request completed, the next one has moved to this index.
             if self.requests.order.get(at) == Some(&slot) {
                 at += 1;
             }
@@ -229,7 +228,7 @@ impl Volumes {
         self.finish(slot, Err(VolumeError::Gone))
     }
 
-    /// Blocks that were taken for a write are not used after all.
+    /// Frees the blocks allocated for an aborted write.
     pub(crate) fn free_request_blocks(&mut self, slot: usize) {
         if let Some(running) = &mut self.requests.slots[slot] {
             for pointer in &mut running.pointers {
@@ -254,7 +253,7 @@ impl Volumes {
         };
         let is_write = matches!(operation, VolumeOperation::Write { .. });
         let (volume, blocks) = (running.request.volume, running.request.blocks);
-        // The directory comes on top: who removes something writes there.
+        // Directory writes are exempt from the size limit, because deleting a key needs one.
         let is_value = running.request.block >= VALUES_AT;
         let is_full = |live: &LiveVolume| {
             live.kind.has_keys() && is_value && live.tree.data_blocks + blocks > live.blocks
@@ -305,7 +304,7 @@ impl Volumes {
         }
     }
 
-    /// A page is missing, or there is no room: sees to it, or ends the request.
+    /// Resolves a missing page or a lack of space, or fails the request.
     fn on_miss(&mut self, slot: usize, miss: TreeMiss) -> RequestStep {
         let Some(running) = &self.requests.slots[slot] else {
             return RequestStep::Blocked;
@@ -369,7 +368,7 @@ impl Volumes {
         };
         let block = request.block + suspect.segment as u64;
         match look_up(&mut self.cache, live.tree.root, live.levels, block) {
-            // It was replaced meanwhile, and what lay there is of somebody else.
+            // The block was remapped during the read, and its old location reused.
             Ok(pointer) if pointer != suspect.pointer => {
                 self.set_stage(slot, RequestStage::Resolving)
             }
@@ -381,7 +380,7 @@ impl Volumes {
         }
     }
 
-    /// The map is to say where the written blocks are.
+    /// Points the map at the written blocks.
     fn map(&mut self, slot: usize) -> RequestStep {
         let Some(running) = &mut self.requests.slots[slot] else {
             return RequestStep::Blocked;
@@ -453,7 +452,7 @@ impl Volumes {
         }
     }
 
-    /// Nothing goes any more: everybody is told. Was there somebody?
+    /// Fails all changes and one request without I/O in flight. Returns whether there were any.
     pub(crate) fn fail_pending(&mut self) -> bool {
         let Err(error) = self.check_ready() else {
             return false;

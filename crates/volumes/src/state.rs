@@ -4,28 +4,28 @@ use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeState {
-    /// Asked for, and not yet on the disk.
+    /// Not yet durable.
     Created,
-    /// Its map is walked over, once at each mount.
+    /// The map is being scanned, as at every mount.
     Initializing,
     Available,
-    /// A tenant has it, and nobody else may.
+    /// In exclusive use by a tenant.
     Attached,
-    /// A snapshot of it is on its way to the disk.
+    /// A snapshot is being committed.
     Snapshotting,
-    /// Something of it could not be read from any disk, or one of its disks is missing.
+    /// Some data is unreadable on all disks, or a disk is missing.
     Degraded,
-    /// No new requests of its tenant; those that run come to their end.
+    /// New requests are rejected while the running ones drain.
     Detaching,
-    /// Not to be found any more; its blocks are being set free.
+    /// No longer visible; its blocks are being freed.
     Deleted,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeEvent {
-    /// It is on the disk.
+    /// The volume's creation was committed.
     Durable,
-    /// Its map was walked over.
+    /// The map has been scanned.
     Counted,
     Attach,
     Detach,
@@ -35,7 +35,7 @@ pub enum VolumeEvent {
     SnapshotDone,
     Restore,
     Damage,
-    /// Everything of it was read well, from all of its disks.
+    /// All blocks were verified on all disks.
     Repaired,
     Delete,
 }
@@ -55,7 +55,7 @@ impl VolumeState {
         S::Deleted,
     ];
 
-    /// Where an event leads; `None`: it is refused. Some lead back to whether it has a tenant.
+    /// The state after `event`; `None` if the transition is not allowed.
     pub const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
         let steady = if has_tenant {
             S::Attached
@@ -74,7 +74,7 @@ impl VolumeState {
             (S::Detaching, E::Damage) => S::Detaching,
             (S::Detaching, E::Drained) => S::Available,
             (S::Snapshotting, E::SnapshotDone) => steady,
-            // What is left of it can still be kept.
+            // A snapshot can still preserve the remaining data.
             (S::Degraded, E::Snapshot | E::SnapshotDone) => S::Degraded,
             (S::Degraded, E::Detach) if has_tenant => S::Detaching,
             (S::Degraded, E::Repaired) => steady,
@@ -83,7 +83,7 @@ impl VolumeState {
         })
     }
 
-    /// Is anything read from it and written to it?
+    /// Whether the volume serves reads and writes.
     pub const fn is_served(self) -> bool {
         matches!(
             self,
@@ -130,7 +130,7 @@ mod tests {
         E::Delete,
     ];
 
-    /// From, event, has it a tenant, to. What does not stand here is refused.
+    /// `(from, event, has_tenant, to)`. All other transitions are rejected.
     const ALLOWED: &[(VolumeState, VolumeEvent, bool, VolumeState)] = &[
         (S::Created, E::Durable, false, S::Initializing),
         (S::Created, E::Durable, true, S::Initializing),

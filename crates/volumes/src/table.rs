@@ -14,13 +14,13 @@ pub struct VolumeTable {
     pool: Option<PoolRow>,
     volumes: Box<[Option<VolumeRow>]>,
     snapshots: Box<[Option<SnapshotRow>]>,
-    /// That of the last transaction.
+    /// Generation of the last transaction.
     generation: u64,
-    /// A whole table that is being read, and does not count yet.
+    /// A checkpoint being replayed, which takes effect once complete.
     next: Option<Box<Self>>,
 }
 
-/// A root of the pool: everything that is in use is below one of these.
+/// Identifies a tree root. Every used block is reachable from one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TreeRoot {
     Volume(usize),
@@ -30,7 +30,7 @@ pub enum TreeRoot {
 impl TreeRoot {
     pub const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
 
-    /// All of them, one by one.
+    /// The root at `index`: volumes first, then snapshots.
     pub const fn at(index: usize) -> Option<Self> {
         if index < VOLUMES_MAX {
             Some(Self::Volume(index))
@@ -101,7 +101,7 @@ impl VolumeTable {
         self.snapshots.iter().position(Option::is_none)
     }
 
-    /// The name of a snapshot that may be gone.
+    /// Returns `None` if the snapshot was deleted.
     pub fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
         let mut snapshots = self.snapshots();
         snapshots
@@ -109,7 +109,7 @@ impl VolumeTable {
             .map(|(_, row)| &row.name)
     }
 
-    /// The name of a volume that may be gone.
+    /// Returns `None` if the volume was deleted.
     pub fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
         let mut volumes = self.volumes();
         volumes
@@ -132,11 +132,11 @@ impl VolumeTable {
         Some((tree, levels_of(kind, blocks)?))
     }
 
-    /// Takes a record of the journal into the table.
+    /// Applies a journal record.
     pub fn replay(&mut self, bytes: &[u8]) -> Result<(), RowError> {
         let (is_part, is_last) = self.classify(bytes)?;
         let Some(mut next) = self.next.take_if(|_| is_part) else {
-            // One that did not come to its end never counts.
+            // An incomplete checkpoint is discarded.
             self.next = None;
             return require(!is_part).and_then(|()| self.apply_record(bytes));
         };
@@ -152,7 +152,7 @@ impl VolumeTable {
     /// whole table change nothing.
     pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&VolumeName)) {
         let mut is_change = true;
-        // An invalid rest is ignored.
+        // An invalid remainder is ignored.
         let _ = JournalRecord::parse(bytes, &mut |_, row| {
             is_change &= !matches!(row, JournalRow::TableBegin | JournalRow::TableContinue);
             let name = match &row {
@@ -174,7 +174,7 @@ impl VolumeTable {
         });
     }
 
-    /// Is the record part of a whole table, and its last?
+    /// Returns whether the record is part of a checkpoint, and whether it is the last part.
     fn classify(&mut self, bytes: &[u8]) -> Result<(bool, bool), RowError> {
         let (mut is_part, mut is_last, mut is_first) = (false, false, true);
         let before = self.generation;
@@ -212,7 +212,7 @@ impl VolumeTable {
         require(generation >= before)
     }
 
-    /// A disk gets a place among the members, and has nothing of it yet.
+    /// Assigns a disk to a member index, and marks it as stale.
     pub fn add_member(&mut self, member: usize, disk: u64) {
         if let Some(pool) = &mut self.pool
             && let Some(entry) = pool.disks.get_mut(member)
@@ -223,7 +223,7 @@ impl VolumeTable {
         }
     }
 
-    /// These members missed something.
+    /// Marks the members in a bitmask as stale.
     pub fn mark_stale(&mut self, members: u8) {
         if let Some(pool) = &mut self.pool {
             pool.stale |= members & ((1 << pool.members) - 1);
@@ -235,7 +235,7 @@ impl VolumeTable {
         self.generation = generation;
     }
 
-    /// Changes what a row says; refuses what contradicts the rest.
+    /// Applies a row, unless it is inconsistent with the table.
     pub fn apply(&mut self, row: JournalRow) -> Result<(), RowError> {
         match row {
             JournalRow::Pool(pool) => {
@@ -269,13 +269,13 @@ impl VolumeTable {
                 let deleted = self.snapshots[slot].take().ok_or(RowError::Inconsistent)?;
                 self.reparent_children(&deleted);
             }
-            // They say how the others are to be taken.
+            // Checkpoint markers are handled by `replay`.
             JournalRow::TableBegin | JournalRow::TableContinue | JournalRow::TableEnd => {}
         }
         Ok(())
     }
 
-    /// Whoever came from a snapshot that is gone comes from the one before it.
+    /// Moves the children of a deleted snapshot to its parent.
     fn reparent_children(&mut self, deleted: &SnapshotRow) {
         for volume in self.volumes.iter_mut().flatten() {
             if volume.latest_snapshot == deleted.id {
@@ -294,7 +294,7 @@ impl VolumeTable {
         require(tree.root.block < pool.blocks && tree.root.birth <= self.generation)
     }
 
-    /// A name and a number belong to one row only.
+    /// Checks that the name and id are unique.
     fn check_identity(&self, id: u32, name: &VolumeName, root: TreeRoot) -> Result<(), RowError> {
         let of_volumes = self
             .volumes()
@@ -309,7 +309,7 @@ impl VolumeTable {
         require(is_known && others.all(|(_, other, taken)| other != id && taken != name))
     }
 
-    /// Rows that say everything, for a journal that begins anew.
+    /// All rows of the table, for a checkpoint.
     pub fn rows(&self) -> impl Iterator<Item = JournalRow> {
         let pool = self.pool.iter().map(|pool| JournalRow::Pool(pool.clone()));
         let volumes = self

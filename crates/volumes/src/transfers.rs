@@ -1,10 +1,9 @@
 //! Transfers of blocks between memory and all disks of the pool.
 //!
-//! What is written goes to one member after the other with the same memory; what is read
-//! comes from one of them, and from another when the first fails.
+//! A write goes to each member in sequence, from the same buffer. A read uses one member and fails over to the others.
 //!
 //! Limits: `VOLUME_TRANSFERS_MAX` at the same time.
-//! Invariants: a transfer ends once; its memory is with a disk, here, or given back.
+//! Invariants: a transfer completes exactly once; its buffer is held by a disk, held here, or returned.
 
 use crate::members::{MemberState, PoolMembers};
 use crate::pointer::BLOCK_SECTORS;
@@ -19,14 +18,14 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
-/// How long an answer that the disk's queue had no room for is put off.
+/// Delay before retrying a disk whose queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// What a transfer is for; its owner knows the rest.
+/// Routes a completed transfer to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransferPurpose {
     Header(usize),
-    /// A page comes into this frame of the cache.
+    /// Reads a page into this cache frame.
     PageIn(usize),
     PageOut(usize),
     Flush,
@@ -36,7 +35,7 @@ pub enum TransferPurpose {
         segment: Option<usize>,
     },
     Repair,
-    /// A block of the walk over everything.
+    /// The block of this scrub job.
     Scrub(usize),
 }
 
@@ -55,9 +54,9 @@ pub struct CompletedTransfer {
     pub spec: TransferSpec,
     pub buffer: Option<Buffer>,
     pub result: Result<(), IoError>,
-    /// Who was read from.
+    /// The member that served the read.
     pub member: usize,
-    /// A bit for each member from which it could not be had.
+    /// Bitmask of members already tried or excluded.
     tried: u8,
 }
 
@@ -65,14 +64,14 @@ struct Transfer {
     spec: TransferSpec,
     member: usize,
     tried: u8,
-    /// Has at least one member what was written?
+    /// Whether the write succeeded on at least one member.
     is_written: bool,
     error: Option<IoError>,
     progress: Progress,
 }
 
 enum Progress {
-    /// To be given to its member's disk.
+    /// Ready to be submitted to the member's disk.
     Ready(Option<Buffer>),
     InFlight,
 }
@@ -85,7 +84,7 @@ pub struct PoolTransfers {
     high_water: usize,
     refused: u64,
     stray_completions: u64,
-    /// Where the next read goes, so that all members have their share.
+    /// Round-robin counter that spreads reads over the members.
     read_cursor: usize,
     /// When a disk whose queue was full is tried again.
     paused_until: Option<Instant>,
@@ -113,12 +112,12 @@ impl PoolTransfers {
         VOLUME_TRANSFERS_MAX - self.used - self.completed.len()
     }
 
-    /// Anything on its way, or ended and not yet looked at?
+    /// Whether no transfer is in flight or waiting to be collected.
     pub fn is_idle(&self) -> bool {
         self.used == 0 && self.completed.is_empty()
     }
 
-    /// Takes on a transfer; it begins at the next `pump`. Look at `space` first.
+    /// Queues a transfer for the next `pump`. The caller must check `space` first.
     pub fn start(&mut self, spec: TransferSpec, buffer: Option<Buffer>, members: &PoolMembers) {
         let read_cursor = self.read_cursor;
         self.read_cursor = self.read_cursor.wrapping_add(1);
@@ -132,7 +131,7 @@ impl PoolTransfers {
         self.start_at(spec, buffer, first, 0);
     }
 
-    /// The same, with one member only.
+    /// Like `start`, but uses only `member`.
     pub fn start_on(&mut self, spec: TransferSpec, buffer: Option<Buffer>, member: usize) {
         self.start_at(spec, buffer, Some(member), !(1 << member));
     }
@@ -185,7 +184,7 @@ impl PoolTransfers {
         });
     }
 
-    /// What was read is not what it should be: reads it from another member, if there is one.
+    /// Retries a corrupt read on another member, if there is one.
     pub fn fail_over(
         &mut self,
         completed: CompletedTransfer,
@@ -200,7 +199,7 @@ impl PoolTransfers {
         Ok(())
     }
 
-    /// Gives the disks what is ready for them. Did something end at that?
+    /// Submits all ready transfers. Returns whether any completed immediately.
     pub fn pump(&mut self, now: Instant, members: &mut PoolMembers, io: &mut dyn SubmitIo) -> bool {
         self.paused_until = None;
         if self.used == 0 {
@@ -213,7 +212,7 @@ impl PoolTransfers {
         self.completed.len() > before
     }
 
-    /// Is it to be tried again, with another member?
+    /// Returns whether to try again with another member.
     fn submit(
         &mut self,
         slot: usize,
@@ -267,7 +266,7 @@ impl PoolTransfers {
         }
     }
 
-    /// A disk has answered.
+    /// Handles a completed disk request.
     pub fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
         let (slot, serial) = (
             (done.request.tag.number & 0xffff_ffff) as usize,
@@ -292,7 +291,7 @@ impl PoolTransfers {
         self.on_member_result(slot, done.result, members);
     }
 
-    /// One member has answered: goes on with the next, or ends. Does it go on?
+    /// Handles one member's result. Returns whether the transfer continues with another member.
     fn on_member_result(
         &mut self,
         slot: usize,
@@ -386,7 +385,7 @@ impl PoolTransfers {
 }
 
 impl CompletedTransfer {
-    /// Members from which it could not be had, before it was.
+    /// Members on which the read failed before it succeeded.
     pub fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;
         (0..u8::BITS as usize).filter(move |member| tried & 1 << member != 0)

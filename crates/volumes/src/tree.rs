@@ -1,12 +1,10 @@
 //! The map tree of a volume: lookups and copy-on-write changes.
 //!
-//! A page of a former transaction is never changed: it is copied to a fresh block first, and
-//! so is every page above it. What was there before is given up when the transaction is
-//! durable, and not sooner.
+//! A page of an earlier transaction is never modified: it is first copied to a new block, as are all its ancestors. The
+//! old blocks are released only once the transaction is durable.
 //!
-//! Invariant: every page points once to each block that it names, and is counted for it. A
-//! page that only one tree has hands its children over to its copy; one that others have
-//! keeps them, and the copy is counted beside it.
+//! Invariant: a page holds one reference to each block it points to. An unshared page passes its references to its
+//! copy; a shared page keeps them, and the copy takes new ones.
 
 use crate::cache::{BadPage, CacheLookup, MapCache};
 use crate::page::{ENTRIES, PagePosition, is_empty, set_entry};
@@ -16,17 +14,17 @@ use crate::row::MapTree;
 use alloc::vec::Vec;
 use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 
-/// Pages that one change may need: two paths, for it may cross the edge of a leaf.
+/// Pages that one change may need: two paths, as it may cross a leaf boundary.
 pub const PAGES_PER_CHANGE: usize = 8;
-/// Blocks that one change may set free: all of a leaf, and the pages above.
+/// Blocks that one change may free: a whole leaf's, and the pages above.
 const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
 
-/// Why something cannot be done at once.
+/// Why a tree operation cannot proceed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TreeMiss {
     /// This page has to be read first.
     NotCached(BlockPointer, PagePosition),
-    /// A page is on its way.
+    /// A page is being read or written.
     InFlight,
     Bad(BlockPointer, PagePosition, BadPage),
     /// The transaction is full; it has to be committed first.
@@ -35,22 +33,22 @@ pub enum TreeMiss {
     NoSpace,
 }
 
-/// A tree that nobody has any more.
+/// A tree whose reference is to be dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DroppedTree {
     pub pointer: BlockPointer,
     pub position: PagePosition,
 }
 
-/// What a transaction gives up once it is durable.
+/// References to drop once a transaction is durable.
 pub struct DeferredFrees {
-    /// Counted down, and free when nobody is left.
+    /// Single blocks, freed when their count reaches zero.
     pub blocks: Vec<u32>,
-    /// The same, and what is below them, too.
+    /// Subtrees, freed recursively.
     pub trees: Vec<DroppedTree>,
 }
 
-/// A volume's tree as it is changed.
+/// Modifies a volume's tree within the open transaction.
 pub struct TreeWriter<'a> {
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
@@ -90,7 +88,7 @@ impl Default for DeferredFrees {
     }
 }
 
-/// Where a block of a volume lies.
+/// Resolves a volume block to its pointer.
 pub fn look_up(
     cache: &mut MapCache,
     root: BlockPointer,
@@ -112,7 +110,7 @@ pub fn look_up(
     }
 }
 
-/// The same for blocks beside each other.
+/// Like `look_up`, for consecutive blocks.
 pub fn look_up_run(
     cache: &mut MapCache,
     root: BlockPointer,
@@ -161,7 +159,7 @@ pub fn page_of(
 }
 
 impl TreeWriter<'_> {
-    /// Is everything there to change the blocks from `first` on, up to two leaves of them?
+    /// Checks that pages and space are available to change a range spanning up to two leaves.
     pub fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
         let is_full = !self.released.can_fit_change() || !self.cache.can_dirty(PAGES_PER_CHANGE);
         if is_full {
@@ -178,7 +176,7 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
-    /// Has the blocks from `first` on lie elsewhere. Only after `prepare` said yes.
+    /// Remaps the blocks from `first` on. Requires a successful `prepare`.
     pub fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
         for (block, pointer) in (first..).zip(pointers) {
             let leaf = self.make_path_writable(block)?;
@@ -196,7 +194,7 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
-    /// Forgets blocks of one leaf; says where the next leaf begins. Only after `prepare`.
+    /// Unmaps blocks of one leaf, and returns the start of the next. Requires a successful `prepare`.
     pub fn discard(&mut self, first: u64, end: u64) -> Result<u64, TreeMiss> {
         let next = match self.hole_at(first)? {
             Some(next) => return Ok(next),
@@ -216,7 +214,7 @@ impl TreeWriter<'_> {
         Ok(next)
     }
 
-    /// Where the hole ends in which a block is; `None` when there is a leaf for it.
+    /// End of the hole that contains `block`; `None` if a leaf covers it.
     fn hole_at(&mut self, block: u64) -> Result<Option<u64>, TreeMiss> {
         let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
         if pointer.is_none() {
@@ -242,7 +240,7 @@ impl TreeWriter<'_> {
         }
     }
 
-    /// Pages of this transaction from the root down to the leaf of a block; the leaf's frame.
+    /// Makes all pages from the root to the leaf of `block` writable. Returns the leaf's frame.
     fn make_path_writable(&mut self, block: u64) -> Result<usize, TreeMiss> {
         let mut parent = None;
         let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
@@ -258,7 +256,7 @@ impl TreeWriter<'_> {
         }
     }
 
-    /// A page that this transaction may change in the place of this one.
+    /// Returns the frame of a writable version of a page, copying or creating it if needed.
     fn make_writable(
         &mut self,
         pointer: BlockPointer,
@@ -295,7 +293,7 @@ impl TreeWriter<'_> {
         Ok(frame)
     }
 
-    /// A page has a copy, which was made just now.
+    /// Adjusts the reference counts after a page was copied.
     fn release_original(&mut self, old: BlockPointer, position: PagePosition, copy: usize) {
         if self.counts.count(old.block) == 1 {
             self.released.blocks.push(old.block);
@@ -313,7 +311,7 @@ impl TreeWriter<'_> {
         });
     }
 
-    /// Takes out the leaf of a block, which is empty, and what is empty above it.
+    /// Removes the empty leaf of `block`, and any ancestors that become empty.
     fn prune(&mut self, block: u64) -> Result<(), TreeMiss> {
         for level in 0..self.levels {
             let (mut parent, mut pointer, mut position) =
@@ -344,7 +342,7 @@ impl TreeWriter<'_> {
     }
 }
 
-/// Gives a changed page its checksum, and tells the page above; from the leaves upwards.
+/// Seals a dirty page and stores its checksum in its parent. Call from the leaves upwards.
 pub fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
     let (_, position) = cache.expected(frame);
     let sealed = cache.seal(frame, crc);

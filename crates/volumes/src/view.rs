@@ -22,9 +22,9 @@ pub struct PoolView {
     pub size_bytes: u64,
     pub used_bytes: u64,
     pub free_bytes: u64,
-    /// Of that, maps; unknown while it was not counted since the last change.
+    /// Used bytes that hold maps; `None` if not counted since the last change.
     pub metadata_bytes: Option<u64>,
-    /// What deleted things still hold.
+    /// Whether deleted trees are still being freed.
     pub is_reclaiming: bool,
     pub lost_pages: u64,
     pub transactions: u64,
@@ -32,9 +32,9 @@ pub struct PoolView {
     pub commit_latency_max: Duration,
     pub checkpoints: u64,
     pub page_misses: u64,
-    /// Answers of disks that nobody had asked for.
+    /// Disk completions that match no transfer.
     pub stray_completions: u64,
-    /// Blocks that were given up more often than they were in use: a forged map.
+    /// Reference count underflows, which indicate a forged map.
     pub underflows: u64,
     pub running: Option<ScrubProgress>,
     pub scrubbed: Option<ScrubProgress>,
@@ -47,7 +47,7 @@ pub struct VolumeView<'a> {
     pub state: VolumeState,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
-    /// What would be free without it; unknown while it was not counted.
+    /// Space that deleting the volume would free; `None` until counted.
     pub exclusive_bytes: Option<u64>,
     pub tenant: Option<Tenant>,
     pub limits: VolumeLimits,
@@ -60,7 +60,7 @@ pub struct VolumeView<'a> {
 pub struct SnapshotView<'a> {
     pub name: &'a VolumeName,
     pub kind: VolumeKind,
-    /// `None`: it was deleted.
+    /// `None` if the volume was deleted.
     pub volume: Option<&'a VolumeName>,
     pub parent: Option<&'a VolumeName>,
     pub size_bytes: u64,
@@ -70,7 +70,7 @@ pub struct SnapshotView<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub struct MemberView {
-    /// `None`: it is not there.
+    /// `None` if the disk is missing.
     pub disk: Option<usize>,
     pub state: MemberState,
     pub errors: u64,
@@ -104,7 +104,7 @@ impl Volumes {
             size_bytes: bytes(u64::from(self.counts.blocks())),
             used_bytes: bytes(u64::from(self.counts.used())),
             free_bytes: self.counts.free_bytes(),
-            // And the header.
+            // Plus one block for the header.
             metadata_bytes: map_pages.map(|pages| bytes(pages + 1)),
             is_reclaiming: !self.reaper.is_idle(),
             lost_pages: self.lost_pages,
@@ -120,7 +120,7 @@ impl Volumes {
         }
     }
 
-    /// What is lost, for `status`: of the pool, or of a volume.
+    /// Reports data loss in the pool and its volumes, for `status`.
     pub fn visit_problems(&self, visit: &mut dyn FnMut(&str, &'static str)) {
         if self.lost_pages > 0 {
             visit("pool", MAP_LOST);
@@ -130,7 +130,7 @@ impl Volumes {
         }
     }
 
-    /// Writes it to the kernel log, once.
+    /// Writes each data loss to the kernel log once.
     pub fn log_events(&mut self, log: &mut LogFn<'_>) {
         if self.lost_pages > 0 && !self.is_loss_logged {
             log(Level::Error, format_args!("pool: {MAP_LOST}"));
@@ -202,7 +202,7 @@ impl Volumes {
         }
     }
 
-    /// What the last walks found that no member has, oldest first.
+    /// Visits the lost blocks found by recent walks, oldest first.
     pub fn visit_damages(&self, visit: &mut dyn FnMut(&LostBlock)) {
         self.scrub.lost_blocks.iter().for_each(visit);
     }

@@ -1,7 +1,7 @@
 //! Walks a map tree from left to right, one step at a time.
 //!
-//! Invariant: it ends, for every page on its way down is one level lower than the one above;
-//! a page says its level, and that was checked when it was read.
+//! Invariant: the walk terminates, because each page is one level below its parent. A page's level is stored in its
+//! header and verified when it is read.
 
 use crate::cache::{CacheLookup, MapCache};
 use crate::page::{ENTRIES, LEVELS_MAX, PagePosition};
@@ -16,7 +16,7 @@ struct Cursor {
     next: usize,
 }
 
-/// Where a walk is; the pages themselves may come and go meanwhile.
+/// A cursor in a tree. Pages may be evicted and reloaded between steps.
 #[derive(Clone, Debug, Default)]
 pub struct TreeWalk {
     path: Vec<Cursor, { LEVELS_MAX as usize }>,
@@ -24,17 +24,17 @@ pub struct TreeWalk {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TreeItem {
-    /// A page of the map; `enter` it, or pass.
+    /// A map page, which is skipped unless `enter` is called.
     Page(BlockPointer, PagePosition),
-    /// A block of data, and which one of the volume it is.
+    /// A data block, and its number within the volume.
     Data(BlockPointer, u64),
-    /// All of a page was seen.
+    /// All entries of a page have been visited.
     PageEnd(BlockPointer, PagePosition),
     End,
 }
 
 impl TreeWalk {
-    /// Goes to a page, whose entries are seen next.
+    /// Descends into a page, whose entries are visited next.
     pub fn enter(&mut self, pointer: BlockPointer, position: PagePosition) {
         let is_lower = self
             .path
@@ -49,13 +49,13 @@ impl TreeWalk {
         invariant!(is_lower && is_pushed, "a walk goes down beside the tree");
     }
 
-    /// Passes over the page that it is in.
+    /// Skips the rest of the current page.
     pub fn leave(&mut self) -> Option<(BlockPointer, PagePosition)> {
         let cursor = self.path.pop()?;
         Some((cursor.pointer, cursor.position))
     }
 
-    /// Those from the root down to where it is, without the last.
+    /// The pages from the root down to the current one.
     pub fn pages(&self) -> impl Iterator<Item = &BlockPointer> {
         self.path.iter().map(|cursor| &cursor.pointer)
     }
@@ -85,7 +85,7 @@ impl TreeWalk {
         Ok(TreeItem::PageEnd(pointer, position))
     }
 
-    /// Pages beside the one that it is in, which it will want next.
+    /// Visits the current page's later siblings, for read-ahead.
     pub fn visit_ahead(
         &self,
         cache: &mut MapCache,

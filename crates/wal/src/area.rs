@@ -6,56 +6,55 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use rayos_block::region::DiskRegion;
 
-/// Each superblock has these to itself, so that no physical sector of 4 KiB holds two.
+/// Sectors reserved per superblock, so that the two never share a 4 KiB physical sector.
 pub const SUPERBLOCK_SECTORS: u64 = 8;
-/// Behind both superblocks.
+/// First sector after the superblocks.
 const AREA_FIRST: u64 = 2 * SUPERBLOCK_SECTORS;
 /// Every batch is written twice, so that one bad sector loses nothing. Logs of format
 /// version 1 have one copy.
 const COPIES: u64 = 2;
-/// Full-length batches that a copy holds at least: the gap before the end of the circle, one
-/// that is still needed, and one that is being written.
+/// Minimum size of a copy, in full batches: the padding at the end of the ring, one retained batch, and one being
+/// written.
 const BATCHES_MIN: u64 = 3;
-/// Batches of full length behind which superblocks are written. Recovery reads twice as many
-/// behind the end, one after the other, which is what a boot waits for.
+/// Full batches between superblock updates. Recovery sequentially scans twice as many past the end of the log, which
+/// adds to the boot time.
 const BATCHES_PER_SEAL: u64 = 64;
-/// Numbers of batches, records and positions beyond are taken for nonsense: nobody
-/// writes as much, and sums of them do not overflow.
+/// Batch numbers, LSNs and positions from here on are invalid. No real log gets this far, and the bound keeps sums from
+/// overflowing.
 pub const NUMBER_MAX: u64 = 1 << 60;
 
-/// Which log it is, where, and how much it writes at once.
+/// Id, location and batch size of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogSetup {
     pub id: LogId,
     pub region: DiskRegion,
-    /// Whole sectors; also of the buffers, of which there are a few.
+    /// Size of the largest batch and of each buffer; a multiple of the sector size.
     pub batch_bytes: usize,
-    /// The random identity of the log that is made where none has ever been; without one,
-    /// there must be a log.
+    /// Random identity for a new log, created if the region never had one. If `None`, a log must exist.
     pub new_identity: Option<u64>,
 }
 
-/// What is fixed for the life of a log.
+/// The fixed geometry of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGeometry {
     pub region: DiskRegion,
-    /// Of one copy.
+    /// Size of one copy.
     pub sectors: u64,
-    /// Of the longest batch.
+    /// Size of the largest batch.
     pub batch_sectors: u64,
     pub copies: u64,
 }
 
-/// Where a batch begins, with what must be true of it there.
+/// The start of a batch, and the values expected in its header.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LogCursor {
-    /// Of the batch, from 1 on.
+    /// Batch number, starting at 1.
     pub number: u64,
-    /// In sectors since the log was made.
+    /// Offset in sectors since the log was created; does not wrap.
     pub position: u64,
-    /// Of its first record.
+    /// LSN of the batch's first record.
     pub lsn: u64,
-    /// The checksum of the batch before.
+    /// Checksum of the previous batch.
     pub link: u32,
 }
 
@@ -98,7 +97,7 @@ impl LogSetup {
 }
 
 impl LogGeometry {
-    /// The same region, divided into that many copies.
+    /// The same region, divided into `copies` copies.
     pub const fn with_copies(self, copies: u64) -> Self {
         let sectors = self.region.sectors.saturating_sub(AREA_FIRST) / copies;
         Self {
@@ -112,7 +111,7 @@ impl LogGeometry {
         self.region.first + slot as u64 * SUPERBLOCK_SECTORS
     }
 
-    /// Where a position of that copy is on the disk.
+    /// The disk sector of a position in a copy.
     pub const fn sector(&self, copy: u64, position: u64) -> u64 {
         self.region.first + AREA_FIRST + copy * self.sectors + position % self.sectors
     }
@@ -123,12 +122,12 @@ impl LogGeometry {
         (next < self.sector(self.copies, 0)).then_some(next)
     }
 
-    /// Sectors from a position to the end of the circle.
+    /// Sectors from `position` to the end of the ring.
     pub const fn sectors_to_end(&self, position: u64) -> u64 {
         self.sectors - position % self.sectors
     }
 
-    /// Where the next batch may begin: one never begins where the longest would not fit.
+    /// The next valid batch start: skips the end of the ring if the largest batch would not fit.
     pub const fn batch_start(&self, position: u64) -> u64 {
         match self.sectors_to_end(position) < self.batch_sectors {
             true => position + self.sectors_to_end(position),
@@ -136,13 +135,12 @@ impl LogGeometry {
         }
     }
 
-    /// After so many sectors a superblock says what is safe though nothing rests.
+    /// Sectors after which the superblocks are updated even under continuous load.
     pub const fn seal_sectors(&self) -> u64 {
         BATCHES_PER_SEAL * self.batch_sectors
     }
 
-    /// No batch ends farther behind what both superblocks call safe, so that recovery knows
-    /// how far it has to look.
+    /// How far a batch may end past the durable position in both superblocks. Bounds the recovery scan.
     pub const fn scan_sectors(&self) -> u64 {
         2 * self.seal_sectors()
     }

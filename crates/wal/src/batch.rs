@@ -34,12 +34,12 @@ impl LogBatch {
         self.records == 0
     }
 
-    /// Sectors that it takes with that many bytes more.
+    /// Size in sectors after adding a record of `record_bytes`.
     pub const fn sectors_with(&self, record_bytes: usize) -> u64 {
         (self.bytes + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64
     }
 
-    /// The caller has looked that there is room.
+    /// The caller must have checked that the record fits.
     pub fn push(&mut self, record: &[u8]) {
         let mut emitter = Emitter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
         emitter.u32(record.len() as u32).u32(0).put(record);
@@ -47,7 +47,7 @@ impl LogBatch {
         self.records += 1;
     }
 
-    /// Drops the records behind that one.
+    /// Drops the records after `through`.
     pub fn truncate(&mut self, through: u64) {
         let keep = (through + 1).saturating_sub(self.lsn);
         let keep = u32::try_from(keep).unwrap_or(u32::MAX).min(self.records);
@@ -63,7 +63,7 @@ impl LogBatch {
         u32_at(self.buffer.bytes(), at).map_or(0, |length| length as usize)
     }
 
-    /// Makes it ready to be written at that place.
+    /// Fills in the header and checksums, for writing at `at`.
     pub fn seal(&mut self, identity: u64, epoch: u64, at: LogCursor, synced: u64) -> BatchHeader {
         let mut header = BatchHeader {
             identity,

@@ -10,7 +10,7 @@ pub fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*field))
 }
 
-/// Puts fields one behind the other; what does not fit is a mistake of the caller.
+/// Writes consecutive fields into a slice. Panics if they do not fit.
 pub struct Emitter<'a> {
     bytes: &'a mut [u8],
     at: usize,
@@ -36,7 +36,6 @@ impl<'a> Emitter<'a> {
         self.put(&field.to_le_bytes())
     }
 
-    /// What was put so far.
     pub fn written(&self) -> &[u8] {
         &self.bytes[..self.at]
     }

@@ -11,8 +11,8 @@ use crate::truncation::Truncation;
 use rayos_base::buffer::Buffer;
 
 impl Log {
-    /// Gives back the memory that it was opened with. The disk must have nothing of it
-    /// (`is_idle`); what was appended and not written is lost, as nobody was told else.
+    /// Releases the log's buffers. No I/O may be in flight (`is_idle`). Unwritten records, which were never
+    /// acknowledged, are lost.
     pub fn close(mut self, release: &mut dyn FnMut(Buffer)) {
         invariant!(self.is_idle(), "a log is closed while a disk writes it");
         self.reclaim_buffers();
@@ -22,16 +22,16 @@ impl Log {
         self.block.take().into_iter().for_each(release);
     }
 
-    /// Did its disk fail it, which may be well again?
+    /// Whether the log has failed, possibly only temporarily.
     pub const fn has_failed(&self) -> bool {
         matches!(self.state, LogState::Failed(_))
     }
 
-    /// Could another try help? Whoever reads is told of the failure first.
+    /// Whether reopening could help. An active reader must see the failure first.
     pub fn may_reopen(&self) -> bool {
         let is_recoverable = match self.state {
             LogState::Failed(LogError::Disk(_)) => true,
-            // A truncation met damage: the next reading finds out what is lost.
+            // A truncation found damage; the next recovery determines what is lost.
             LogState::Failed(LogError::Damaged) => {
                 self.superblock_writer.is_idle() && !self.needs_seal
             }
@@ -40,9 +40,8 @@ impl Log {
         is_recoverable && self.is_idle() && self.reader.is_none()
     }
 
-    /// Reads anew what is on the disk, in the memory that it has. What was appended and
-    /// is not safe is lost, as nobody was told else; what was safe must be found again.
-    /// A patient log does not take a sector that cannot be read for an empty one: it fails.
+    /// Runs recovery again, reusing the buffers. Records that were not durable are lost; durable ones must be found
+    /// again. With `is_strict`, an unreadable sector fails the log instead of counting as empty.
     pub fn reopen(&mut self, is_strict: bool) {
         if !self.may_reopen() {
             return;
@@ -67,7 +66,7 @@ impl Log {
         self.state = LogState::Recovering;
     }
 
-    /// All of its memory that the disk has not.
+    /// Reclaims all buffers that are not in flight.
     fn reclaim_buffers(&mut self) {
         if let Some(walk) = self.recovery.take().and_then(LogRecovery::into_walk) {
             self.release_walk(walk);

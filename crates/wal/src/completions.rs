@@ -12,7 +12,7 @@ use rayos_base::time::Instant;
 use rayos_block::{IoDone, IoError};
 
 impl Log {
-    /// An answer of the disk to this log.
+    /// Handles a completed disk request.
     pub fn on_done(&mut self, now: Instant, done: IoDone) {
         let Some(purpose) = self.requests.take(&done) else {
             return;

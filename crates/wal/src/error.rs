@@ -5,34 +5,34 @@ use rayos_block::IoError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogError {
-    /// A record, with what is possible.
+    /// The record exceeds the size limit.
     TooLong {
         bytes: usize,
         bytes_max: usize,
     },
     /// All of the area holds records that are still needed.
     Full,
-    /// All buffers are on their way to the disk.
+    /// All buffers are in flight.
     Busy,
     /// Old records are still being read.
     Recovering,
-    /// Acknowledged records are destroyed.
+    /// Acknowledged records are lost.
     Damaged,
-    /// It is not damaged; there is no loss to accept.
+    /// There is no loss to accept.
     NotDamaged,
     /// The record is not in the log any more, or not yet.
     OutOfRange,
-    /// A read is on its way.
+    /// Another read is in progress.
     Reading,
     RegionTooSmall,
     NoMemory,
     /// There is no log in the region.
     NotFormatted,
-    /// The log was made with other sizes.
+    /// The log was formatted with different sizes.
     GeometryMismatch,
-    /// The disk cannot take a batch in one piece.
+    /// The disk cannot write a batch in one transfer.
     TransferTooSmall,
-    /// The disk did not do what it was asked for.
+    /// A disk request failed.
     Disk(IoError),
 }
 

@@ -9,15 +9,15 @@ use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
 pub struct SectorFetch {
-    /// Here while the disk has it not.
+    /// `None` while a request holds it.
     buffer: Option<Buffer>,
     run: SectorRun,
     state: State,
-    /// Is the other copy read if this one cannot be?
+    /// Whether a failed read falls back to the other copy.
     may_fail_over: bool,
 }
 
-/// Sectors of one copy.
+/// A range of sectors in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SectorRun {
     pub copy: u64,
@@ -30,11 +30,11 @@ enum State {
     Idle,
     Queued,
     Submitted,
-    /// Sector by sector, from that one on.
+    /// Reading sector by sector; holds the next index.
     Salvaging(u64),
     SalvageSubmitted(u64),
     Ready,
-    /// What was read is written to the other copy.
+    /// The data is to be written to the other copy.
     Copying,
     CopySubmitted,
     Failed(IoError),
@@ -50,13 +50,13 @@ impl SectorFetch {
         }
     }
 
-    /// Requests as much as fits from that position on, from either copy.
+    /// Requests up to a buffer of data at `position`, from either copy.
     pub fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
         self.request_from(&rules.area, rules.first_copy(), position, sectors_max);
         self.may_fail_over = rules.area.copies > 1;
     }
 
-    /// The same, from one copy only.
+    /// Like `request`, but from one copy only.
     pub fn request_from(&mut self, area: &LogGeometry, copy: u64, position: u64, sectors_max: u64) {
         self.run = SectorRun {
             copy,
@@ -70,7 +70,7 @@ impl SectorFetch {
         self.may_fail_over = false;
     }
 
-    /// The bytes from that position on, if they are there.
+    /// The bytes from `position` on, if they are buffered.
     pub fn bytes_at(&self, position: u64) -> Option<&[u8]> {
         let offset = position.checked_sub(self.run.position)?;
         let is_there = self.state == State::Ready && offset < self.run.sectors;
@@ -79,7 +79,7 @@ impl SectorFetch {
         buffer.bytes().get(range)
     }
 
-    /// Writes what was read to the other copy.
+    /// Writes the buffered data to the other copy.
     pub fn copy_over(&mut self) {
         self.state = State::Copying;
     }
@@ -88,7 +88,7 @@ impl SectorFetch {
         self.run
     }
 
-    /// The disk has nothing of it.
+    /// Whether no request is in flight.
     pub const fn is_idle(&self) -> bool {
         self.buffer.is_some() && !matches!(self.state, State::SalvageSubmitted(_))
     }
@@ -100,7 +100,7 @@ impl SectorFetch {
         }
     }
 
-    /// Could something be asked of the disk now?
+    /// Whether a request is ready to be submitted.
     pub const fn is_pending(&self) -> bool {
         matches!(
             self.state,
@@ -112,7 +112,7 @@ impl SectorFetch {
         self.buffer
     }
 
-    /// Asks the disk. `block` is a sector's buffer for what has to be read piece by piece.
+    /// Submits the next request. `block` is the buffer for single-sector reads.
     pub fn step(
         &mut self,
         now: Instant,
@@ -193,7 +193,7 @@ impl SectorFetch {
         self.state = match result {
             Ok(()) if is_written => State::Idle,
             Ok(()) => State::Ready,
-            // This place keeps one copy until the sector accepts writes again.
+            // This range has only one copy until the sector is writable again.
             Err(error) if is_written && is_medium_error(&error) => State::Idle,
             Err(error) if self.may_fail_over && is_medium_error(&error) => {
                 self.run.copy = 1 - self.run.copy;
@@ -205,7 +205,7 @@ impl SectorFetch {
         };
     }
 
-    /// A single sector was answered; says whether it could be read.
+    /// Handles a single-sector read. Returns whether it succeeded.
     pub fn on_sector_read(&mut self, sector: Option<&Buffer>, result: Result<(), IoError>) -> bool {
         let State::SalvageSubmitted(index) = self.state else {
             return false;
@@ -228,7 +228,7 @@ impl SectorFetch {
     }
 }
 
-/// Other sectors may well be read.
+/// Whether the error is limited to a sector, so that others may be readable.
 pub fn is_medium_error(error: &IoError) -> bool {
     matches!(error, IoError::Disk(DiskError::Device { .. }))
 }

@@ -12,7 +12,7 @@ pub struct LogImage {
 }
 
 impl LogImage {
-    /// `identity` is random, so that the remains of other logs are told apart.
+    /// `identity` is random, to distinguish this log from the remains of others.
     pub fn new(setup: &LogSetup, identity: u64) -> Result<Self, LogError> {
         Ok(Self::of(&setup.area()?, identity))
     }
@@ -37,7 +37,7 @@ impl FormatImage for LogImage {
 }
 
 impl Log {
-    /// The sectors of a new log, by their places on the disk.
+    /// Passes each sector of a new log to `write`, with its disk address.
     pub fn format(
         setup: &LogSetup,
         identity: u64,

@@ -13,29 +13,29 @@ pub const FRAME_BYTES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
-    /// Random number of the log, so that the remains of another are not taken for its own.
+    /// Random id that distinguishes this log from the remains of another.
     pub identity: u64,
-    /// Grows whenever numbers are given out a second time.
+    /// Incremented whenever LSNs are reused.
     pub epoch: u64,
     pub number: u64,
     pub position: u64,
-    /// Of the first record.
+    /// LSN of the first record.
     pub lsn: u64,
-    /// All batches before this one were on the disk when it was written.
+    /// Batches below this number were durable when this batch was written.
     pub synced: u64,
-    /// The checksum of the batch before.
+    /// Checksum of the previous batch.
     pub link: u32,
     pub records: u32,
-    /// Header and records, without the rest of the last sector.
+    /// Length of the header and records, without padding.
     pub bytes: u32,
-    /// Of the lengths and checksums of its records.
+    /// Checksum of the records' lengths and checksums.
     pub frames: u32,
-    /// Of the header itself.
+    /// Checksum of the header.
     pub checksum: u32,
 }
 
 impl BatchHeader {
-    /// What is no whole header is none.
+    /// Returns `None` unless the header is complete and valid.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         if !bytes.starts_with(MAGIC) {
             return None;
@@ -75,7 +75,7 @@ impl BatchHeader {
             && u64::from(self.bytes) >= min_bytes
     }
 
-    /// Puts it into the first bytes of a batch; says its checksum.
+    /// Writes the header at the start of `bytes`, and returns its checksum.
     pub fn emit(&self, bytes: &mut [u8]) -> u32 {
         let mut emitter = Emitter::new(bytes);
         emitter.put(MAGIC).u64(self.identity).u64(self.epoch);
@@ -100,7 +100,7 @@ impl BatchHeader {
         }
     }
 
-    /// Where the batch behind it begins.
+    /// Start of the next batch.
     pub const fn after(&self, area: &LogGeometry) -> LogCursor {
         LogCursor {
             number: self.number + 1,
@@ -110,7 +110,7 @@ impl BatchHeader {
         }
     }
 
-    /// Every record with its number; `Err` with the number of the first that is not whole.
+    /// Visits each record with its LSN, and fails at the first corrupt one.
     pub fn records<'a>(
         &self,
         batch: &'a [u8],
@@ -138,15 +138,15 @@ impl BatchHeader {
     }
 }
 
-/// The first record of a batch that is not as it was written.
+/// The first corrupt record of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadRecord {
     pub lsn: u64,
-    /// Byte of the batch.
+    /// Byte offset in the batch.
     pub at: usize,
 }
 
-/// Of a record and of all that tells it from others: the same bytes elsewhere do not pass.
+/// Includes the log's identity, the epoch and the LSN, so that the same bytes are invalid elsewhere.
 pub fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
     let mut prefix = [0; 32];
     let mut emitter = Emitter::new(&mut prefix);

@@ -1,4 +1,4 @@
-//! Batches in flight: they complete in any order, and count in theirs.
+//! Batches in flight: completed in any order, acknowledged in log order.
 
 use crate::area::LogCursor;
 use rayos_base::buffer::Buffer;
@@ -7,7 +7,7 @@ use rayos_base::limits::LOG_BATCHES_MAX;
 
 struct InFlightBatch {
     number: u64,
-    /// Where the batch behind it begins.
+    /// Start of the next batch.
     after: LogCursor,
     step: Step,
     /// The second copy, ready to be sent.
@@ -26,7 +26,7 @@ enum Step {
     Writing,
     /// The disk has all copies, perhaps in its cache.
     Written,
-    /// A flush is out that was sent when it was written.
+    /// Covered by the flush in flight.
     Flushing,
     Durable,
 }
@@ -66,7 +66,7 @@ impl InFlightBatches {
         batches.find(|batch| batch.number == number)
     }
 
-    /// The first copy was written, and this one is sent next.
+    /// Queues the second copy, once the first has completed.
     pub fn send_next(&mut self, number: u64, next: NextCopy) {
         let batch = self.find(number);
         invariant!(
@@ -78,7 +78,7 @@ impl InFlightBatches {
         }
     }
 
-    /// A copy could not be written. Is one left?
+    /// Records a failed copy. Returns whether another one remains.
     pub fn lose_copy(&mut self, number: u64) -> bool {
         let batch = self.find(number);
         batch.is_some_and(|batch| !core::mem::replace(&mut batch.has_lost_copy, true))
@@ -89,13 +89,13 @@ impl InFlightBatches {
         batches.any(|batch| batch.next_copy.is_some())
     }
 
-    /// With the number of its batch.
+    /// Takes a queued second copy, with its batch number.
     pub fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
         let mut batches = self.batches.iter_mut();
         batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
     }
 
-    /// The disk has taken a batch; without a cache it is safe with that.
+    /// Marks a batch as written, or as durable if the disk has no write cache.
     pub fn on_written(&mut self, number: u64, has_cache: bool) {
         if let Some(batch) = self.find(number) {
             batch.step = match has_cache {
@@ -126,7 +126,7 @@ impl InFlightBatches {
             .for_each(|batch| batch.step = to);
     }
 
-    /// The next batch that is safe together with all before it; where the one behind begins.
+    /// Removes the oldest batch if it is durable, and returns the start of the next.
     pub fn pop_durable(&mut self) -> Option<LogCursor> {
         let is_durable = self.batches.front()?.step == Step::Durable;
         let batch = is_durable.then(|| self.batches.pop())??;

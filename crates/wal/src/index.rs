@@ -1,6 +1,6 @@
 //! A sparse index from record numbers to batches.
 //!
-//! Limits: `LOG_INDEX_MAX` places; when they are full, every second one is dropped.
+//! Limits: `LOG_INDEX_MAX` entries; when the index is full, every second one is dropped.
 
 use crate::LogError;
 use crate::area::LogCursor;
@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 use rayos_base::limits::LOG_INDEX_MAX;
 
 pub struct LogIndex {
-    /// In their order.
+    /// In log order.
     entries: Vec<LogCursor>,
-    /// Batches from one that is kept to the next.
+    /// Distance between entries, in batches.
     stride: u64,
 }
 
 impl LogIndex {
-    /// Takes all the memory that it will ever use.
+    /// Allocates the full capacity up front.
     pub fn new() -> Result<Self, LogError> {
         let mut entries = Vec::new();
         entries
@@ -24,7 +24,7 @@ impl LogIndex {
         Ok(Self { entries, stride: 1 })
     }
 
-    /// A batch was written or found behind all others.
+    /// Records a batch written or recovered at the end of the log.
     pub fn push(&mut self, cursor: LogCursor) {
         let is_due = |last: &LogCursor| cursor.number >= last.number + self.stride;
         if !self.entries.last().is_none_or(is_due) {
@@ -41,13 +41,13 @@ impl LogIndex {
         self.entries.push(cursor);
     }
 
-    /// The last known place at or before the one of that record.
+    /// The last indexed batch that starts at or before `lsn`.
     pub fn find(&self, lsn: u64) -> Option<LogCursor> {
         let end = self.entries.partition_point(|cursor| cursor.lsn <= lsn);
         self.entries.get(end.checked_sub(1)?).copied()
     }
 
-    /// What is before that batch is not there any more.
+    /// Removes the entries before batch `number`.
     pub fn drop_before(&mut self, number: u64) {
         let gone = self
             .entries
@@ -63,7 +63,7 @@ impl LogIndex {
         self.stride = 1;
     }
 
-    /// What is at or behind that batch is void.
+    /// Removes the entries from batch `number` on.
     pub fn drop_from(&mut self, number: u64) {
         let retained = self
             .entries

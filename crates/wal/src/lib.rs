@@ -1,13 +1,12 @@
 //! A write-ahead log in a region of a disk.
 //!
-//! Records are numbered from 1 on and gathered in batches of whole sectors. Every batch is
-//! written to two circular copies behind two superblocks, so one damaged place loses nothing.
-//! `docs/storage-log.md` has the format, the guarantees and what is not guaranteed.
+//! Records are numbered from 1 and grouped into batches of whole sectors. Every batch is written to two circular copies
+//! that follow two superblocks, so damage in one location loses nothing. `docs/storage-log.md` has the format, the
+//! guarantees and what is not guaranteed.
 //!
-//! Limits: `LOG_BATCHES_MAX` batches in flight, `LOG_RECORD_BYTES_MAX` a record.
-//! Invariants: sectors with durable records are not overwritten before the records are given
-//! up; a token covers only what was flushed; space in front of a new head is reused only when
-//! both superblocks have that head.
+//! Limits: `LOG_BATCHES_MAX` batches in flight, `LOG_RECORD_BYTES_MAX` per record.
+//! Invariants: sectors with durable records are not overwritten until the records are released; a `Durable` token
+//! covers only flushed records; space before a new head is reused only once both superblocks have that head.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -61,23 +60,22 @@ pub use view::{LogStateView, LogView, WalEvent};
 
 use core::fmt;
 
-/// The number of a record, from 1 on.
+/// Log sequence number of a record, starting at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Lsn(pub u64);
 
-/// Which of the logs of a machine it is; the highest byte of the tags of its requests.
+/// Identifies a log on this machine; the top byte of its request tags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogId(pub u8);
 
-/// Says what is on the disk. Only a log makes one, and it is asked for anew behind
-/// `truncate`, which gives numbers out a second time.
+/// Proof of which records are durable; only a log can create one. Get a new one after `truncate`, which reuses LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Durable {
     through: u64,
 }
 
 impl LogId {
-    /// From there on: those of the volumes, one a disk.
+    /// First id of the volume logs, of which there is one per disk.
     const FIRST_VOLUME_LOG: u8 = LogArea::PARTS as u8;
 
     /// The log of a subsystem.
@@ -85,17 +83,17 @@ impl LogId {
         Self(area.first as u8)
     }
 
-    /// The log of the volumes on that disk.
+    /// The volume log on `disk`.
     pub const fn of_volumes(disk: usize) -> Self {
         Self(Self::FIRST_VOLUME_LOG + disk as u8)
     }
 
-    /// The disk whose log of the volumes it is.
+    /// The disk, if this is a volume log.
     pub fn disk(self) -> Option<usize> {
         self.0.checked_sub(Self::FIRST_VOLUME_LOG).map(usize::from)
     }
 
-    /// Whose answer it is, by the number of its tag.
+    /// The log that a request tag belongs to.
     pub const fn of_tag(number: u64) -> Self {
         Self((number >> 56) as u8)
     }
@@ -106,12 +104,12 @@ impl LogId {
 }
 
 impl Durable {
-    /// Will that record be there after a power cut?
+    /// Whether record `lsn` survives a power cut.
     pub const fn covers(&self, lsn: Lsn) -> bool {
         lsn.0 <= self.through
     }
 
-    /// The last that it covers; number 0 for none.
+    /// The last durable record; 0 for none.
     pub const fn through(&self) -> Lsn {
         Lsn(self.through)
     }

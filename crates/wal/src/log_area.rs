@@ -1,24 +1,24 @@
-//! The part of a disk's log partition that one write-ahead log has to itself.
+//! The region of a disk's log partition reserved for one write-ahead log.
 
-/// In the `logs` of an `Entry` it is a log of that subsystem.
+/// A log's region; a subsystem claims it in `SubsystemEntry::logs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogArea {
     pub name: &'static str,
-    /// The partition has 32 parts. One that was given away in a release never goes to another
-    /// log, which would find records there that it does not know.
+    /// The index of the first part; the partition has 32. A part assigned in a release is never reassigned, because the
+    /// new log would find foreign records there.
     pub first: u64,
     pub parts: u64,
-    /// Takes records of up to `LOG_RECORD_BYTES_MAX`; others are for some hundred bytes.
+    /// Whether records may have up to `LOG_RECORD_BYTES_MAX`, rather than a few hundred bytes.
     pub is_large: bool,
 }
 
 impl LogArea {
-    /// What became of volumes; every disk has one.
+    /// The journal of the volumes; every disk has one.
     pub const VOLUMES: Self = Self::large("volumes", 0, 4);
     pub const AUDIT: Self = Self::small("audit", 4, 8);
     /// The kernel's own messages.
     pub const MESSAGES: Self = Self::small("messages", 12, 4);
-    /// Parts from that one on have no log before a subsystem that has asked for one opens it.
+    /// Parts from this index on hold no log until the subsystem that claims them opens it.
     pub const FREE_FIRST: u64 = 16;
     pub const PARTS: u64 = 32;
 

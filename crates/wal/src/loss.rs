@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
 impl Log {
-    /// Reads the valid records behind the damage, so that users can tell what they changed.
+    /// Reads the valid records after the damage, so that users can see what they changed.
     pub(crate) fn begin_survey(&mut self, before: Option<ChainWalk>, from: Option<LogCursor>) {
         before.into_iter().for_each(|walk| self.release_walk(walk));
         self.survey = from.and_then(|from| self.walk_from(from));
@@ -51,7 +51,7 @@ impl Log {
         }
     }
 
-    /// Deletes the damaged batch and everything behind it; new records continue there.
+    /// Deletes the damaged batch and all later ones; new records continue there.
     pub fn accept_loss(&mut self) -> Result<(), LogError> {
         let stage = self.recovery.as_ref().map(|recovery| recovery.stage);
         let (LogState::Damaged(_), Some(Stage::Classified(broken))) = (&self.state, stage) else {

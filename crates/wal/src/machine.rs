@@ -23,50 +23,49 @@ use rayos_base::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoError, IoMemory, SubmitIo};
 
-/// So long after the last batch was safe a superblock says so, for there may be no
-/// later batch that does.
+/// Idle time after which the superblocks record the last batch as durable, since no later batch may come to do so.
 pub const SEAL_AFTER: Duration = Duration::from_millis(100);
-/// A checkpoint is written at once when it frees such a part of the area.
+/// A checkpoint is written immediately if it frees at least 1/n of the area.
 const FREED_DIVISOR: u64 = 8;
 
 pub struct Log {
     pub(crate) id: LogId,
     pub(crate) area: LogGeometry,
-    /// The identity of the log that may be made here.
+    /// Identity for a new log, if one may be created.
     pub(crate) new_identity: Option<u64>,
     pub(crate) state: LogState,
-    /// What is to be in the superblocks, and what is in both.
+    /// The next superblock to write, and the one last written to both slots.
     pub(crate) superblock: Superblock,
     pub(crate) persisted: Superblock,
     pub(crate) requests: LogRequests,
     pub(crate) buffers: Vec<Buffer, LOG_BUFFERS_MAX>,
-    /// Memory of one sector.
+    /// A one-sector buffer.
     pub(crate) block: Option<Buffer>,
     pub(crate) filling: Option<LogBatch>,
-    /// Where the next batch goes; its record's number is right even before a cut is done.
+    /// Where the next batch goes. Its LSN already reflects a pending truncation.
     pub(crate) next: LogCursor,
-    /// Behind the last batch that is safe.
+    /// End of the last durable batch.
     pub(crate) synced: LogCursor,
     pub(crate) in_flight: InFlightBatches,
     pub(crate) superblock_writer: SuperblockWriter,
-    /// The record behind which all is to be given up, as long as that is not on the disk.
+    /// Last LSN to keep, while a truncation is not yet durable.
     pub(crate) truncate_after: Option<u64>,
     pub(crate) truncation: Option<Truncation>,
     pub(crate) recovery: Option<LogRecovery>,
-    /// Reads what lies behind the damage.
+    /// Reads the batches after the damage.
     pub(crate) survey: Option<ChainWalk>,
-    /// Not reported yet.
+    /// An event not yet reported.
     pub(crate) event: Option<WalEvent>,
     pub(crate) reader: Option<LogReader>,
     pub(crate) index: LogIndex,
     pub(crate) counters: Counters,
     pub(crate) has_cache: bool,
-    /// When something last became safe.
+    /// When a batch last became durable.
     pub(crate) progress_at: Instant,
     pub(crate) needs_seal: bool,
-    /// Of the log with this identity, batches below that number were safe when it failed.
+    /// The log's identity, and the batch number below which all was durable when it failed.
     pub(crate) known_durable: Option<(u64, u64)>,
-    /// A sector that cannot be read is not taken for an empty one.
+    /// Whether an unreadable sector is an error rather than treated as empty.
     pub(crate) is_strict: bool,
 }
 
@@ -78,7 +77,7 @@ pub enum LogState {
     Failed(LogError),
 }
 
-/// What was taken is given back when there is not enough.
+/// Allocates all buffers, or none.
 fn allocate_buffers(
     area: &LogGeometry,
     memory: &mut dyn IoMemory,
@@ -105,7 +104,7 @@ fn allocate_buffers(
 }
 
 impl Log {
-    /// Takes all the memory that it will ever use, and begins to read what is there.
+    /// Allocates all memory up front and starts recovery.
     #[inline(never)]
     pub fn open(setup: &LogSetup, memory: &mut dyn IoMemory) -> Result<Self, LogError> {
         let area = setup.area()?;
@@ -143,14 +142,13 @@ impl Log {
         })
     }
 
-    /// Bytes of the longest record that it takes.
+    /// Maximum size of a record.
     pub fn record_bytes_max(&self) -> usize {
         let fits = self.area.batch_bytes() - HEADER_BYTES - FRAME_BYTES;
         fits.min(LOG_RECORD_BYTES_MAX)
     }
 
-    /// Copies a record into the batch that is being filled. It is not safe before
-    /// `durable` covers it.
+    /// Copies a record into the current batch. It may be lost until `durable` covers it.
     pub fn append(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
         self.check_open()?;
         let bytes_max = self.record_bytes_max();
@@ -180,7 +178,7 @@ impl Log {
         Ok(Lsn(lsn))
     }
 
-    /// Is there room in the area in front of what is needed?
+    /// Checks that the record fits without overwriting retained ones.
     fn check_space(&mut self, record_bytes: usize) -> Result<(), LogError> {
         let min_sectors = (HEADER_BYTES + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64;
         let filling = self.filling.as_ref();
@@ -189,13 +187,13 @@ impl Log {
         if end.saturating_sub(self.persisted.head.position) <= self.area.sectors {
             return Ok(());
         }
-        // What was given up by a checkpoint is free once both superblocks say so.
+        // Space released by a checkpoint is free once both superblocks record it.
         if self.superblock.head.position > self.persisted.head.position {
             self.needs_seal = true;
             self.counters.busy += 1;
             return Err(LogError::Busy);
         }
-        // What is behind the cut is free once it is done.
+        // The pending truncation will free space.
         if self.truncate_after.is_some() {
             self.counters.busy += 1;
             return Err(LogError::Busy);
@@ -221,14 +219,14 @@ impl Log {
             .map_or(self.next.lsn, LogBatch::next_lsn))
     }
 
-    /// The oldest record that is kept.
+    /// The oldest retained record.
     pub const fn first_lsn(&self) -> Lsn {
         Lsn(self.superblock.keep_from)
     }
 
-    /// What a power cut leaves.
+    /// The records that would survive a power cut.
     pub fn durable(&self) -> Durable {
-        // What a recovery has read may be in the disk's cache only.
+        // Data read during recovery may be only in the disk's cache.
         let is_known = match self.state {
             LogState::Open => true,
             LogState::Failed(_) => self.recovery.is_none(),
@@ -240,7 +238,7 @@ impl Log {
         }
     }
 
-    /// Records before that one are not needed any more; their space is used again.
+    /// Releases the records before `keep_from`, so that their space can be reused.
     pub fn checkpoint(&mut self, keep_from: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         if keep_from > self.next_lsn() {
@@ -253,7 +251,7 @@ impl Log {
         let is_all = keep_from.0 >= self.next.lsn && self.truncate_after.is_none();
         let head = match is_all {
             true => Some(self.next),
-            // What is behind a cut is void: the log never begins there.
+            // The head must not move past a pending truncation.
             false => self.index.find(
                 keep_from
                     .0
@@ -269,13 +267,13 @@ impl Log {
         Ok(())
     }
 
-    /// Has a superblock say what is safe now, as before the power goes.
+    /// Requests a superblock update with the durable position, for example before power-off.
     pub const fn seal(&mut self) {
         self.needs_seal = true;
     }
 
-    /// Does what can be done now. While it recovers, `recovered` gets old records in
-    /// their order; they count once it is open. From a damaged log it gets the lost records.
+    /// Advances the log. During recovery, `recovered` receives the records in order; they are final once the log is
+    /// open. If the log is damaged, it receives the lost records.
     pub fn step(
         &mut self,
         now: Instant,

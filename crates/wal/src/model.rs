@@ -1,14 +1,14 @@
-//! A log in memory that makes the promises of the real one, for the host only.
+//! An in-memory log with the guarantees of the real one; host only.
 
 use crate::{Durable, Lsn};
 use std::collections::VecDeque;
 use std::vec::Vec;
 
-/// Subsystems above are tried with it where a whole disk would be too slow.
+/// Used to test higher layers where simulating a disk would be too slow.
 #[derive(Clone, Debug, Default)]
 pub struct LogModel {
     records: VecDeque<Vec<u8>>,
-    /// How many were given up.
+    /// Records released by checkpoints.
     dropped: u64,
     durable: u64,
 }
@@ -23,7 +23,7 @@ impl LogModel {
         Lsn(self.dropped + self.records.len() as u64)
     }
 
-    /// From now on, a crash takes nothing of what was appended through that record.
+    /// Makes the records up to and including `through` durable.
     pub fn flush(&mut self, through: Lsn) {
         self.durable = self.durable.max(through.0.min(self.last_lsn().0));
     }
@@ -40,7 +40,7 @@ impl LogModel {
         }
     }
 
-    /// Loses the records behind `survivor`, as far as they were not flushed.
+    /// Drops the unflushed records after `survivor`.
     pub fn crash(&mut self, survivor: Lsn) {
         let retained = survivor.0.max(self.durable) - self.dropped;
         self.records.truncate(retained as usize);

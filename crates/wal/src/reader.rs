@@ -19,13 +19,13 @@ pub struct LogReader {
 /// How a read ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadEnd {
-    /// All that was asked for and is safe was given; the first that was not.
+    /// All durable records in the range were delivered. Holds the next LSN.
     Through(Lsn),
-    /// The log was truncated meanwhile; what was given may be void.
+    /// The log was truncated during the read; delivered records may be invalid.
     Truncated,
-    /// A checkpoint gave up what was to be read.
+    /// A checkpoint released the requested records.
     Compacted,
-    /// What was safe is destroyed.
+    /// Durable records are corrupt.
     Damaged(LogDamage),
     Failed(LogError),
 }
@@ -49,8 +49,7 @@ impl LogReader {
 }
 
 impl Log {
-    /// Begins to read the safe records of that range; `take_read` has them. One read at a
-    /// time; records that are not safe yet are not read.
+    /// Starts reading the durable records in a range, which `take_read` delivers. Only one read runs at a time.
     pub fn read(&mut self, from: Lsn, through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         if from < self.first_lsn() || from > self.next_lsn() {
@@ -59,7 +58,7 @@ impl Log {
         if self.reader.is_some() {
             return Err(LogError::Reading);
         }
-        // A cut needs two, and so that it comes to an end one is left for a batch.
+        // The walk takes two buffers; one must remain for batches, so that writing can continue.
         if self.truncate_after.is_some() || self.buffers.len() < 3 {
             return Err(LogError::Busy);
         }
@@ -81,7 +80,7 @@ impl Log {
         Ok(())
     }
 
-    /// Gives what was read meanwhile, and says when and how the read has ended.
+    /// Delivers the records read so far. Returns the outcome once the read has ended.
     pub fn take_read(&mut self, visit: &mut dyn FnMut(Lsn, &[u8])) -> Option<ReadEnd> {
         let rules = self.rules();
         let head = self.persisted.head.position;
@@ -112,21 +111,21 @@ impl Log {
         Some(end)
     }
 
-    /// Would a read be taken on?
+    /// Whether `read` can be called without having to retry.
     pub fn may_read(&self) -> bool {
         let is_ready =
             self.reader.is_none() && self.truncate_after.is_none() && self.buffers.len() >= 3;
         match self.state {
             LogState::Open => is_ready,
             LogState::Recovering => false,
-            // It says at once why not.
+            // `read` fails immediately with the reason.
             LogState::Damaged(_) | LogState::Failed(_) => true,
         }
     }
 
-    /// Is there something to take, or the end?
+    /// Whether `take_read` has records or an outcome to deliver.
     pub fn is_read_ready(&self) -> bool {
-        // One that has ended, or whose log has failed, asks the disk for nothing more.
+        // No more I/O is issued once the read has ended or the log has failed.
         let has_failed = self.has_failed();
         self.reader.as_ref().is_some_and(|reader| {
             let is_over = has_failed || reader.end.is_some();
@@ -134,7 +133,7 @@ impl Log {
         })
     }
 
-    /// Nobody wants the rest.
+    /// Cancels the read.
     pub fn stop_reading(&mut self) {
         if let Some(reader) = &mut self.reader {
             reader.end = reader.end.or(Some(ReadEnd::Truncated));

@@ -1,7 +1,7 @@
 //! Recovery: reads the superblocks and the chain of batches.
 //!
-//! Nothing is written before the whole log was judged, and nothing at all to a damaged log.
-//! Batches that one copy lacks are repaired before the log opens.
+//! Nothing is written until the whole log has been checked, and nothing at all to a damaged log. Batches that one copy
+//! lacks are repaired before the log opens.
 
 use crate::area::{LogCursor, LogGeometry};
 use crate::header::BatchHeader;
@@ -21,43 +21,43 @@ use rayos_block::{IoError, SubmitIo};
 pub struct LogRecovery {
     pub(crate) stage: Stage,
     found: [Option<Superblock>; 2],
-    /// Is there something that may have been a superblock?
+    /// Whether either slot may have held a superblock.
     has_trace: bool,
-    /// Why one could not be read.
+    /// The last error from reading a superblock.
     error: Option<IoError>,
     pub(crate) walk: Option<ChainWalk>,
     pub(crate) scan: Scan,
     pub(crate) repairs: LogRepairs,
-    /// Is a run of them being read, to be written?
+    /// Whether a run is being read for repair.
     pub(crate) is_repair_read: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The superblock of that slot is read next; behind the last one is chosen.
+    /// Reading the superblock in `slot`. After the last slot, the newest is selected.
     Superblock {
         slot: usize,
         is_submitted: bool,
     },
     Walking,
-    /// Behind that break.
+    /// Scanning past the break.
     Scanning(ChainBreak),
-    /// The copies are made the same.
+    /// Making the two copies identical.
     Repairing(ChainBreak),
-    /// The new epoch is being written, or nothing is as the log is damaged.
+    /// The new epoch is being written, unless the log is damaged.
     Classified(ChainBreak),
 }
 
-/// What is behind the end of the chain.
+/// State of the scan past the end of the chain.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scan {
-    /// Looked at up to here, and how much there is to look at.
+    /// The next position to scan, and the sectors remaining.
     position: u64,
     left: u64,
-    /// Batches below that number were safe, as those that were found say.
+    /// Batches below this number were durable, according to the headers found.
     durable_below: u64,
     later: u64,
-    /// The first batch there, and the last record.
+    /// The first batch and the last LSN found.
     next: Option<LogCursor>,
     through: u64,
     pub(crate) newest_epoch: u64,
@@ -69,7 +69,7 @@ impl Scan {
             return;
         };
         let sectors = rules.area.sectors;
-        // A record may hold what looks like a batch; of this log and here it is one.
+        // Record data may look like a header, so the identity and position must match.
         let is_here = header.position % sectors == self.position % sectors;
         if header.identity != rules.identity || !is_here || rules.is_stale(&header) {
             return;
@@ -101,7 +101,7 @@ impl LogRecovery {
         }
     }
 
-    /// Could it go on without an answer of the disk?
+    /// Whether recovery can advance without waiting for the disk.
     pub fn is_pending(&self) -> bool {
         let walk = self.walk.as_ref();
         match self.stage {
@@ -113,7 +113,7 @@ impl LogRecovery {
         }
     }
 
-    /// Sectors that cannot be read count as empty while the log is judged.
+    /// Whether unreadable sectors may be treated as empty; not during repair.
     pub const fn may_salvage(&self) -> bool {
         !matches!(self.stage, Stage::Repairing(_))
     }
@@ -126,7 +126,7 @@ impl LogRecovery {
         self.walk.as_mut()
     }
 
-    /// A superblock was read, or could not be.
+    /// Records a superblock read; `bytes` is `None` if it failed.
     pub fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
         self.found[slot & 1] = bytes.and_then(Superblock::parse);
         self.has_trace |= bytes.is_none_or(Superblock::has_magic);
@@ -136,7 +136,7 @@ impl LogRecovery {
         };
     }
 
-    /// Has no log of these sizes ever been opened here? Opening begins a new epoch.
+    /// Whether a new log may be created: there is none, or one of other sizes that was never opened (epoch 1).
     fn is_free(&self, area: &LogGeometry) -> bool {
         match self.newest() {
             Some((_, superblock)) => superblock.epoch == 1 && !superblock.fits(area),
@@ -144,7 +144,7 @@ impl LogRecovery {
         }
     }
 
-    /// The whole one with the greatest generation, and its slot.
+    /// The valid superblock with the highest generation, and its slot.
     fn newest(&self) -> Option<(usize, Superblock)> {
         let slots = self.found.into_iter().enumerate();
         let found = slots.filter_map(|(slot, found)| Some((slot, found?)));
@@ -153,14 +153,14 @@ impl LogRecovery {
 }
 
 impl Log {
-    /// Goes on as far as what was read reaches; gives out old records.
+    /// Processes the data read so far, and delivers the recovered records.
     pub(crate) fn step_recovery(
         &mut self,
         now: Instant,
         io: &mut dyn SubmitIo,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
-        // What the disk will not read is not asked for again.
+        // Failed reads are not retried.
         let broken = self
             .recovery
             .as_ref()
@@ -227,8 +227,7 @@ impl Log {
         Ok(())
     }
 
-    /// A superblock's answer. What cannot be read counts as destroyed, unless there is
-    /// no disk any more.
+    /// Handles a superblock read. An unreadable one counts as corrupt, unless the disk is gone or the log is strict.
     pub(crate) fn on_superblock(
         &mut self,
         slot: usize,
@@ -308,7 +307,7 @@ impl Log {
             },
         );
         if let WalkStep::Broken(broken) = step {
-            // No batch is written farther from what a superblock says is safe.
+            // No batch is written further than this past the superblock's durable position.
             let end = self.superblock.synced_position + self.area.scan_sectors();
             let end = end.min(self.superblock.head.position + self.area.sectors);
             let left = end.saturating_sub(broken.at.position);
@@ -390,16 +389,16 @@ impl Log {
         self.begin_repair(recovery, broken);
     }
 
-    /// All that is found behind `fork` from now on and is of an older epoch is void.
+    /// Starts a new epoch, which invalidates older batches from `fork` on.
     pub(crate) fn begin_epoch(&mut self, fork: LogCursor, epoch: u64) {
         self.next = fork;
         self.synced = fork;
         self.superblock.epoch = epoch + 1;
         self.superblock.fork = fork;
         self.superblock.set_synced(fork);
-        // What was given up may have been lost before; its numbers are given out again.
+        // Released records may never have become durable; their LSNs are reused.
         self.superblock.keep_from = self.superblock.keep_from.min(fork.lsn);
-        // What was read may be in the disk's cache only: a flush goes first.
+        // Recovered data may be only in the disk's cache, so flush first.
         self.superblock_writer.begin(self.superblock, false);
     }
 

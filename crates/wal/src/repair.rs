@@ -1,6 +1,6 @@
-//! Repairs batches that only one copy has, from that copy.
+//! Repairs batches that are intact in only one copy.
 //!
-//! Limits: `RUNS_MAX` runs of neighbouring batches at each opening; the next one repairs more.
+//! Limits: `RUNS_MAX` runs of adjacent batches per recovery; the next recovery repairs more.
 
 use crate::area::LogGeometry;
 use crate::fetch::SectorRun;
@@ -31,7 +31,7 @@ struct RecentBatch {
 }
 
 impl LogRepairs {
-    /// The next batch of the chain.
+    /// Records the next valid batch of the chain.
     pub fn on_valid_batch(&mut self, batch: &ValidBatch, area: &LogGeometry) {
         if area.copies < 2 {
             return;
@@ -50,7 +50,7 @@ impl LogRepairs {
         invariant!(pushed.is_ok(), "a batch has no place among the newest");
     }
 
-    /// Batches below that number were written to both copies.
+    /// Retires the batches before `below`, which were written to both copies.
     fn retire(&mut self, below: u64, area: &LogGeometry) {
         while let Some(oldest) = self.recent.first().filter(|oldest| oldest.number < below) {
             let (run, is_damaged, is_fallback) =
@@ -63,7 +63,7 @@ impl LogRepairs {
         }
     }
 
-    /// The chain has ended.
+    /// Queues the remaining batches at the end of the chain.
     pub fn end(&mut self, synced: u64, area: &LogGeometry) {
         self.retire(synced, area);
         while let Some(newest) = self.recent.pop() {
@@ -80,7 +80,7 @@ impl LogRepairs {
                 return;
             }
         }
-        // The next opening finds what does not fit.
+        // Runs that do not fit are found by the next recovery.
         let _ = self.runs.push(run);
     }
 

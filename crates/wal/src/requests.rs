@@ -9,7 +9,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
-/// Who waits for an answer.
+/// Routes a completed request to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogIoPurpose {
     Superblock(usize),
@@ -34,13 +34,13 @@ pub struct LogRequests {
     disk: usize,
     next: u64,
     pending: Vec<(u64, LogIoPurpose), LOG_REQUESTS_MAX>,
-    /// Nothing more was taken in the last step; an answer is what is waited for.
+    /// The last step found a queue full; wait for a completion before retrying.
     pub is_blocked: bool,
-    /// Answers that nobody had asked for.
+    /// Completions that match no request.
     pub stray_completions: u64,
 }
 
-/// What a request is made of.
+/// Parameters of a disk request.
 pub struct LogIo {
     pub purpose: LogIoPurpose,
     pub operation: DiskOperation,
@@ -61,7 +61,7 @@ impl LogIo {
     }
 }
 
-/// Why a request was not taken, with its buffer.
+/// A rejected request's error and buffer.
 pub struct RejectedLogIo {
     /// `None` when it can be tried again.
     pub error: Option<IoError>,
@@ -124,14 +124,14 @@ impl LogRequests {
         }
     }
 
-    /// Would a request be taken?
+    /// Whether a request would be accepted.
     pub fn may_submit(&mut self, io: &mut dyn SubmitIo) -> bool {
         let has_capacity = !self.pending.is_full() && io.space(self.disk) > 0;
         self.is_blocked |= !has_capacity;
         has_capacity
     }
 
-    /// Whose answer it is.
+    /// Removes the completed request and returns its purpose.
     pub fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
         let number = done.request.tag.number;
         let index = self.pending.iter().position(|(tag, _)| *tag == number);

@@ -3,12 +3,11 @@
 use crate::machine::Log;
 use crate::{LogError, Lsn};
 
-/// Such a part of the records goes at once.
+/// 1/n of the records is evicted at a time.
 const EVICTION_DIVISOR: u64 = 8;
 
 impl Log {
-    /// As `append`; when the log is full, the oldest records make room, and it is `Busy`
-    /// until they have.
+    /// Like `append`, but a full log evicts its oldest records, and is `Busy` until their space is free.
     pub fn append_evicting(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
         let appended = self.append(record);
         if appended != Err(LogError::Full) {
@@ -21,7 +20,7 @@ impl Log {
         Err(LogError::Busy)
     }
 
-    /// Is all that was appended safe?
+    /// Whether all appended records are durable.
     pub fn is_flushed(&self) -> bool {
         self.durable().through().0 + 1 >= self.next_lsn().0
     }

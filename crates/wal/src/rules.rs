@@ -1,4 +1,4 @@
-//! Tells batches of the log from leftovers.
+//! Distinguishes the log's batches from stale data.
 
 use crate::area::{LogCursor, LogGeometry};
 use crate::header::BatchHeader;
@@ -28,7 +28,7 @@ impl ChainRules {
         self.epoch % self.area.copies
     }
 
-    /// Is that batch the one that is expected there? `before` is the one in front of it.
+    /// Whether `header` is the batch expected at `at`. `before` is its predecessor.
     pub fn fits(&self, header: &BatchHeader, at: &LogCursor, before: Option<&BatchHeader>) -> bool {
         let is_here = header.number == at.number
             && header.position == at.position
@@ -39,7 +39,7 @@ impl ChainRules {
             true => header.epoch == self.epoch,
             false => header.epoch < self.epoch,
         };
-        // One of a later epoch may give numbers of the one before out again.
+        // A batch of a later epoch may reuse LSNs of its predecessor.
         let is_contiguous = header.lsn == at.lsn
             || before.is_some_and(|before| {
                 header.epoch > before.epoch && (before.lsn..at.lsn).contains(&header.lsn)
@@ -48,7 +48,7 @@ impl ChainRules {
         is_here && is_epoch_valid && is_contiguous && is_in_order
     }
 
-    /// Was it given up when the epoch began?
+    /// Whether the batch was invalidated when the current epoch began.
     pub const fn is_stale(&self, header: &BatchHeader) -> bool {
         header.number >= self.fork.number && header.epoch < self.epoch
     }

@@ -35,7 +35,7 @@ impl Log {
         }
     }
 
-    /// Sends the batch that is being filled, and a flush behind those that were written.
+    /// Sends the current batch, and a flush for those already written.
     pub(crate) fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         while self.requests.may_submit(io) && self.send_next_copy(now, io) {}
         if self.may_send() && self.requests.may_submit(io) {
@@ -55,7 +55,7 @@ impl Log {
         }
     }
 
-    /// Says whether one was sent.
+    /// Returns whether a copy was sent.
     fn send_next_copy(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
         let Some((number, copy)) = self.in_flight.take_next_copy() else {
             return false;
@@ -124,7 +124,7 @@ impl Log {
         }
     }
 
-    /// Writes superblocks when there is a reason.
+    /// Starts a superblock update if one is due.
     pub(crate) fn maybe_update(&mut self, now: Instant) {
         if self.truncation.is_some() || !self.superblock_writer.is_idle() {
             return;
@@ -141,7 +141,7 @@ impl Log {
         }
     }
 
-    /// When both superblocks are to say what is safe, if they do not.
+    /// When to update outdated superblocks; `None` if they are current or the log is busy.
     fn update_due_at(&self) -> Option<Instant> {
         let is_quiet = self.in_flight.is_empty() && self.filling.is_none();
         let is_outdated = self.persisted.synced < self.synced.number
@@ -149,7 +149,7 @@ impl Log {
         (is_quiet && is_outdated).then(|| self.progress_at + SEAL_AFTER)
     }
 
-    /// When it wants to be called though no disk has answered.
+    /// Time of the next step if no request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
         let can_submit = !self.requests.is_blocked;
         let is_pending = match self.state {

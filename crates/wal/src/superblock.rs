@@ -6,30 +6,30 @@ use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 
 const MAGIC: &[u8; 8] = b"rayoslog";
-/// Versions say how many copies of each batch there are.
+/// The format version equals the number of copies of each batch.
 const VERSIONS: core::ops::RangeInclusive<u64> = 1..=2;
-/// Behind the numbers.
+/// Offset of `head` and `fork`, after the scalar fields.
 const CURSORS_AT: usize = 72;
 const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     pub identity: u64,
-    /// Of two whole superblocks the one with the greater is true.
+    /// Of two valid superblocks, the higher generation wins.
     pub generation: u64,
     pub epoch: u64,
     pub copies: u64,
     /// Sizes that the log was made with.
     pub sectors: u64,
     pub batch_sectors: u64,
-    /// The oldest batch that is needed, and the oldest record of it.
+    /// The oldest retained batch and record.
     pub head: LogCursor,
     pub keep_from: u64,
-    /// Where the epoch began: all before is safe, and all at or behind it of other epochs void.
+    /// Start of the epoch. Earlier batches are durable; from here on, those of other epochs are stale.
     pub fork: LogCursor,
     /// Batches below that number were on the disk when this was written.
     pub synced: u64,
-    /// Behind the last of them.
+    /// End of the last durable batch.
     pub synced_position: u64,
 }
 
@@ -50,7 +50,7 @@ impl Superblock {
         }
     }
 
-    /// May a superblock have been there?
+    /// Whether `bytes` may once have been a superblock.
     pub fn has_magic(bytes: &[u8]) -> bool {
         bytes.starts_with(MAGIC)
     }
@@ -104,18 +104,18 @@ impl Superblock {
         emitter.u32(checksum);
     }
 
-    /// All batches below that place are on the disk.
+    /// Records all batches before `cursor` as durable.
     pub const fn set_synced(&mut self, cursor: LogCursor) {
         self.synced = cursor.number;
         self.synced_position = cursor.position;
     }
 
-    /// Was it made for an area of that size?
+    /// Whether the sizes match `area`.
     pub const fn fits(&self, area: &LogGeometry) -> bool {
         self.sectors == area.sectors && self.batch_sectors == area.batch_sectors
     }
 
-    /// Do its places go together? A checksum does not vouch for who wrote it.
+    /// Whether `head` and `fork` are consistent. A valid checksum does not rule out forgery.
     pub const fn is_consistent(&self, area: &LogGeometry) -> bool {
         let (head, fork) = (&self.head, &self.fork);
         let is_in_order = match head.number == fork.number {

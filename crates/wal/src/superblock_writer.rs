@@ -11,7 +11,7 @@ use rayos_block::{IoError, SubmitIo};
 
 pub struct SuperblockWriter {
     update: Option<Update>,
-    /// Where the newest whole superblock is.
+    /// Slot of the newest valid superblock.
     newest: usize,
 }
 
@@ -26,7 +26,7 @@ struct Update {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Flush,
-    /// The older superblock first, so that a whole one is always there.
+    /// The older superblock is written first, so that a valid one always exists.
     Write {
         is_second: bool,
     },
@@ -56,14 +56,14 @@ impl SuperblockWriter {
         self.update.is_none()
     }
 
-    /// Could something be asked of the disk now?
+    /// Whether a request is ready to be submitted.
     pub fn is_pending(&self) -> bool {
         self.update
             .as_ref()
             .is_some_and(|update| !update.is_submitted)
     }
 
-    /// Begins; what it names is on the disk, unless a flush comes first.
+    /// Starts an update. Unless `is_flushed`, the batches it refers to are flushed first.
     pub fn begin(&mut self, superblock: Superblock, is_flushed: bool) {
         self.update = Some(Update {
             superblock,
@@ -139,16 +139,16 @@ impl SuperblockWriter {
         None
     }
 
-    /// The disk takes no more: nothing is asked for again.
+    /// Abandons the update after a disk failure.
     pub fn abort(&mut self) {
         self.update = None;
     }
 
-    /// What both superblocks say once they do.
+    /// Returns the superblock once both slots are written.
     pub fn take_finished(&mut self) -> Option<Superblock> {
         let is_over = |update: &mut Update| update.at >= STEPS.len();
         let update = self.update.take_if(is_over)?;
-        // The second of the two, which lies where the newest was before, is the newest again.
+        // The second write went to slot `newest`, which therefore remains the newest.
         Some(Superblock {
             generation: update.superblock.generation + 2,
             ..update.superblock

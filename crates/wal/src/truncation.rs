@@ -10,9 +10,9 @@ use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
 pub enum Truncation {
-    /// Looking for the batch with that record.
+    /// Searching for the batch with the last record to keep.
     Walking(Box<ChainWalk>, u64),
-    /// Both superblocks get the new epoch, which keeps records up to that one.
+    /// Writing the new epoch to both superblocks; holds the last LSN to keep.
     Writing(u64),
 }
 
@@ -33,7 +33,7 @@ impl Truncation {
 }
 
 impl Log {
-    /// Gives up all records behind that one; their numbers are given out again.
+    /// Deletes all records after `keep_through`. Their LSNs are reused.
     pub fn truncate(&mut self, keep_through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         let (keep, next) = (keep_through.0, self.next_lsn().0);
@@ -41,7 +41,7 @@ impl Log {
             return Err(LogError::OutOfRange);
         }
         if keep + 1 >= self.next.lsn {
-            // It was not sent yet.
+            // Only unsent records are affected.
             if let Some(batch) = &mut self.filling {
                 batch.truncate(keep);
             }
@@ -58,12 +58,12 @@ impl Log {
         Ok(())
     }
 
-    /// Is what was given up perhaps still on the disk?
+    /// Whether truncated records may still be on the disk.
     pub const fn is_truncating(&self) -> bool {
         self.truncate_after.is_some()
     }
 
-    /// Could it go on without an answer of the disk?
+    /// Whether the truncation can advance without waiting for the disk.
     pub(crate) fn is_truncation_pending(&self) -> bool {
         match &self.truncation {
             None => self.can_begin_truncation(),
@@ -72,7 +72,7 @@ impl Log {
         }
     }
 
-    /// What was sent is safe first, so that a batch before the new epoch always is.
+    /// Waits for in-flight batches, so that every batch before the new epoch is durable.
     fn can_begin_truncation(&self) -> bool {
         let is_quiet = self.in_flight.is_empty() && self.superblock_writer.is_idle();
         self.truncate_after.is_some()
@@ -89,7 +89,7 @@ impl Log {
         let Some(Truncation::Walking(walk, keep)) = &mut self.truncation else {
             return;
         };
-        // What the disk will not read is not asked for again.
+        // Failed reads are not retried.
         if let Some(error) = walk.error() {
             self.fail(LogError::Disk(error));
             return;
@@ -119,7 +119,7 @@ impl Log {
         }
     }
 
-    /// What was acknowledged is gone. A seal says so to the next recovery, which names it.
+    /// Acknowledged records are lost. A seal lets the next recovery detect and report that.
     fn fail_damaged(&mut self) {
         if let Some(Truncation::Walking(walk, _)) = self.truncation.take() {
             self.release_walk(*walk);
@@ -150,7 +150,7 @@ impl Log {
         if let Some(Truncation::Walking(walk, _)) = before {
             self.release_walk(*walk);
         }
-        // Another cut may have come in the meantime; then its numbers count.
+        // Keep `next.lsn`: another truncation may have been requested meanwhile.
         self.next = LogCursor {
             lsn: self.next.lsn,
             ..fork

@@ -11,7 +11,7 @@ use rayos_base::disk::SECTOR_BYTES;
 pub struct ChainBreak {
     pub at: LogCursor,
     pub part: DamagedPart,
-    /// Of the batch, where its header can be read.
+    /// From the batch's header, if that is readable.
     pub records: Option<u32>,
     pub bytes: Option<u32>,
     /// First byte of the batch that is wrong, and the first record that is lost.
@@ -24,21 +24,21 @@ pub enum DamagedPart {
     /// There is no header, or it is that of another batch.
     Header,
     Records,
-    /// The batch is whole, and not the one that was written last at its place.
+    /// The batch is valid, but not the last one written at its position.
     Link,
-    /// The superblock is older than the batches behind it.
+    /// The superblock is older than the batches.
     Superblock,
 }
 
-/// What is known about the place where the chain ends.
+/// Facts known about the end of the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BreakEvidence {
     pub part: DamagedPart,
-    /// A superblock or a later batch says that the batch was on the disk.
+    /// A superblock or a later batch records the batch as durable.
     pub was_durable: bool,
-    /// A batch with a greater number is there.
+    /// A batch with a higher number exists.
     pub has_later: bool,
-    /// A batch of an epoch is there that no superblock knows.
+    /// A batch has a newer epoch than both superblocks.
     pub has_newer_epoch: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct BreakEvidence {
 pub enum BreakVerdict {
     /// Nothing was ever written there.
     End,
-    /// What was on its way when the power went: it was acknowledged to nobody.
+    /// The batch was in flight at a power cut, and never acknowledged.
     Dropped,
     /// Acknowledged records are gone.
     Damaged(DamagedPart),
@@ -80,18 +80,18 @@ pub const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
     }
 }
 
-/// A loss, with its place.
+/// Location and extent of lost records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogDamage {
     pub part: DamagedPart,
-    /// On the disk.
+    /// Absolute disk sector.
     pub sector: u64,
     pub batch: u64,
     /// The first record that is lost.
     pub lsn: Lsn,
-    /// Of the batch, as its header says, where that can be read.
+    /// Size of the batch, if its header is readable.
     pub bytes: Option<u32>,
-    /// Whole batches behind it, which are lost with it.
+    /// Valid batches after the damage, which are lost too.
     pub later_batches: u64,
     /// The last record that is known to be lost.
     pub through: Lsn,
@@ -120,7 +120,7 @@ impl ChainBreak {
         }
     }
 
-    /// `later` is what was found behind it: batches, and the last record.
+    /// `later` is the number of batches found after the break, and their last LSN.
     pub fn damage(&self, area: &LogGeometry, part: DamagedPart, later: (u64, u64)) -> LogDamage {
         let own = self.at.lsn + u64::from(self.records.unwrap_or(1)) - 1;
         LogDamage {

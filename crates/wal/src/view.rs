@@ -57,14 +57,13 @@ pub struct LogView {
     pub id: LogId,
     pub region: DiskRegion,
     pub state: LogStateView,
-    /// The oldest record that is kept, the next one, and the newest that is safe; unknown
-    /// before the log was read.
+    /// The oldest retained, the next and the last durable LSN; not meaningful before recovery.
     pub first: Lsn,
     pub next: Lsn,
     pub durable: Lsn,
     pub used_sectors: u64,
     pub area_sectors: u64,
-    /// Of each batch.
+    /// Copies of each batch.
     pub copies: u64,
     pub epoch: u64,
     pub batches_in_flight: usize,
@@ -129,7 +128,7 @@ impl Log {
         }
     }
 
-    /// The random number that it got when it was made; known once it was read.
+    /// The random id assigned at creation; known once the superblock is read.
     pub const fn identity(&self) -> u64 {
         self.superblock.identity
     }
@@ -138,7 +137,7 @@ impl Log {
         matches!(self.state, LogState::Open)
     }
 
-    /// What was lost, while the log waits for the loss to be accepted.
+    /// The damage, until the loss is accepted.
     pub const fn damage(&self) -> Option<&LogDamage> {
         match &self.state {
             LogState::Damaged(damage) => Some(damage),
@@ -146,7 +145,7 @@ impl Log {
         }
     }
 
-    /// Is the damage still being examined?
+    /// Whether the records after the damage are still being read.
     pub const fn is_surveying(&self) -> bool {
         self.survey.is_some()
     }
@@ -159,12 +158,12 @@ impl Log {
         matches!(self.state, LogState::Recovering)
     }
 
-    /// Has the disk nothing of it? Then it may be dropped.
+    /// Whether no I/O is in flight, so that the log may be dropped.
     pub fn is_idle(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// Bytes of memory that disks reach, for each log of that size.
+    /// DMA memory needed by a log with this setup.
     pub const fn memory_bytes(setup: &LogSetup) -> usize {
         rayos_base::limits::LOG_BUFFERS_MAX * setup.batch_bytes + rayos_base::disk::SECTOR_BYTES
     }

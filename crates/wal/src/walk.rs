@@ -1,7 +1,7 @@
 //! Walks the chain of batches.
 //!
-//! A batch is given out only after the next one was checked, because a later epoch may have
-//! cut it short. A batch that is damaged in one copy is read from the other.
+//! A batch is delivered only after the next one was checked, because a later epoch may have truncated it. A batch that
+//! is damaged in one copy is read from the other.
 
 use crate::Lsn;
 use crate::area::LogCursor;
@@ -20,7 +20,7 @@ pub struct ChainWalk {
     at: LogCursor,
     held: Option<Held>,
     fetches: [SectorFetch; 2],
-    /// The one that was filled last.
+    /// Index of the most recent fetch.
     newest: usize,
     /// Where one copy was damaged, and how.
     broken: Option<ChainBreak>,
@@ -40,33 +40,33 @@ pub struct ValidBatch {
     pub is_fallback: bool,
 }
 
-/// What is at the place of the next batch.
+/// Result of inspecting the next batch.
 enum Inspection {
-    /// It has to be read first.
+    /// Not buffered yet.
     Unread,
     Valid(BatchHeader),
     Broken(ChainBreak),
 }
 
-/// A whole batch that was not given out yet.
+/// A valid batch not yet delivered.
 struct Held {
     header: BatchHeader,
     fetch: usize,
 }
 
-/// Where the walk ends though there is more.
+/// Condition for ending a walk early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WalkLimit {
-    /// It goes as far as there are batches.
+    /// Walk to the end of the chain.
     Never,
-    /// Behind the batch that holds this record, and before the batch of this number.
+    /// Stop after the batch that holds `lsn`, or before batch `number`.
     Lsn { lsn: u64, number: u64 },
 }
 
 pub enum WalkStep {
-    /// Something has to be read first.
+    /// More data must be read first.
     Read,
-    /// The stop was reached; the place of the batch behind it.
+    /// The stop condition was met. Holds the start of the next batch.
     Stopped(LogCursor),
     Broken(ChainBreak),
 }
@@ -86,7 +86,7 @@ impl ChainWalk {
         walk
     }
 
-    /// Goes as far as what was read reaches. `accept` hears of each batch.
+    /// Processes the buffered data, calling `accept` for each batch and `visit` for each record.
     pub fn advance(
         &mut self,
         rules: &ChainRules,
@@ -145,7 +145,7 @@ impl ChainWalk {
         };
         if header.sectors() as usize * SECTOR_BYTES > batch.len() {
             return match fetch.run().position == self.at.position {
-                // It reaches beyond the end of the circle, where no batch does.
+                // No valid batch extends past the end of the ring.
                 true => Inspection::Broken(ChainBreak::at(self.at, DamagedPart::Header)),
                 false => Inspection::Unread,
             };
@@ -161,8 +161,7 @@ impl ChainWalk {
         self.broken.as_ref().is_some_and(is_here)
     }
 
-    /// Reads the other copy, unless it was read already. Then the batch is broken; of the two
-    /// findings, one with a valid header says more.
+    /// Retries with the other copy. If both are bad, returns the break, preferring one with a valid header.
     fn try_other_copy(&mut self, rules: &ChainRules, broken: ChainBreak) -> Option<ChainBreak> {
         if rules.area.copies < 2 {
             return Some(broken);
@@ -204,7 +203,7 @@ impl ChainWalk {
         }
     }
 
-    /// All before the fork was safe when the epoch began, so the chain must lead to it.
+    /// All batches before the fork were durable when the epoch began, so the chain must lead to it.
     fn pass_fork(
         &mut self,
         rules: &ChainRules,
@@ -231,7 +230,7 @@ impl ChainWalk {
         None
     }
 
-    /// Gives out what is held, up to a record that was given out again later.
+    /// Delivers the held batch's records before LSN `below`; later LSNs were reused.
     fn deliver(&mut self, below: u64, visit: &mut dyn FnMut(Lsn, &[u8])) {
         let Some(held) = self.held.take() else {
             return;
@@ -254,7 +253,7 @@ impl ChainWalk {
         }
     }
 
-    /// The one that holds a batch is still needed.
+    /// Selects a fetch whose buffer does not contain the held batch.
     fn next_fetch(&mut self) -> &mut SectorFetch {
         if let Some(held) = &self.held {
             self.newest = 1 - held.fetch;
@@ -262,23 +261,23 @@ impl ChainWalk {
         &mut self.fetches[self.newest]
     }
 
-    /// For something that was asked for and is not there yet.
+    /// Whether a request is queued or in flight.
     pub fn is_waiting(&self) -> bool {
         let fetch = &self.fetches[self.newest];
         !fetch.is_idle() || fetch.is_pending()
     }
 
-    /// Could something be asked of the disk now?
+    /// Whether a request is ready to be submitted.
     pub const fn is_pending(&self) -> bool {
         self.fetches[self.newest].is_pending()
     }
 
-    /// The disk has none of its buffers.
+    /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
         self.fetches.iter().all(SectorFetch::is_idle)
     }
 
-    /// The oldest place that is still read from.
+    /// The oldest position still in use.
     pub fn reads_from(&self) -> u64 {
         self.held
             .as_ref()
@@ -306,7 +305,7 @@ impl ChainWalk {
         &mut self.fetches[index & 1]
     }
 
-    /// The one in which all can be read that is not part of the chain.
+    /// The current fetch, also used for reads outside the chain.
     pub const fn newest_mut(&mut self) -> &mut SectorFetch {
         &mut self.fetches[self.newest]
     }

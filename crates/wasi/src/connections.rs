@@ -1,6 +1,6 @@
-//! The connections of a program, as the kernel and the program find them.
+//! A program's connection table, shared with the kernel.
 //!
-//! Limits: `CONNECTIONS_MAX` clients and `PLACES` connections at a time, with `WINDOW_BYTES` each way.
+//! Limits: `CONNECTIONS_MAX` clients and `SLOTS` connections at a time, with `WINDOW_BYTES` each way.
 
 use crate::errno::Errno;
 use alloc::boxed::Box;
@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 /// More than a program without threads serves well.
 pub const CONNECTIONS_MAX: usize = 32;
 pub const WINDOW_BYTES: usize = 8_192;
-/// Clients cannot take the last places, so that a busy program still gets its probes and reaches its backends.
+/// Clients cannot take the last slots, so that a busy program still gets its probes and reaches its backends.
 const SLOTS: usize = CONNECTIONS_MAX + 8;
 
 pub struct WasiConnections {
-    /// Those that each port has taken and the program has not, the oldest first.
+    /// The accept queue of each port, oldest first.
     pub waiting: Vec<VecDeque<usize>>,
-    /// Those that the program wants opened, and where to.
+    /// Pending connect requests: slot and destination.
     pub dialed: VecDeque<(usize, Endpoint)>,
     pub lookup: HostLookup,
     pub(crate) slots: [Option<Box<WasiConnection>>; SLOTS],
 }
 
-/// The name of a host that the program waits for.
+/// The state of the program's host name lookup.
 #[derive(Default)]
 pub enum HostLookup {
     #[default]
@@ -36,12 +36,12 @@ pub enum HostLookup {
     Done(String, Option<IpAddr>),
 }
 
-/// How far an outgoing connection is.
+/// The state of an outgoing connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DialState {
     Unconnected,
     Requested,
-    /// The kernel has not tried it.
+    /// Rejected by the kernel without an attempt.
     Refused,
     Connecting,
     /// Connected or failed; incoming connections begin here.
@@ -53,20 +53,20 @@ pub enum DialState {
 pub struct WasiConnection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
-    /// The program has opened it, on this node.
+    /// Opened by the program, on this node.
     pub is_outgoing: bool,
     /// The client's address and the node's port, if it came over the network.
     pub endpoints: Option<(IpAddr, u16)>,
-    /// Nothing more comes.
+    /// The peer has finished sending.
     pub is_ended: bool,
     /// The other side is gone.
     pub is_broken: bool,
-    /// The program sends nothing more.
+    /// The program has finished sending.
     pub is_finished: bool,
-    /// The program has closed it; what was sent still goes out.
+    /// Closed by the program; queued data is still sent.
     pub is_closed: bool,
     pub dial: DialState,
-    /// Why it could not be opened.
+    /// Why connecting failed.
     pub error: Option<Errno>,
 }
 
@@ -80,7 +80,7 @@ impl WasiConnections {
         }
     }
 
-    /// A place for one more connection at this port; `None` if there is none.
+    /// Allocates a slot for an incoming connection on this port, if one is free.
     pub fn open(&mut self, port: usize) -> Option<usize> {
         let waiting = self.waiting.get_mut(port)?;
         let index = self.slots.iter().position(Option::is_none)?;
@@ -89,14 +89,14 @@ impl WasiConnections {
         Some(index)
     }
 
-    /// A place for an outgoing connection.
+    /// Allocates a slot for an outgoing connection.
     pub fn open_unconnected(&mut self) -> Option<usize> {
         let index = self.slots.iter().position(Option::is_none)?;
         self.slots[index].insert(Box::default()).dial = DialState::Unconnected;
         Some(index)
     }
 
-    /// Is there a place for one more client?
+    /// Whether a slot is free for another client.
     pub fn has_free_slot(&self) -> bool {
         self.slots[..CONNECTIONS_MAX].iter().any(Option::is_none)
     }
@@ -107,11 +107,11 @@ impl WasiConnections {
         slot.ok_or(Errno::BadDescriptor)
     }
 
-    /// The program is done with it.
+    /// Closes the program's side of a connection.
     pub fn close(&mut self, index: usize) {
         if let Ok(connection) = self.get(index) {
             connection.is_closed = true;
-            // The kernel has nothing of these.
+            // The kernel holds no state for these.
             if matches!(
                 connection.dial,
                 DialState::Unconnected | DialState::Requested | DialState::Refused
@@ -122,7 +122,7 @@ impl WasiConnections {
         }
     }
 
-    /// The kernel is done with it, too.
+    /// Frees a connection's slot.
     pub fn remove(&mut self, index: usize) {
         self.slots[index] = None;
     }
@@ -149,7 +149,7 @@ impl WasiConnection {
         (self.dial == DialState::Done && self.sent.space() > 0) || self.is_broken
     }
 
-    /// The program has closed it, and nothing more can go out.
+    /// Whether the program has closed the connection and nothing more can be sent.
     pub fn is_over(&self) -> bool {
         self.is_closed && (self.sent.is_empty() || self.is_broken)
     }

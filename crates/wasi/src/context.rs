@@ -1,7 +1,7 @@
-//! What a program sees around it: arguments, time, files, connections.
+//! A program's WASI context: arguments, clocks, files and connections.
 //!
-//! It has no way to the kernel. What goes in and out lies in queues, which the kernel empties
-//! and fills while the program does not run.
+//! The context has no access to the kernel. All I/O goes through queues, which the kernel drains and fills between
+//! slices.
 
 use crate::connections::WasiConnections;
 use crate::descriptor::{DescriptorTable, DescriptorTarget, FileDescriptor, Flags};
@@ -18,14 +18,14 @@ use rayos_base::fixed::Queue;
 use rayos_base::time::{Clock, Instant};
 use rayos_base::wall_clock::WallClock;
 
-/// What a program has printed and the kernel has not taken yet; more makes it wait.
+/// Size of the output queue; a program blocks when it is full.
 pub const OUTPUT_BYTES: usize = 4_096;
 const RANDOM_BYTES_PER_SLICE: usize = 64 << 10;
 
 pub struct WasiContext {
-    /// The program's name is the first.
+    /// The first is the program's name.
     pub arguments: Vec<String>,
-    /// Such as `A=1`.
+    /// Entries such as `A=1`.
     pub environment: Vec<String>,
     pub clock: Clock,
     pub wall: WallClock,
@@ -34,29 +34,29 @@ pub struct WasiContext {
     pub descriptors: DescriptorTable,
     pub connections: WasiConnections,
     pub exchange: CgiExchange,
-    /// Calls that failed with `NotPermitted`, and with `Fault`, since the kernel has last looked.
+    /// Calls that failed with `NotPermitted` and with `Fault` since the kernel last read these counters.
     pub forbidden_calls: u16,
     pub bad_buffers: u16,
-    /// A program has no other timer with which to measure its neighbours.
+    /// Counted because the clock is a program's only timer for a side-channel attack.
     pub clock_reads: u64,
     random: Csprng,
-    /// Bytes that the call that now waits has filled.
+    /// Bytes that the `random_get` in progress has filled.
     random_filled: usize,
-    /// While the program migrates.
+    /// Set while the program migrates.
     pub transit: Option<Box<Transit>>,
-    /// Added to the node's time, so that the program's clock goes on after a migration.
+    /// Added to the node's time, so that the program's clock is continuous across a migration.
     pub(crate) clock_offset_ns: u64,
-    /// When the call that now waits has begun to, by the program's clock.
+    /// When the blocked call began, by the program's clock.
     pub waits_since: Option<Instant>,
-    /// Failures to write that there had been when a call began to wait for the disk.
+    /// The write-back failure count when the current call began to wait for the disk.
     failures_before: Option<u64>,
 }
 
-/// Why a function does not simply go on.
+/// Why a host call did not return success.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WasiStop {
     Failed(Errno),
-    /// Until that time, or until the kernel has taken or brought something.
+    /// Blocked until the deadline, or until the kernel has drained or filled a queue.
     Blocked(Option<Instant>),
     Exit(u32),
 }
@@ -69,13 +69,13 @@ impl From<Errno> for WasiStop {
     }
 }
 
-/// What a program is started with.
+/// The parameters of a new WASI context.
 pub struct WasiConfig {
     pub arguments: Vec<String>,
     pub environment: Vec<String>,
-    /// How many ports it takes connections at.
+    /// Number of listening ports.
     pub ports: usize,
-    /// What its files may take; without any, it has no directory.
+    /// Size limit of the private files; with 0, no root directory is preopened.
     pub file_bytes: usize,
     pub mounts: Vec<Mount>,
     pub seed: [u8; 32],
@@ -105,7 +105,7 @@ impl WasiContext {
             waits_since: None,
             failures_before: None,
         };
-        // It exists, so this cannot fail.
+        // The root exists, so this cannot fail.
         let _ = wasi.files.hold(InodeId::ROOT);
         let ports = (0..config.ports).map(DescriptorTarget::Listener);
         let volumes = wasi.files.mounts.iter().map(|it| InodeId::root(it.number));
@@ -116,7 +116,7 @@ impl WasiContext {
             node,
             is_preopened: true,
         });
-        // What is in the way of these numbers is nothing, so they are 0, 1, 2, and from 3 on the ports.
+        // The table is empty, so these get descriptors 0, 1 and 2, and the ports start at 3.
         for target in [
             DescriptorTarget::Input,
             DescriptorTarget::Output,
@@ -153,14 +153,14 @@ impl WasiContext {
         Instant::from_nanos(self.now().as_nanos().wrapping_add(self.clock_offset_ns))
     }
 
-    /// Nanoseconds since 1970, or since the boot if nobody knows the time.
+    /// Nanoseconds since 1970, or since boot if the wall clock is not set.
     pub fn time(&self) -> u64 {
         let now = self.now();
         let time = self.wall.at(now);
         time.map_or(now.as_nanos(), |time| time.as_nanos())
     }
 
-    /// Many bytes take several slices.
+    /// Fills `bytes` with random data; a large request takes several slices.
     pub fn fill_random(&mut self, bytes: &mut [u8]) -> WasiResult {
         let filled = core::mem::take(&mut self.random_filled);
         let rest = bytes.get_mut(filled..).unwrap_or_default();
@@ -180,7 +180,7 @@ impl WasiContext {
         (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);
     }
 
-    /// Waits until the disk has what was written to a volume.
+    /// Blocks until a volume node's changes are on disk.
     pub fn sync(&mut self, node: InodeId) -> WasiResult {
         let tree = self.files.tree_mut(node)?;
         let failures = tree
@@ -195,7 +195,7 @@ impl WasiContext {
         Ok(result?)
     }
 
-    /// Somebody has closed it, or put another one in its place.
+    /// Releases the resources of a closed or replaced descriptor.
     pub fn on_closed(&mut self, descriptor: FileDescriptor) {
         match descriptor.target {
             DescriptorTarget::Connection(index) => self.connections.close(index),

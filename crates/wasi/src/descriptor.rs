@@ -1,4 +1,4 @@
-//! What a program has open.
+//! A program's file descriptor table.
 //!
 //! Limits: `DESCRIPTORS_MAX` at a time.
 
@@ -7,7 +7,7 @@ use crate::tree::InodeId;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// As many as small programs have open on other systems, four times over.
+/// Four times what small programs have open on other systems.
 const DESCRIPTORS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub struct FileDescriptor {
     pub can_write: bool,
 }
 
-/// `FDFLAGS` of the interface.
+/// WASI's `fdflags`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Flags(u16);
 
@@ -44,10 +44,9 @@ pub enum DescriptorTarget {
     },
     Directory {
         node: InodeId,
-        /// It was there when the program began.
         is_preopened: bool,
     },
-    /// Takes connections; its place among the world's.
+    /// A listening socket, by port index.
     Listener(usize),
     Connection(usize),
 }
@@ -75,7 +74,7 @@ impl DescriptorTable {
         slot.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
 
-    /// The same for a handler: it has no ports, and its standard output is the response.
+    /// A copy for a handler: without listeners, and with the response as standard output.
     pub fn for_requests(&self) -> Self {
         let all = self.iter();
         let retained = all.filter(|it| !matches!(it.target, DescriptorTarget::Listener(_)));
@@ -90,12 +89,12 @@ impl DescriptorTable {
         self.0.iter().flatten().copied()
     }
 
-    /// Files and directories.
+    /// The open files and directories.
     pub fn nodes(&self) -> impl Iterator<Item = InodeId> {
         self.iter().filter_map(|it| it.target.node())
     }
 
-    /// Gives it the lowest number that is free.
+    /// Adds a descriptor under the lowest free number.
     pub fn add(&mut self, descriptor: FileDescriptor) -> Result<u32, Errno> {
         let free = self.0.iter().position(Option::is_none);
         let number = free.unwrap_or(self.0.len());
@@ -114,7 +113,7 @@ impl DescriptorTable {
         slot.and_then(Option::take).ok_or(Errno::BadDescriptor)
     }
 
-    /// Gives it the number of another one, which is closed.
+    /// Moves descriptor `from` to `to`, and returns the one it replaces.
     pub fn renumber(&mut self, from: u32, to: u32) -> Result<FileDescriptor, Errno> {
         let closed = self.get(to)?;
         let moved = self.remove(from)?;

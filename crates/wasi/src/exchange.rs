@@ -10,11 +10,11 @@ use rayos_base::heap::TryGrow;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 pub struct CgiExchange {
-    /// What is left of the request's body; other programs find it empty.
+    /// The unread part of the request body; empty if the program is not a handler.
     pub input: VecDeque<u8>,
-    /// `None` once a write has failed: a part of a response must not pass for all of it.
+    /// `None` once a write has failed, so that a partial response is never sent as complete.
     pub output: Option<Vec<u8>>,
-    /// What the container's memory has left for the output.
+    /// Memory that the container has left for the output.
     pub output_budget_bytes: usize,
     /// Requests that the kernel has not counted yet.
     pub answered: u64,

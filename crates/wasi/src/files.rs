@@ -1,4 +1,4 @@
-//! `fd_...`: what can be done with an open file or directory.
+//! `fd_...`: operations on open files and directories.
 
 use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
@@ -28,7 +28,7 @@ const SET_ACCESSED_NOW: u32 = 2;
 const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
-/// What was written to a volume is on the disk behind it.
+/// Closes a descriptor; a writable file of a volume is synced first.
 pub fn fd_close(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
@@ -102,7 +102,7 @@ pub fn fd_fdstat_set_flags(
     Ok(())
 }
 
-/// The file behind a descriptor.
+/// The node and offset of a descriptor that refers to a file.
 fn file(wasi: &WasiContext, number: u32) -> Result<(InodeId, u64), Errno> {
     match wasi.descriptors.get(number)?.target {
         DescriptorTarget::File { node, offset } => Ok((node, offset)),
@@ -328,7 +328,7 @@ pub fn fd_tell(
     Ok(guest.set_u64(call.int(1), offset)?)
 }
 
-/// Writes the entries from the cookie on, the last one cut off where the room ends.
+/// Writes the entries from the cookie on; the last one is truncated at the end of the buffer.
 pub fn fd_readdir(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
@@ -364,7 +364,7 @@ pub fn fd_readdir(
 }
 
 const PREOPEN_DIRECTORY: u8 = 0;
-/// No such kind is defined; libraries skip it and look for directories behind it.
+/// Not a defined preopen type; libraries skip it and go on to the directories after it.
 const PREOPEN_PORT: u8 = 1;
 
 pub fn fd_prestat_get(

@@ -1,17 +1,17 @@
-//! A program's memory, in which it may name places that do not exist.
+//! Bounds-checked access to a program's linear memory.
 
 use crate::errno::Errno;
 
 pub struct LinearMemory<'a>(pub &'a mut [u8]);
 
-/// A piece of the guest's memory that is read or filled.
+/// A buffer in the guest's memory.
 #[derive(Clone, Copy)]
 pub struct IoVec {
     at: u32,
     length: u32,
 }
 
-/// Bytes of a `Piece` in a list of them.
+/// Size of an `iovec` in the guest's memory.
 const IOVEC_BYTES: u32 = 8;
 /// `IOV_MAX` of other systems. A call cannot be interrupted, so a longer list gives a short read or write.
 const IOVECS_MAX: u32 = 1024;
@@ -58,7 +58,7 @@ impl LinearMemory<'_> {
         self.set(at, &value.to_le_bytes())
     }
 
-    /// The piece at this index of a list.
+    /// Reads one entry of an `iovec` array.
     fn iovec(&self, list: u32, index: u32) -> Result<IoVec, Errno> {
         let at = index
             .checked_mul(IOVEC_BYTES)
@@ -70,7 +70,7 @@ impl LinearMemory<'_> {
         })
     }
 
-    /// Gives the pieces of a list out, until one is not taken whole; says how many bytes were taken.
+    /// Passes each buffer to `take`, stopping at a short count. Returns the total bytes taken.
     pub fn gather(
         &self,
         (list, count): (u32, u32),
@@ -89,7 +89,7 @@ impl LinearMemory<'_> {
         Ok(total)
     }
 
-    /// Has the pieces of a list filled, until one is not filled whole; says with how many bytes.
+    /// Passes each buffer to `fill`, stopping at a short count. Returns the total bytes filled.
     pub fn scatter(
         &mut self,
         (list, count): (u32, u32),

@@ -1,7 +1,7 @@
-//! WASI preview 1: what a WebAssembly program can ask of its surroundings.
+//! WASI preview 1: the host functions for WebAssembly programs.
 //!
-//! It knows nothing of engines: a function gets the program's memory and its world, and says
-//! what it answers. One that has to wait is simply asked again.
+//! Independent of the engine: each function takes the program's memory and WASI context, and returns a result. A
+//! function that blocks is simply called again.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -39,7 +39,7 @@ pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 pub const MODULE: &str = "wasi_snapshot_preview1";
 const ARGUMENTS_MAX: usize = 9;
 
-/// What the program has handed over.
+/// The raw arguments of a host call.
 #[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct WasiArguments([u64; ARGUMENTS_MAX]);
 
@@ -62,8 +62,8 @@ impl WasiArguments {
 
 pub type HostFunction = fn(&mut WasiContext, &mut LinearMemory<'_>, &WasiArguments) -> WasiResult;
 
-/// A function with a letter for each argument: `i` has 32 bits, `I` has 64. All answer an error
-/// number, but for the one that does not come back.
+/// A host function. `arguments` has a letter per parameter: `i` for 32 bits, `I` for 64. All functions except
+/// `proc_exit` return an errno.
 pub struct WasiImport {
     pub name: &'static str,
     pub arguments: &'static str,

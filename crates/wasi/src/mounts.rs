@@ -1,4 +1,4 @@
-//! All files that a program sees: its own, and those of its volumes.
+//! A program's mount table: its private files and its volumes.
 
 use crate::errno::Errno;
 use crate::tree::{FileTree, Inode, InodeContent, InodeId};
@@ -7,20 +7,20 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Where a program finds a volume.
+/// A volume's mount point.
 #[derive(Clone)]
 pub struct Mount {
-    /// Of the volume's tree; 0 is the program's own.
+    /// The volume's tree number; 0 is the program's private tree.
     pub number: u8,
     pub path: String,
 }
 
 pub struct MountTable {
     pub(crate) own: FileTree,
-    /// What all trees together may grow to.
+    /// Size limit for all trees together.
     pub bytes_max: usize,
     pub mounts: Vec<Mount>,
-    /// Trees of volumes, which are here only while the program runs.
+    /// Volume trees, present only during a slice.
     lent: Vec<(u8, Box<FileTree>)>,
 }
 
@@ -34,7 +34,7 @@ impl MountTable {
         }
     }
 
-    /// A program that runs has its volumes to itself.
+    /// Gives the program exclusive use of a volume's tree for one slice.
     pub fn lend(&mut self, number: u8, tree: Box<FileTree>) {
         self.lent.push((number, tree));
     }
@@ -43,7 +43,7 @@ impl MountTable {
         self.lent.drain(..)
     }
 
-    /// The name of a directory that the program was given.
+    /// The path of a preopened directory.
     pub fn name_of(&self, id: InodeId) -> &str {
         let mut mounts = self.mounts.iter();
         let mount = mounts.find(|mount| mount.number == id.tree());

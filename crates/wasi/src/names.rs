@@ -1,4 +1,4 @@
-//! `path_...`: what can be done with files and directories by their names.
+//! `path_...`: operations on files and directories by path.
 
 use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult};
@@ -18,7 +18,7 @@ const DIRECTORY: u32 = 2;
 const EXCLUSIVE: u32 = 4;
 const TRUNCATE: u32 = 8;
 
-/// What a path of the guest's names, below an open directory.
+/// Resolves a path in guest memory, relative to an open directory.
 fn lookup(
     wasi: &WasiContext,
     guest: &LinearMemory<'_>,
@@ -76,7 +76,7 @@ pub fn path_link(
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
 ) -> WasiResult {
-    // Links to links are made as they are, as on Linux.
+    // Symbolic links are not followed, as on Linux.
     if call.int(1) & FOLLOW != 0 {
         return Err(Errno::Invalid.into());
     }
@@ -89,7 +89,7 @@ pub fn path_link(
     if node.tree() != new.directory.tree() {
         return Err(Errno::CrossDevice.into());
     }
-    // The disk of a volume has one name for each file.
+    // A volume's file system has no hard links.
     if wasi.files.tree_mut(node)?.writeback.is_some() {
         return Err(Errno::NotSupported.into());
     }
@@ -113,7 +113,7 @@ pub fn path_open(
     if has(CREATE) && has(DIRECTORY) {
         return Err(Errno::Invalid.into());
     }
-    // Else a new file would be made where a link leads, though there is one of that name.
+    // Otherwise an exclusive create would follow a dangling link, although the name exists.
     let follow_links = follow_links && !(has(CREATE) && has(EXCLUSIVE));
     let path = (call.int(2), call.int(3));
     let lookup = lookup(wasi, guest, call.int(0), path, follow_links)?;
@@ -262,7 +262,7 @@ pub fn path_rename(
     Ok(wasi.files.unlink(old.directory, &old.name, now)?)
 }
 
-/// Is a directory the other one, or somewhere below it?
+/// Whether `other` is `directory` or a descendant of it.
 fn contains(wasi: &WasiContext, directory: InodeId, other: InodeId) -> Result<bool, Errno> {
     let mut below = Vec::from([directory]);
     while let Some(next) = below.pop() {

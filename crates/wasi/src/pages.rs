@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 use serde::{Deserialize, Serialize};
 
-/// Small, because a request changes a few bytes in many places, and those are sent in the pause.
+/// Small, because a request makes small scattered writes, and those pages are sent during the downtime.
 const PAGE_BYTES: usize = 1024;
 const BATCH_PAGES: usize = 64;
 /// Pages that are compared in one slice.
@@ -18,7 +18,7 @@ pub struct PageBatch {
     pub memory_bytes: usize,
     pub numbers: Vec<u32>,
     pub ends_pass: bool,
-    /// They follow the message as they are.
+    /// Page contents; sent raw after the message.
     #[serde(skip)]
     pub bytes: Vec<u8>,
 }
@@ -36,13 +36,13 @@ impl PageBatch {
 #[derive(Default)]
 pub struct DirtyPageScanner {
     key: Vec<[u64; 2]>,
-    /// Of each page as the other node has it, whose memory begins as zeros.
+    /// Hash of each page as the destination has it; its memory starts zeroed.
     hashes: Vec<u128>,
     next: usize,
 }
 
 impl DirtyPageScanner {
-    /// What it takes of the heap for a memory of that size.
+    /// Heap needed to scan a memory of this size.
     pub const fn bytes_for(memory_bytes: usize) -> usize {
         memory_bytes / PAGE_BYTES * size_of::<u128>()
     }
@@ -56,7 +56,7 @@ impl DirtyPageScanner {
         }
     }
 
-    /// Goes on through the memory; after its end, the next pass begins.
+    /// Continues the scan; at the end of memory it wraps to a new pass.
     pub fn next_batch(&mut self, memory: &[u8]) -> PageBatch {
         let pages = memory.as_chunks().0;
         self.hashes.resize(pages.len(), self.hash(&[0; PAGE_BYTES]));

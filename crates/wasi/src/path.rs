@@ -1,4 +1,4 @@
-//! Finds what a path names, without ever leaving the directory it starts from.
+//! Path resolution that never leaves the starting directory.
 
 use crate::errno::Errno;
 use crate::mounts::MountTable;
@@ -6,15 +6,15 @@ use crate::tree::{InodeContent, InodeId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Links that lead to links; more are taken for a circle.
+/// Maximum number of symbolic links followed; more count as a loop.
 const LINKS_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 4_096;
 
 pub struct ResolvedPath {
     pub directory: InodeId,
-    /// The name in it; `.` if the path leads to where it starts from, or to a directory above.
+    /// The name in `directory`; `.` if the path resolves to the starting directory or ends in `..`.
     pub name: Box<str>,
-    /// `None` if only the name is missing.
+    /// `None` if the last component does not exist.
     pub node: Option<InodeId>,
     /// The path ends with a slash.
     pub is_directory_wanted: bool,
@@ -25,7 +25,7 @@ impl ResolvedPath {
         self.node.ok_or(Errno::NoEntry)
     }
 
-    /// A name that can be given to something new.
+    /// The name for a new entry; fails if it exists.
     pub fn new_name(&self) -> Result<&str, Errno> {
         match self.node {
             Some(_) => Err(Errno::Exists),
@@ -34,7 +34,7 @@ impl ResolvedPath {
     }
 }
 
-/// Follows a link at the path's end only if told so.
+/// Resolves a path. A symbolic link in the last component is followed only if `follow_links` is set.
 pub fn find(
     mounts: &MountTable,
     base: InodeId,
@@ -106,7 +106,7 @@ fn push<'a>(path: &'a str, parts: &mut Vec<&'a str>) -> Result<(), Errno> {
     if path.starts_with('/') {
         return Err(Errno::NotPermitted);
     }
-    // Links could else make millions of parts of a short path.
+    // Otherwise links could expand a short path to millions of components.
     if parts.len() + path.len() > PATH_BYTES_MAX {
         return Err(Errno::NameTooLong);
     }

@@ -1,4 +1,4 @@
-//! `poll_oneoff`: waits for time to pass, and for what can be read or written.
+//! `poll_oneoff`: waits for timers and descriptor readiness.
 
 use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
 const EVENT_BYTES: u32 = 32;
-/// More than a program can have open, twice.
+/// Twice the maximum number of descriptors.
 const SUBSCRIPTIONS_MAX: u32 = 512;
 
 const CLOCK: u8 = 0;
@@ -24,10 +24,10 @@ struct Event {
     has_hung_up: bool,
 }
 
-/// What has become of one wish.
+/// The state of one subscription.
 enum State {
     Ready(Event),
-    /// Until then, at the latest.
+    /// Not ready; holds the deadline, if any.
     Pending(Option<Instant>),
 }
 

@@ -1,4 +1,4 @@
-//! What a program asks about itself: arguments, variables, time, its end.
+//! Process functions: arguments, environment, clocks, randomness and exit.
 
 use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
@@ -41,7 +41,7 @@ pub fn environ_sizes_get(
     sizes(&wasi.environment, guest, call)
 }
 
-/// Writes texts that end with a zero, and where each one begins.
+/// Writes NUL-terminated strings, and an array of pointers to them.
 fn list(texts: &[String], guest: &mut LinearMemory<'_>, call: &WasiArguments) -> WasiResult {
     let (mut pointer_at, mut at) = (call.int(0), call.int(1));
     for text in texts {

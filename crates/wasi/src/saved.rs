@@ -1,4 +1,4 @@
-//! A program's world as plain data: files, descriptors, connections, clock.
+//! A serialisable WASI context: files, descriptors, connections and clock.
 //!
 //! Arguments and variables follow from the container's settings, and the random seed is new.
 
@@ -15,7 +15,7 @@ use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
-/// The files are borrowed for writing it, and owned after reading it.
+/// `Files` is borrowed when serialising, and owned when deserialising.
 #[derive(Serialize, Deserialize)]
 pub struct SavedWasiContext<Files = FileTree> {
     files: Files,
@@ -38,7 +38,7 @@ struct SavedSlot {
 }
 
 impl WasiContext {
-    /// About what `save` takes.
+    /// Approximate size of the saved state.
     pub fn saved_bytes(&self) -> usize {
         let connections = self.connections.slots.iter().flatten();
         let queued = connections.map(|it| it.received.len() + it.sent.len());

@@ -1,6 +1,6 @@
 //! Outgoing TCP connections, by WasmEdge's socket extension of preview 1.
 //!
-//! These functions only note what the program wants. The kernel decides between two slices.
+//! These functions only record requests; the kernel handles them between slices.
 
 use crate::WasiArguments;
 use crate::connections::{DialState, HostLookup, WasiConnection};
@@ -93,7 +93,7 @@ pub fn sock_getsockopt(
     Ok(guest.set_u32(call.int(4), 4)?)
 }
 
-/// Gives one address, into the first entry of a list that the program has allocated.
+/// Writes one address into the first entry of a list that the program has allocated.
 pub fn sock_getaddrinfo(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,

@@ -1,8 +1,8 @@
 //! The engines' part of a migration: copies memory, saves and resumes a call.
 //!
-//! No engine can save its stack, but a program that went through Binaryen's Asyncify can: told so by a global, each
-//! function writes its locals to memory and returns, or reads them and calls on. `cargo xtask migratable` exports that
-//! global and all others. A program that lies about this harms only itself.
+//! Neither engine can save its stack, but a program transformed by Binaryen's Asyncify can. Depending on a global, each
+//! function either writes its locals to memory and returns, or reloads them and re-enters its callee. `cargo xtask
+//! migratable` exports that global and all others. A program that violates this protocol harms only itself.
 
 use crate::WasiArguments;
 use crate::pages::{DirtyPageScanner, PageBatch};
@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Asyncify's globals: what functions are to do, and where their locals go.
+/// Asyncify's globals: the mode, and the address of the saved locals.
 pub const STATE: &str = "rayos.state";
 const STACK: &str = "rayos.stack";
 const NORMAL: u64 = 0;
@@ -18,18 +18,18 @@ const UNWINDING: u64 = 1;
 const REWINDING: u64 = 2;
 /// Twice the stack of a compiled program.
 const STACK_BYTES_MAX: usize = 256 << 10;
-/// Before the locals: where they end, and where their room ends.
+/// Header before the locals: their end address, and that of the buffer.
 const HEAD_BYTES: usize = 8;
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
-/// Ends the program.
+/// This error ends the program.
 pub const FAILED: &str = "the program could not be saved or restored";
 
-/// An instance as its engine has it.
+/// Engine-independent access to an instance's memory and globals.
 pub trait InstanceState {
     fn memory(&mut self) -> Option<&mut [u8]>;
     fn grow(&mut self, pages: u64) -> Option<()>;
-    /// Gives the bits of an exported global, and then sets them if asked to.
+    /// Returns the bits of an exported global, and then sets it to `new` if given.
     fn global(&mut self, name: &str, new: Option<u64>) -> Option<u64>;
 }
 
@@ -41,13 +41,13 @@ pub enum TransitGoal {
     Run,
 }
 
-/// What the control loop and the engine tell each other between slices.
+/// Migration state that the control loop and the engine exchange between slices.
 pub struct Transit {
     pub goal: TransitGoal,
     pub wants_batch: bool,
-    /// On its way from the engine or to it.
+    /// Pages being passed from or to the engine.
     pub batch: Option<PageBatch>,
-    /// While the program is stopped.
+    /// Set while the program is stopped.
     pub call: Option<SavedCall>,
     stage: Stage,
     scanner: DirtyPageScanner,
@@ -66,7 +66,7 @@ enum Stage {
 pub struct SavedCall {
     globals: Vec<u64>,
     stack: Vec<u8>,
-    /// Of the system call that the program makes again.
+    /// Arguments of the system call to repeat.
     arguments: WasiArguments,
 }
 
@@ -90,22 +90,22 @@ impl Transit {
         }
     }
 
-    /// Has `on_call` anything to do?
+    /// Whether `on_call` has work to do.
     pub fn wants_call(&self) -> bool {
         self.goal != TransitGoal::Copy || self.wants_batch
     }
 
-    /// The program's entry returns because of the migration.
+    /// Whether the entry point is returning because of the migration.
     pub const fn is_unwinding(&self) -> bool {
         matches!(self.stage, Stage::Unwinding(..))
     }
 
-    /// The program runs as if nothing had happened.
+    /// Whether the program is running normally again.
     pub const fn is_over(&self) -> bool {
         matches!((self.goal, &self.stage), (TransitGoal::Run, Stage::Running))
     }
 
-    /// Before each attempt at a system call. Says whether it is to return without doing anything.
+    /// Called before each attempt at a system call. Returns whether the call must return without effect.
     pub fn on_call(
         &mut self,
         instance: &mut dyn InstanceState,
@@ -129,7 +129,7 @@ impl Transit {
         Some(self.is_unwinding())
     }
 
-    /// Before each attempt to call the program's entry. Says whether that has to wait.
+    /// Called before each attempt to call the entry point. Returns whether that call must wait.
     pub fn on_entry(&mut self, instance: &mut dyn InstanceState) -> Option<bool> {
         match &self.stage {
             Stage::Running | Stage::Rewinding(..) => return Some(false),
@@ -195,7 +195,7 @@ fn global(instance: &mut dyn InstanceState, number: usize, new: Option<u64>) -> 
 struct UnwindBuffer {
     start: usize,
     original: Vec<u8>,
-    /// Bytes of it that the kernel has overwritten.
+    /// Number of bytes that the kernel has overwritten.
     written: usize,
 }
 
@@ -222,7 +222,7 @@ impl UnwindBuffer {
         })
     }
 
-    /// Gives the locals that are there.
+    /// Restores the borrowed memory, and returns the locals saved in it.
     fn release(&self, instance: &mut dyn InstanceState) -> Option<Vec<u8>> {
         instance.global(STATE, Some(NORMAL))?;
         let area = instance

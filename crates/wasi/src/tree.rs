@@ -1,7 +1,7 @@
-//! Files in memory: a program's own, or those of a volume that a disk keeps.
+//! An in-memory file tree: a program's private files, or a volume.
 //!
-//! Limits: the bytes that all of it may take, names included.
-//! Invariant: a node is there as long as it has a name or somebody has it open.
+//! Limits: the total size, including names.
+//! Invariant: a node exists as long as it has a name or is open.
 
 use crate::errno::Errno;
 use alloc::boxed::Box;
@@ -11,7 +11,7 @@ use rayos_base::heap::TryGrow;
 use rayos_fat::LongName;
 use serde::{Deserialize, Serialize};
 
-/// What a node takes besides its contents.
+/// Overhead charged per node.
 const NODE_BYTES: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 
@@ -24,38 +24,38 @@ pub struct InodeId {
 #[derive(Serialize, Deserialize)]
 pub struct FileTree {
     number: u8,
-    /// Counts changes.
+    /// Incremented by every change.
     version: u64,
-    /// `None` if nothing of it outlives the program.
+    /// `None` if the tree is not backed by a disk.
     #[serde(skip)]
     pub writeback: Option<WritebackState>,
     nodes: Vec<Option<Inode>>,
     used: usize,
     limit: usize,
-    /// What the program that writes now may fill it to.
+    /// Size limit for the program that is currently writing.
     pub allowance: usize,
 }
 
-/// How far a tree is on its disk.
+/// Write-back state of a disk-backed tree.
 #[derive(Default)]
 pub struct WritebackState {
-    /// Changes up to that one are.
+    /// The latest version that is on disk.
     pub saved: u64,
-    /// A program waits for the others.
+    /// Immediate write-back was requested.
     pub is_requested: bool,
     pub failures: u64,
-    /// Why it failed last.
+    /// The error of the last failed write-back.
     pub failure: Option<Errno>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Inode {
     pub content: InodeContent,
-    /// The last change.
+    /// The tree's version at this node's last change.
     pub version: u64,
-    /// In directories.
+    /// Number of directory entries that refer to the node.
     link_count: u32,
-    /// Descriptors.
+    /// Number of open descriptors.
     open_count: u32,
     pub times: InodeTimes,
 }
@@ -112,7 +112,7 @@ impl Inode {
 impl InodeId {
     pub const ROOT: Self = Self::root(0);
 
-    /// The root of the tree with that number; that of a program's own files is 0.
+    /// The root of a tree; tree 0 holds a program's private files.
     pub const fn root(tree: u8) -> Self {
         Self { tree, index: 0 }
     }
@@ -179,7 +179,7 @@ impl FileTree {
         Ok(())
     }
 
-    /// Makes a node and gives it its first name.
+    /// Creates a node and links it into `directory`.
     pub fn create(
         &mut self,
         directory: InodeId,
@@ -218,7 +218,7 @@ impl FileTree {
         Ok(id)
     }
 
-    /// Gives a node one more name.
+    /// Adds a directory entry for a node.
     pub fn link(
         &mut self,
         directory: InodeId,
@@ -230,7 +230,7 @@ impl FileTree {
             return Err(Errno::NameTooLong);
         }
         let parent = self.node(directory)?;
-        // A removed directory that somebody still has open.
+        // The directory was removed but is still open.
         if parent.link_count == 0 {
             return Err(Errno::NoEntry);
         }
@@ -246,7 +246,7 @@ impl FileTree {
         self.touch(directory, now)
     }
 
-    /// The disk does not take all names, and to it `A` is `a`.
+    /// Checks a name against FAT, which restricts names and ignores case.
     fn check_name(&self, directory: InodeId, name: &str) -> Result<(), Errno> {
         let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
         name.check_new().map_err(|_| Errno::Invalid)?;
@@ -259,7 +259,7 @@ impl FileTree {
         }
     }
 
-    /// Takes a name away, whatever it names.
+    /// Removes a directory entry of any type.
     pub fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
         let id = self
             .entries_mut(directory)?
@@ -293,15 +293,15 @@ impl FileTree {
         self.version
     }
 
-    /// Is there something that the disk does not have?
+    /// Whether there are changes that are not on disk.
     pub fn is_unsaved(&self) -> bool {
         self.writeback
             .as_ref()
             .is_some_and(|writeback| writeback.saved < self.version)
     }
 
-    /// Is a node as safe as it will be? Else whoever keeps the tree is asked to see to it. Says why that has failed
-    /// since there were so many failures.
+    /// Polls a node's durability: `Ok` if it is saved or the tree has no disk; the error if the failure count has risen
+    /// above `failures`; otherwise requests write-back and returns `None`.
     pub fn sync(&mut self, id: InodeId, failures: u64) -> Option<Result<(), Errno>> {
         let version = self.node(id).map_or(0, |node| node.version);
         match &mut self.writeback {
@@ -317,7 +317,7 @@ impl FileTree {
         }
     }
 
-    /// Somebody has it open.
+    /// Records an open descriptor for a node.
     pub fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
         self.node_mut(id)?.open_count += 1;
         Ok(())
@@ -325,7 +325,7 @@ impl FileTree {
 
     pub fn release(&mut self, id: InodeId) {
         if let Ok(node) = self.node_mut(id) {
-            // A volume's root is given to programs without being held.
+            // A volume's root is preopened without being held.
             node.open_count = node.open_count.saturating_sub(1);
             self.maybe_free(id);
         }
@@ -345,7 +345,7 @@ impl FileTree {
         }
     }
 
-    /// Fills `into` from there on; says with how much.
+    /// Reads from `offset`, and returns the number of bytes read.
     pub fn read(&self, id: InodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
         let rest = usize::try_from(offset).ok();
         let rest = rest.and_then(|offset| self.file(id).ok()?.get(offset..));
@@ -355,7 +355,7 @@ impl FileTree {
         Ok(count)
     }
 
-    /// Writes all of it, and zeros before it where there was nothing.
+    /// Writes all of `bytes` at `offset`, filling any hole with zeros.
     pub fn write(&mut self, id: InodeId, offset: u64, bytes: &[u8], now: u64) -> Result<(), Errno> {
         let start = usize::try_from(offset).map_err(|_| Errno::FileTooBig)?;
         let end = start.checked_add(bytes.len()).ok_or(Errno::FileTooBig)?;

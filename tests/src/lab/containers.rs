@@ -1,4 +1,4 @@
-//! A node in the laboratory that has images, for either engine.
+//! A lab node with container images, for either engine.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -121,7 +121,7 @@ impl Node {
         Ok(())
     }
 
-    /// What `containers` says of one of them.
+    /// A cell of the container's row in `containers list`.
     pub fn cell(&mut self, name: &str, column: &str) -> anyhow::Result<Value> {
         let report = self
             .guest
@@ -130,7 +130,7 @@ impl Node {
         cell.with_context(|| format!("there is no container {name}"))
     }
 
-    /// Waits for a program's end.
+    /// Waits for a container to exit and returns how it ended.
     pub fn ending(&mut self, name: &str) -> anyhow::Result<String> {
         poll::until(&format!("the end of {name}"), WITHIN, || {
             let ending = self.cell(name, "ending")?;
@@ -146,7 +146,7 @@ impl Node {
         Ok(report.lines("")?.join("\n"))
     }
 
-    /// Ends QEMU without a word to the kernel, and boots from the same disk.
+    /// Quits QEMU without notifying the kernel, and boots from the same disk.
     pub fn cut_power(&mut self) -> anyhow::Result<()> {
         self.guest.session.machine().context("no machine")?.quit();
         self.guest = Guest::boot(&self.shape)?;

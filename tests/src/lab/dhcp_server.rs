@@ -1,4 +1,4 @@
-//! Two DHCP servers that know nothing of each other: dnsmasq, and busybox's udhcpd.
+//! Two independent DHCP server implementations: dnsmasq and busybox's udhcpd.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use anyhow::Context;
 use super::server::Server;
 use super::{BRIDGE, HOST, Lab};
 
-/// The addresses that are given away.
+/// The address pool.
 pub const FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 pub const LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
@@ -24,8 +24,8 @@ pub struct DhcpServer {
 }
 
 impl DhcpServer {
-    /// dnsmasq with DHCP and router advertisements, and DNS for `example.test`. It gives no lease under two minutes;
-    /// `extra` takes further options: `--dhcp-option=option:T1,5`.
+    /// dnsmasq with DHCP, router advertisements and DNS for `example.test`. Its minimum lease is two minutes. `extra`
+    /// adds options, such as `--dhcp-option=option:T1,5`.
     pub fn dnsmasq(lab: &Lab, lease_seconds: u32, extra: &[&str]) -> anyhow::Result<DhcpServer> {
         let leases = lab.scratch().path().join("dnsmasq.leases");
         let mut arguments: Vec<String> = [
@@ -61,7 +61,7 @@ impl DhcpServer {
         Ok(DhcpServer { server, leases })
     }
 
-    /// udhcpd, which gives leases of seconds too. `extra` takes further lines of its configuration.
+    /// udhcpd, which supports leases of a few seconds. `extra` adds configuration lines.
     pub fn udhcpd(lab: &Lab, lease_seconds: u32, extra: &str) -> anyhow::Result<DhcpServer> {
         let directory = lab.scratch().path();
         let leases = directory.join("udhcpd.leases");
@@ -80,7 +80,7 @@ impl DhcpServer {
         Ok(DhcpServer { server, leases })
     }
 
-    /// What stands in its lease file; binary for udhcpd.
+    /// The contents of the lease file; binary for udhcpd.
     pub fn lease_bytes(&self) -> Vec<u8> {
         fs::read(&self.leases).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! RayOS in the laboratory: its shell, and what is asked of it again and again.
+//! A RayOS guest in the lab: its shell and common queries.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Boots with the laboratory's fixed address and all services for measuring.
+    /// Boots with the lab's static address and the echo, discard and chargen services.
     pub fn boot(shape: &Shape) -> anyhow::Result<Guest> {
         let shape = shape.clone().setting(&format!(
             "ip={GUEST}/{PREFIX} gateway={HOST} dns={HOST} services=echo,discard,chargen"
@@ -42,13 +42,13 @@ impl Guest {
         Report::parse(&answer.output)
     }
 
-    /// Runs a command that may fail; says whether it did not, and what was answered.
+    /// Runs a command that may fail; returns whether it succeeded, and its output.
     pub fn attempt(&mut self, command: &str) -> anyhow::Result<(bool, String)> {
         let answer = self.session.run_within(command, COMMAND_WITHIN)?;
         Ok((answer.ok, answer.output))
     }
 
-    /// Lays out the disk, with the code that the kernel wants typed, and waits for its files.
+    /// Formats the disk, entering the confirmation code, and waits until its files are available.
     pub fn format_disk(&mut self) -> anyhow::Result<()> {
         let command = "storage format disk0";
         let code = poll::until("a disk that was looked at", FORMATTED_WITHIN, || {
@@ -68,7 +68,7 @@ impl Guest {
         })
     }
 
-    /// The shell still takes commands and nothing broke an invariant.
+    /// Checks that the shell still responds and no invariant was violated.
     pub fn check_health(&mut self) -> anyhow::Result<()> {
         self.ask("status")?;
         let log = self.session.run_within("log error", COMMAND_WITHIN)?;
@@ -85,7 +85,7 @@ impl Guest {
         Ok(report.column("services", column)?[row].clone())
     }
 
-    /// How much of each bounded thing is in use, by name; of what nobody counts nothing.
+    /// Current usage of each limit, by name. Omits limits whose usage is not tracked.
     pub fn usage(&mut self) -> anyhow::Result<Vec<(String, u64)>> {
         let report = self.ask("limits")?;
         let names = report.column("limits", "name")?;
@@ -96,7 +96,7 @@ impl Guest {
             .collect())
     }
 
-    /// Waits until nothing of the network is more in use than before.
+    /// Waits until no network resource has a higher usage than in `before`.
     pub fn expect_usage(
         &mut self,
         before: &[(String, u64)],
@@ -117,7 +117,7 @@ impl Guest {
         result.with_context(|| format!("more in use than before: {more:?}"))
     }
 
-    /// Waits until the laboratory reaches the machine.
+    /// Waits until the machine answers pings from the lab.
     pub fn expect_reachable(&self, lab: &Lab, address: IpAddr) -> anyhow::Result<()> {
         let what = format!("an echo reply from {address}");
         poll::until(&what, Duration::from_secs(60), || {
@@ -126,7 +126,7 @@ impl Guest {
     }
 }
 
-/// Rings of records fill and the heap grows with what is looked at; the network's pools do not.
+/// Only the network's pools are compared: the queries themselves fill log rings and grow the heap.
 fn is_network_limit(name: &str) -> bool {
     ["TCP_", "UDP_", "SERVICE_", "FLOWS", "HTTP_", "PINGS"]
         .iter()

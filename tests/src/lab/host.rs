@@ -1,4 +1,4 @@
-//! The host's side of transfers: plain sockets of Linux inside the laboratory.
+//! The host side of transfers: plain Linux sockets inside the lab.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
@@ -14,7 +14,7 @@ use rustix::net::{AddressFamily, SocketType, ipproto};
 use super::{GUEST, Lab};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(60);
-/// A retransmission after several losses may take long; nothing at all for so long is a failure.
+/// Read and write timeout; long enough for a retransmission after several losses.
 const IO_TIMEOUT: Duration = Duration::from_secs(120);
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -76,7 +76,7 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
     }
 }
 
-/// Sends so many bytes of the pattern to the discard service and returns their sum, once the machine has read all.
+/// Sends `bytes` bytes of the pattern to the discard service; returns their checksum once the machine has read them.
 pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
     let mut stream = connect(lab, address, TestService::Discard.port())?;
     let pattern = Pattern::new();
@@ -98,7 +98,7 @@ pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
     Ok(sum.value())
 }
 
-/// Reads so many bytes of the machine's character generator; each of them must be the right one.
+/// Reads and verifies `bytes` bytes from the chargen service.
 pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
     let mut stream = connect(lab, address, TestService::Chargen.port())?;
     let pattern = Pattern::new();
@@ -124,7 +124,7 @@ pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends these bytes to the echo service and hears them again.
+/// Sends `bytes` to the echo service and verifies the reply.
 pub fn echo(lab: &Lab, address: IpAddr, bytes: &[u8]) -> anyhow::Result<()> {
     let mut stream = connect(lab, address, TestService::Echo.port())?;
     stream.write_all(bytes)?;

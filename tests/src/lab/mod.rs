@@ -1,7 +1,7 @@
 //! A network laboratory: a namespace, a bridge, a tap for QEMU, and real servers and peers on it.
 //!
-//! It is there as long as its handle is; what runs in it is killed by its own handle, and a test that panics leaves
-//! nothing behind. Two laboratories do not see each other, so tests run side by side with the same addresses.
+//! The lab and each process in it are cleaned up on drop, even if the test panics. Labs are isolated from each other,
+//! so tests run in parallel with the same addresses.
 
 pub mod containers;
 pub mod dhcp_server;
@@ -24,7 +24,7 @@ use xtask::workspace::Scratch;
 
 use wire::{Impairments, Wire};
 
-/// The laboratory's own addresses, and the one that a machine gets that is not told otherwise.
+/// The host's addresses and the guest's default address.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 pub const PREFIX: u8 = 24;
@@ -44,7 +44,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// With packets of the usual size.
+    /// Creates a lab with an MTU of 1500.
     pub fn new() -> anyhow::Result<Lab> {
         Lab::with_mtu(1500)
     }
@@ -78,12 +78,12 @@ impl Lab {
         &self.scratch
     }
 
-    /// A machine that is directly on the tap: the host's side completes checksums and segments.
+    /// A machine attached directly to the tap, with checksums and segmentation offloaded to the host.
     pub fn shape(&self) -> Shape {
         self.shape_with(self.network_device())
     }
 
-    /// The network device of `shape`, for those who change its features.
+    /// The network device of `shape`, for tests that change its features.
     pub fn network_device(&self) -> Device {
         Device::network("net0", Backend::Tap(TAP.to_string()), HARDWARE_ADDRESS)
     }
@@ -94,7 +94,7 @@ impl Lab {
             .virtio(network)
     }
 
-    /// A machine behind a wire that treats frames badly, and that wire.
+    /// A machine attached through an impaired wire, and that wire.
     pub fn shape_behind_wire(&self, impairments: Impairments) -> anyhow::Result<(Shape, Wire)> {
         let wire = Wire::new(self.scratch.path(), impairments)?;
         let mut shape = self.shape_with(wire.network_device());
@@ -102,7 +102,7 @@ impl Lab {
         Ok((shape, wire))
     }
 
-    /// Runs a tool of the host inside, and returns what it says whether it succeeds or not.
+    /// Runs a host tool in the namespace and returns its output, even if it fails.
     pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command: Command = self.namespace.command(program)?;
         command.args(arguments);
@@ -110,7 +110,7 @@ impl Lab {
             .with_context(|| format!("{program} {arguments:?}"))
     }
 
-    /// The same, and a failure is an error.
+    /// Like `tool`, but returns an error if the tool fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output = self.tool(program, arguments)?;
         ensure!(
@@ -122,7 +122,7 @@ impl Lab {
         Ok(output.stdout)
     }
 
-    /// Does this work inside; sockets that it makes stay inside.
+    /// Runs `work` in the namespace; sockets that it creates stay there.
     pub fn within<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,

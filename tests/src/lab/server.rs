@@ -19,7 +19,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a program that stays in the foreground; what it prints is its log. `name` is its own in this laboratory.
+    /// Starts a foreground program and logs its output. `name` must be unique within the lab.
     pub fn start<S: AsRef<std::ffi::OsStr>>(
         lab: &Lab,
         name: &str,
@@ -43,7 +43,7 @@ impl Server {
         })
     }
 
-    /// Everything that it has said.
+    /// The server's output so far.
     pub fn log(&self) -> String {
         fs::read(&self.log).map_or_else(
             |_| String::new(),
@@ -51,17 +51,17 @@ impl Server {
         )
     }
 
-    /// How often this text stands in its log.
+    /// Number of occurrences of `text` in the log.
     pub fn count(&self, text: &str) -> usize {
         self.log().matches(text).count()
     }
 
-    /// Waits until this text stands in its log.
+    /// Waits until `text` appears in the log.
     pub fn expect(&mut self, text: &str, within: Duration) -> anyhow::Result<()> {
         self.expect_count(text, 1, within)
     }
 
-    /// Waits until this text stands in its log so often.
+    /// Waits until `text` appears `count` times in the log.
     pub fn expect_count(
         &mut self,
         text: &str,
@@ -90,7 +90,7 @@ impl Server {
         &self.log
     }
 
-    /// Ends it; its log stays.
+    /// Stops the server and keeps its log.
     pub fn stop(&mut self) {
         process::stop(&mut self.child);
     }

@@ -1,7 +1,7 @@
-//! A wire that loses, doubles, delays, reorders and spoils frames, from a seed.
+//! A wire that drops, duplicates, delays, reorders and corrupts frames, driven by a seed.
 //!
-//! QEMU hands each frame of the machine to a unix socket and takes frames from it; behind another pair of sockets the
-//! same QEMU has the tap. Two threads of the test carry frames between them. So the host's own TCP is at the far end.
+//! QEMU exchanges the machine's frames over one pair of Unix sockets and the tap's frames over another. Two test
+//! threads forward frames between them, so the peer is the host's TCP stack.
 
 use std::collections::BinaryHeap;
 use std::os::unix::net::UnixDatagram;
@@ -17,27 +17,27 @@ use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 
 /// The largest frame that either side makes.
 const FRAME_BYTES_MAX: usize = 1 << 16;
-/// How long a thread sleeps at most before it looks whether it is to end.
+/// Maximum time a thread sleeps before it checks the stop flag.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
-/// A side that takes nothing for so long has lost the frame.
+/// A frame is dropped if the receiver does not accept it within this time.
 const SEND_WITHIN: Duration = Duration::from_secs(60);
 
-/// What happens to frames, in frames of a thousand; each way alike.
+/// Fault rates per thousand frames, the same in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Impairments {
     pub seed: u64,
     pub lost: u64,
     pub duplicated: u64,
-    /// Frames with one bit turned.
+    /// Frames with one bit flipped.
     pub corrupted: u64,
     /// Frames that are held back so that later ones overtake them.
     pub held_back: u64,
     pub held_back_for: Duration,
-    /// For every frame.
+    /// Delay added to every frame.
     pub delay: Duration,
 }
 
-/// What has happened, both ways together.
+/// Frame counts, summed over both directions.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub forwarded: AtomicU64,
@@ -106,7 +106,7 @@ impl Wire {
         Device::network("net0", backend, HARDWARE_ADDRESS)
     }
 
-    /// What QEMU is told so that the far end of the wire is on a tap.
+    /// QEMU arguments that attach the far end of the wire to a tap.
     pub fn tap_arguments(&self, tap: &str) -> Vec<String> {
         let socket = |name: &str| self.directory.join(name).display().to_string();
         let end = format!(
@@ -135,13 +135,13 @@ impl Drop for Wire {
     fn drop(&mut self) {
         self.should_stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A thread that panicked has carried nothing since; the test has noticed.
+            // A panicked thread stopped forwarding, which the test has already noticed.
             let _ = thread.join();
         }
     }
 }
 
-/// A frame on its way. The heap's greatest is the one that is due first.
+/// A frame in transit, ordered so that the heap yields the earliest due first.
 #[derive(Debug, PartialEq, Eq)]
 struct DelayedFrame {
     due: Instant,
@@ -161,7 +161,7 @@ impl PartialOrd for DelayedFrame {
     }
 }
 
-/// One direction.
+/// Forwards frames in one direction.
 struct Forwarder {
     from: UnixDatagram,
     via: UnixDatagram,
@@ -253,7 +253,7 @@ mod tests {
 
     const FRAMES: usize = 400;
 
-    /// What arrives at the machine's end of the numbered frames that the host's end sends.
+    /// Sends numbered frames from the host's end and returns those that reach the machine's end.
     fn arrivals(impairments: Impairments) -> (Vec<u16>, Arc<Counters>) {
         let scratch = Scratch::new().unwrap();
         let wire = Wire::new(scratch.path(), impairments).unwrap();

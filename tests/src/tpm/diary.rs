@@ -1,6 +1,6 @@
-//! What a TPM was told to extend, by its own diary, which names every command and answer.
+//! Replays the PCR extensions in swtpm's log, which records every command and response.
 //!
-//! A quote is about one bank; the diary is about all of them.
+//! A quote covers one bank; the log covers all of them.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ const SHUTDOWN: u32 = 0x145;
 const PCR_EXTEND: u32 = 0x182;
 const EVENT_SEQUENCE_COMPLETE: u32 = 0x185;
 
-/// The registers of every bank after all that the diary tells.
+/// The PCRs of every bank after replaying the log.
 pub struct Registers(Vec<(Bank, Vec<Vec<u8>>)>);
 
 impl Registers {
@@ -50,7 +50,7 @@ impl Registers {
     }
 }
 
-/// Reads the diary of one run of a TPM.
+/// Replays the log of one TPM run.
 pub fn read(path: &Path) -> anyhow::Result<Registers> {
     let text = fs::read_to_string(path).context("the TPM keeps no diary")?;
     let mut registers = Registers::fresh();
@@ -90,7 +90,7 @@ pub fn read(path: &Path) -> anyhow::Result<Registers> {
     Ok(registers)
 }
 
-/// Is the last thing that the TPM did to take a shutdown?
+/// Whether the last command was a successful `TPM2_Shutdown`.
 pub fn ends_with_a_shutdown(path: &Path) -> anyhow::Result<bool> {
     let text = fs::read_to_string(path).context("the TPM keeps no diary")?;
     let messages = messages(&text)?;
@@ -105,7 +105,7 @@ fn number(bytes: &[u8], at: usize) -> anyhow::Result<u32> {
     Ok(u32::from_be_bytes(bytes.try_into()?))
 }
 
-/// Commands (true) and answers in their order.
+/// Commands (`true`) and responses (`false`), in order.
 fn messages(text: &str) -> anyhow::Result<Vec<(bool, Vec<u8>)>> {
     let mut messages: Vec<(bool, Vec<u8>)> = Vec::new();
     let mut lines = text.lines().peekable();

@@ -1,4 +1,4 @@
-//! TPMs for tests: states that outlive machines, the tools of others, and a TPM's own diary.
+//! TPM test helpers: persistent state, tpm2-tools, and swtpm's command log.
 
 pub mod diary;
 pub mod stand_in;
@@ -44,7 +44,7 @@ fn execute(swtpm: &Swtpm, tag: u16, code: u32, body: &[u8]) -> anyhow::Result<()
     Ok(())
 }
 
-/// tpm2-tools on a TPM that no machine uses meanwhile.
+/// Runs tpm2-tools on a TPM that no machine is using.
 pub struct Tools {
     swtpm: Swtpm,
     scratch: Scratch,
@@ -64,7 +64,7 @@ impl Tools {
         self.scratch.path()
     }
 
-    /// Runs a tool and returns what it says, whether it succeeds or not.
+    /// Runs a tool and returns its output, even if it fails.
     pub fn try_run(&self, line: &str) -> anyhow::Result<CommandOutput> {
         let mut arguments = line.split_whitespace();
         let program = arguments.next().context("no tool is named")?;
@@ -84,7 +84,7 @@ impl Tools {
     pub fn run(&self, line: &str) -> anyhow::Result<String> {
         let output = self.try_run(line)?;
         ensure!(output.success, "{line}: {}", output.stderr);
-        // Nobody else does: there is no resource manager between the tools and the TPM.
+        // Flush transient objects: there is no resource manager between the tools and the TPM.
         self.try_run("tpm2_flushcontext -t")?;
         Ok(output.stdout)
     }

@@ -1,4 +1,4 @@
-//! Evidence that no kernel made: a log of this file's own, extended, quoted and told by tpm2-tools.
+//! Evidence made without a kernel: a synthetic event log, extended and quoted with tpm2-tools.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ const TEXTS: [(usize, &str, &str); 3] = [
     (9, "ramdisk", "none"),
 ];
 
-/// What the stand-in measures, as it must be.
+/// The expected measurements of the stand-in.
 pub fn golden() -> Golden {
     let expected = TEXTS.map(|(pcr, name, text)| Expected {
         name,
@@ -28,7 +28,7 @@ pub fn golden() -> Golden {
     Golden(expected.to_vec())
 }
 
-/// Registers of a bank as the TPM itself tells them.
+/// Reads the PCRs of a bank from the TPM.
 pub fn registers(tools: &Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
     let numbers: Vec<String> = (0..24).map(|number: u32| number.to_string()).collect();
     let line = format!(
@@ -48,7 +48,7 @@ pub fn registers(tools: &Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
         .collect())
 }
 
-/// Measures, and has the TPM sign.
+/// Extends the PCRs and requests a quote.
 pub fn evidence(
     state: &Path,
     command_log: Option<&Path>,

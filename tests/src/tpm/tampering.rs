@@ -1,4 +1,4 @@
-//! Evidence with one byte changed, byte after byte: a program that nobody here wrote must refuse all of it.
+//! Corrupts each byte of the evidence in turn; a third-party verifier must reject every variant.
 
 use anyhow::{Context, ensure};
 use xtask::attest::bank::hex;
@@ -21,7 +21,7 @@ const PARTS: [Part; 4] = [
     }),
 ];
 
-/// How many changes were tried, all of them refused, while the evidence as it is was accepted.
+/// Checks that the evidence is accepted and every corruption is rejected; returns the number of corruptions.
 pub fn every_changed_byte_is_refused(evidence: &Evidence) -> anyhow::Result<usize> {
     let scratch = Scratch::new()?;
     let is_accepted = |evidence: &Evidence| -> anyhow::Result<bool> {
@@ -37,7 +37,7 @@ pub fn every_changed_byte_is_refused(evidence: &Evidence) -> anyhow::Result<usiz
         for at in 0..count {
             for bit in &bits {
                 let mut changed = evidence.clone();
-                // Another bit in each byte, so that not all short runs leave out the same ones.
+                // Vary the bit from byte to byte, so that a short run covers all bit positions.
                 let bit = (bit + at) % 8;
                 *part(&mut changed)[at] ^= 1 << bit;
                 let is_accepted = is_accepted(&changed)

@@ -1,4 +1,4 @@
-//! The page and the interface, asked by real HTTP through a forwarded port: who may do what, slow and many clients.
+//! The dashboard and the API over a forwarded port: authorisation, slow clients and many clients.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -20,7 +20,7 @@ const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
 const SLOW_CLIENTS: usize = 8;
 
-/// A machine on QEMU's network, and the port of this host that leads to its port 80.
+/// A machine on QEMU's network, and the host port forwarded to its port 80.
 struct HttpServer {
     guest: Guest,
     port: u16,
@@ -52,7 +52,7 @@ impl HttpServer {
         Ok(stream)
     }
 
-    /// One request on a connection of its own: status, head and body.
+    /// Sends one request on a new connection.
     fn request(&self, line: &str, headers: &str, body: &str) -> anyhow::Result<HttpResponse> {
         let length = body.len();
         let text = format!(
@@ -65,7 +65,7 @@ impl HttpServer {
         HttpResponse::parse(&response).with_context(|| format!("{line}: {response:?}"))
     }
 
-    /// Follows the measurements until there are so many rows.
+    /// Reads the live metrics stream until `rows` rows have arrived.
     fn watch(&self, rows: usize) -> anyhow::Result<()> {
         let mut stream = self.connect()?;
         stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
@@ -108,7 +108,7 @@ impl HttpResponse {
     }
 }
 
-/// A body in chunks, put together.
+/// Decodes a chunked body.
 fn decode_chunked(mut chunks: &str) -> anyhow::Result<String> {
     let mut body = String::new();
     loop {
@@ -123,7 +123,7 @@ fn decode_chunked(mut chunks: &str) -> anyhow::Result<String> {
     }
 }
 
-/// A document with its measured values made equal; names, kinds and the rest stay.
+/// Replaces every number in a JSON document with zero.
 fn without_numbers(mut value: Value) -> Value {
     match &mut value {
         Value::Number(_) => return Value::from(0),
@@ -192,7 +192,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         ("GET", "/audit/tail", &good, 200),
         ("GET", "/tpm/pcrs", "", 401),
         ("GET", "/tpm/pcrs", &good, 200),
-        // A script has many answers, and a request gets one.
+        // A script produces many outputs, but a request has only one response.
         ("POST", "/run/start.txt", "", 401),
         ("POST", "/run/start.txt", &good, 400),
         ("GET", "/nothing", "", 404),
@@ -204,7 +204,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         ("POST", "/uptime", wrong, 401),
         ("POST", "/uptime", wrong, 401),
         ("POST", "/uptime", wrong, 429),
-        // Who shares the address with somebody who guesses gets on all the same.
+        // A valid client is not locked out by a token guesser at the same address.
         ("POST", "/uptime", &good, 200),
         ("GET", "/uptime", "", 200),
     ] {
@@ -236,7 +236,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         let (_, output) = server.guest.attempt(command).unwrap();
         assert!(!output.contains(TOKEN), "{command}: {output}");
     }
-    // The command answers before it breaks the kernel.
+    // The command responds before the kernel panics.
     server.guest.ask("debug panic").unwrap();
     let report = PanicReport::wait(&mut server.guest.session, WITHIN).unwrap();
     assert!(!report.text().contains(TOKEN), "{}", report.text());
@@ -257,14 +257,14 @@ fn without_a_token_the_api_is_read_only_and_exporters_work() {
     let response = server.request("POST /api/v1/uptime", &headers, "").unwrap();
     assert_eq!(response.status, 403, "{}", response.body);
     assert!(response.body.contains("token="), "{}", response.body);
-    // Nor is shown what others did.
+    // The audit trail is not readable either.
     let response = server
         .request("GET /api/v1/audit/tail", &headers, "")
         .unwrap();
     assert_eq!(response.status, 403, "{}", response.body);
 }
 
-/// Both formats of `/metrics` are there.
+/// Checks both formats of `/metrics`.
 fn prometheus_reads(server: &HttpServer) -> anyhow::Result<()> {
     let open = server.get("/metrics")?;
     ensure!(open.status == 200 && open.head.contains("application/openmetrics-text"));
@@ -274,7 +274,7 @@ fn prometheus_reads(server: &HttpServer) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each request is a span of the trace that the client has begun, and each parent is there.
+/// Checks that a request's spans join the client's trace and that no parent span is missing.
 fn a_collector_gets_whole_traces(
     server: &mut HttpServer,
     collector: &Collector,
@@ -297,7 +297,7 @@ fn a_collector_gets_whole_traces(
     Ok(())
 }
 
-/// Whatever it was like meanwhile: busy, slow or dead.
+/// Checks that no span is lost while the collector is busy, slow or down.
 fn a_collector_misses_nothing(
     server: &mut HttpServer,
     collector: &Collector,
@@ -332,7 +332,7 @@ fn a_collector_misses_nothing(
     })
 }
 
-/// The boot is there, too, though there was no network yet.
+/// Checks that boot messages arrive, although they were logged before the network was up.
 fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
     const AUDIT: u8 = 13;
     let (mut has_boot, mut has_audit) = (false, false);
@@ -410,7 +410,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         began.elapsed() >= Duration::from_secs(9),
         "cut off too early"
     );
-    // What remembers ended connections keeps them for a minute by design; the rest is as before.
+    // Records of closed connections are retained for a minute by design; everything else must be released.
     poll::until("the pools as they were", WITHIN, || {
         let now = server.guest.usage()?;
         let held = now.iter().find(|(name, used)| {
@@ -434,7 +434,7 @@ fn is_released(name: &str) -> bool {
     .contains(&name)
 }
 
-/// What has come, none while nothing has; one more byte is dripped then.
+/// Returns the received data. If there is none, sends one more byte and returns `None`.
 fn read_or_drip(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
     let mut bytes = [0; 1024];
     match stream.read(&mut bytes) {
@@ -447,7 +447,7 @@ fn read_or_drip(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// Requests that are sent before an answer is read are answered in their order.
+/// Checks that pipelined requests are answered in order.
 fn pipelines(server: &HttpServer) -> anyhow::Result<()> {
     let mut stream = server.connect()?;
     let words: Vec<String> = (0..20).map(|number| format!("word-{number}.")).collect();

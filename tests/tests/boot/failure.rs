@@ -1,4 +1,5 @@
-//! What if the kernel itself is wrong? It says what, where and how it got there, and ends as it was told to.
+//! Kernel failures: the report has the reason, location and backtrace, and the kernel then halts or reboots as
+//! configured.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ fn shape(cores: u32) -> Shape {
     Shape::new(Boot::Pvh).cores(cores).setting("debug=1")
 }
 
-/// Breaks a kernel, and returns what it reports and the session that it ended.
+/// Crashes a kernel with `command`; returns the panic report and the session.
 fn crash_with(shape: &Shape, command: &str) -> anyhow::Result<(PanicReport, Session)> {
     let mut session = match command {
         "debug hang" => Session::boot(&shape.clone().device(&FAST_CLOCK))?,
@@ -34,13 +35,13 @@ fn machine(session: &mut Session) -> anyhow::Result<&mut Machine> {
     session.machine().context("the session has no machine")
 }
 
-/// Every function that a report names must be a place in the kernel's sources, and the trace ring must speak.
+/// Checks that every frame has a name and a source location, and that the trace is not empty.
 fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     let frames = report.frames()?;
     ensure!(frames.len() >= 3, "hardly a backtrace:\n{}", report.text());
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
-        // Assembly has names and no lines.
+        // Assembly has symbols but no line numbers.
         let has_location = frame.source.is_some() || function.starts_with("rayos_platform::arch::");
         ensure!(
             !function.is_empty() && has_location,
@@ -57,7 +58,7 @@ fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A frame of this function stands on a line with this text.
+/// Checks that a frame of `function` points to a source line containing `text`.
 fn expect_frame(report: &PanicReport, function: &str, text: &str) -> anyhow::Result<()> {
     let frames = report.frames()?;
     let own = frames
@@ -97,7 +98,7 @@ fn a_fault_shows_its_address_and_the_registers() {
     check_report(&report).unwrap();
     let address = report.register("cr2").unwrap();
     assert!(reason.contains(&format!(" of {address:#x}, ")), "{reason}");
-    // What failed is the top of the backtrace.
+    // The faulting instruction is the top frame.
     let top = &report.frames().unwrap()[0];
     assert_eq!(top.address, report.register("rip").unwrap());
     assert!(
@@ -142,7 +143,6 @@ fn a_hang_is_caught_and_named_from_another_core() {
     names_the_hang(&report).unwrap();
 }
 
-/// Every way to break the kernel.
 const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];
 
 fn resets_after(command: &str) -> anyhow::Result<()> {

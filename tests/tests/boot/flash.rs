@@ -13,14 +13,14 @@ const TOOL_WITHIN: Duration = Duration::from_secs(60);
 const IMAGE_BYTES: usize = 3_000_320;
 const DEVICE_BYTES: u64 = 16 << 20;
 
-/// A loop device that is taken apart when dropped.
+/// A loop device, detached on drop.
 struct LoopDevice {
     device: PathBuf,
     scratch: Scratch,
 }
 
 impl LoopDevice {
-    /// `Err` says why this machine can have none.
+    /// Fails with the reason if this host cannot create a loop device.
     fn new() -> Result<LoopDevice, String> {
         let scratch = Scratch::new().map_err(|error| error.to_string())?;
         let file = scratch.path().join("stick");
@@ -45,7 +45,7 @@ impl LoopDevice {
             .into_owned()
     }
 
-    /// A file as long as an image, with bytes that differ from sector to sector.
+    /// Writes an image file whose contents differ from sector to sector.
     fn image(&self) -> PathBuf {
         let path = self.scratch.path().join("image");
         let bytes: Vec<u8> = (0..IMAGE_BYTES)
@@ -89,7 +89,7 @@ fn tool(name: &str, arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-/// The loop device, or `None` after saying why there is none.
+/// Creates a loop device, or records the test as skipped and returns `None`.
 fn loop_device() -> Option<LoopDevice> {
     match LoopDevice::new() {
         Ok(device) => Some(device),
@@ -178,7 +178,7 @@ mod interop {
 
     impl Drop for Mounted<'_> {
         fn drop(&mut self) {
-            // The loop device could not be taken apart while it is mounted; a failure shows there.
+            // Unmount first: a mounted loop device cannot be detached.
             let _ = tool("umount", &[&self.0.to_string_lossy()]);
         }
     }

@@ -66,7 +66,7 @@ mod interop {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 7);
 
-    /// A file of `examples/fleet`, moved into the lab's network and directory.
+    /// Copies a file of `examples/fleet`, adapted to the lab's network and directory.
     fn example(lab: &Lab, name: &str) -> String {
         let text = fs::read_to_string(workspace::root().join("examples/fleet").join(name)).unwrap();
         let text = text.replace("change-this-key", "key-of-the-fleet-0123456789abcdef");

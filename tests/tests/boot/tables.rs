@@ -1,7 +1,7 @@
-//! Does the kernel tell the same, and the truth, of every machine that it can be booted on?
+//! The kernel's reports are correct and have the same structure on every machine it boots on.
 //!
-//! A usual run takes every number of cores in little and in much memory by the quick way in, and corners of the other
-//! two ways; with `RAYOS_LONG` every combination.
+//! The short form tests all core counts and memory sizes with PVH, and corner cases with BIOS and UEFI; `RAYOS_LONG`
+//! tests every combination.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -16,9 +16,9 @@ const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
 const MEMORY_MIB: [u32; 2] = [64, 4096];
 
-/// What a PC keeps for itself at its lower end, for video memory and firmware, and what QEMU puts its tables in.
+/// Memory reserved for video memory, firmware and QEMU's tables.
 const PC_RESERVED_BYTES: u64 = 1 << 20;
-/// What OVMF keeps besides: the code and data that outlive the boot services, its variables, ACPI tables.
+/// Additional memory reserved by OVMF: runtime code and data, variables and ACPI tables.
 const UEFI_RESERVED_BYTES: u64 = 12 << 20;
 
 /// A machine's answers to all the commands.
@@ -80,7 +80,7 @@ fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Resul
     Ok(())
 }
 
-/// Every core that QEMU gave is there and runs.
+/// Checks that every configured core is present and online.
 fn check_cores(machine: &Machine) -> anyhow::Result<()> {
     let cores = u64::from(machine.shape.cores);
     let cpu = machine.report("cpu")?;
@@ -99,7 +99,7 @@ fn check_cores(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The kernel's own threads, and an idle one for each core.
+/// Checks for the kernel's own threads and one idle thread per core.
 fn check_threads(machine: &Machine) -> anyhow::Result<()> {
     let names = column_of_texts(machine.report("threads")?, "threads", "name")?;
     let idle = (0..machine.shape.cores).map(|core| format!("idle-{core}"));
@@ -115,7 +115,7 @@ fn check_threads(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The sum is what QEMU gave, less what firmware keeps, and each byte of it stands in one of the parts.
+/// Checks that the total is the configured memory less firmware reservations, and equals the sum of its parts.
 fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     let memory = machine.report("mem")?;
     let number = |key| memory.number("memory", key);

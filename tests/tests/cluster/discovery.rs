@@ -1,4 +1,4 @@
-//! Several real kernels on one switch: they find each other, and say why when they do not.
+//! Real kernels on one switch discover each other, or report why they cannot.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::client::{self, leader};
 
 const SEEN_WITHIN: Duration = Duration::from_secs(120);
 
-/// What a node says of another one: `joined`, `gone`, or `greeting`.
+/// The state of peer `of` as seen by node `at`: `joined`, `gone` or `greeting`.
 fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>> {
     let answer = cluster.run(at, "cluster peers | json")?;
     let report = Report::parse(&answer.output)?;
@@ -61,7 +61,7 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
     expect_joined_with_token(&mut cluster, 4)
 }
 
-/// A node that is not told the key gets it for a token, and keeps it.
+/// A node without the cluster key obtains it with a join token, and persists it.
 fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
     run(cluster, 2, "kv set greeting hello")?;
     let line = run(cluster, 2, "raft token")?;
@@ -75,12 +75,12 @@ fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<(
     Ok(())
 }
 
-/// A command that must succeed.
+/// Runs a command that must succeed.
 fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
     client::run(cluster.session(node)?, line)
 }
 
-/// The receiver of a webhook is told of the leader's death and of its return.
+/// Checks that a webhook reports the leader's crash and its return.
 fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = leader(cluster)?;
     let witness = leader % 3 + 1;
@@ -110,13 +110,13 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     };
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
-    // What passes one way only is of no use.
+    // A one-way link counts as down.
     cluster.cut(1, 2)?;
     expect_all(&mut cluster, &[1, 2], "gone")?;
     expect_all(&mut cluster, &[2, 3], "joined")?;
     cluster.switch().heal();
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
-    // The longest message has 55 pieces, of which the switch loses some.
+    // The longest message has 55 fragments, some of which the switch drops.
     poll::until("an answer to a long ping", SEEN_WITHIN, || {
         let ping = cluster.run(1, "cluster ping 2 66560")?;
         // The transport drops a message that takes more than a second.
@@ -143,7 +143,7 @@ mod interop {
         "machine", "network", "services", "security", "log", "limits",
     ];
     const METRICS_PORT: u16 = 9100;
-    /// Of each node, one a second.
+    /// Scrapes per node, at one per second.
     const SCRAPES: f64 = 3.0;
     const SCRAPES_LONG: f64 = 300.0;
 
@@ -155,7 +155,7 @@ mod interop {
         expect_all(cluster, &[1, 2, 3], "joined")?;
         let leader = leader(cluster)?;
         let witness = leader % 3 + 1;
-        // Before there are other requests.
+        // Record the trace before there are other requests.
         run(cluster, witness, "trace sampling 100")?;
         run(cluster, witness, "kv set greeting hello")?;
         let trace = client::trace_of_set(cluster, witness)?;

@@ -62,7 +62,7 @@ impl Site {
         Report::ask(self.cluster.session(node)?, command)
     }
 
-    /// Repeats a command until its answer has the text; returns what follows that.
+    /// Repeats a command until its output contains `text`; returns the output after it.
     fn expect(&mut self, node: u8, command: &str, text: &str) -> Result<String> {
         let mut output = String::new();
         let found = poll::until(text, self.timeout(), || {
@@ -212,7 +212,7 @@ mod interop {
             return Ok(());
         }
         let mut site = Site::with_objects(4, 12)?;
-        // The pages of block maps: all data of the node is unreadable.
+        // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
         let id = site.expect(4, "log error", "storage delete diststore-")?;
         site.ask(4, &format!("storage delete diststore-{}", &id[..8]))?;

@@ -1,4 +1,4 @@
-//! Thousands of Redis clients speak at the same moment: all of them are answered, and a client beside them, too.
+//! Thousands of Redis clients send at once: all are served, and so is a bystander at another address.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -21,16 +21,16 @@ const PORT: u16 = 6379;
 const BURST_SOURCE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
 const THREADS: usize = 8;
 const DISK_MEBIBYTES: u64 = 512;
-/// Whoever waits longer was forgotten.
+/// A request that takes longer counts as lost.
 const SERVED_WITHIN: Duration = Duration::from_secs(120);
-/// What the client beside the crowd writes before it comes.
+/// Writes by the bystander before the burst, as a baseline.
 const BASELINE_WRITES: usize = 200;
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\ncrowd\r\n$5\r\nhello\r\n";
 const DONE: &str = "+OK\r\n";
 
 #[test]
 fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
-    // Both times more clients than TCP has pieces of memory.
+    // In both forms there are more clients than TCP buffer chunks.
     let (clients, mebibytes) = match form::is_long() {
         true => (10_000, 1024),
         false => (400, 64),
@@ -49,7 +49,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     client::run(&mut guest.session, "kv set crowd nobody")?;
     let address = format!("{BURST_SOURCE}/{PREFIX} dev {BRIDGE}");
     lab.namespace().ip(&format!("addr add {address}"))?;
-    // A switch has room for so many short frames; a tap drops them behind the first thousand.
+    // A switch would buffer this many short frames; by default a tap drops all after the first thousand.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
 
     let is_over = AtomicBool::new(false);
@@ -85,7 +85,7 @@ fn describe(mut latencies: Vec<Duration>) -> String {
     format!("half waited for {median:.1?} at most, 90 % for {p90:.1?}, the last for {max:.1?}")
 }
 
-/// A connection from one of the laboratory's addresses.
+/// Connects from one of the lab's addresses.
 fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
@@ -116,7 +116,7 @@ fn set(stream: &mut TcpStream) -> anyhow::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Every second client says half of its command, and all wait for each other. How long each waited for its answer.
+/// All clients send at once; every second one has sent half of its command beforehand. Returns the latencies.
 fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
     let barrier = Barrier::new(THREADS);
     let run_clients = || -> anyhow::Result<Vec<Duration>> {

@@ -1,4 +1,4 @@
-//! A ledger of real nodes, of which as many lie as it can bear, in every way that is known.
+//! The BFT ledger on real nodes, with the maximum tolerated number of Byzantine members and every injectable fault.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,12 +12,12 @@ use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, Plan};
 use xtask::workspace::Scratch;
 
-/// Several liars may have to be replaced first, on busy hosts.
+/// Allows for replacing several Byzantine leaders on a busy host.
 const WITHIN: Duration = Duration::from_secs(120);
 
 struct Rig {
     cluster: Cluster,
-    /// What honest nodes were told is in the ledger.
+    /// Entries whose append was acknowledged on an honest node.
     texts: Vec<String>,
     ledgers: HashSet<String>,
     disks: Scratch,
@@ -41,7 +41,7 @@ impl Rig {
         })
     }
 
-    /// Adds an entry; its certificate has to convince somebody who was not there.
+    /// Appends an entry and verifies its certificate offline.
     fn append(&mut self, node: u8, text: &str) -> anyhow::Result<String> {
         let certificate = poll::until(text, WITHIN, || {
             let answer = self.cluster.run(node, &format!("bft append \"{text}\""))?;
@@ -78,7 +78,7 @@ impl Rig {
         })
     }
 
-    /// Asks all nodes in turn: one that is alone with its wish for another leader names none.
+    /// Asks all nodes in turn, because a node that is alone in requesting a view change reports no leader.
     fn leader(&mut self, nodes: &[u8]) -> anyhow::Result<u8> {
         let mut nodes = nodes.iter().cycle();
         poll::until("a leader", WITHIN, || {
@@ -90,7 +90,7 @@ impl Rig {
         })
     }
 
-    /// As many as may lie do so together, the leader among them. Then they are honest again.
+    /// Injects a fault into the maximum tolerated number of colluding nodes, including the leader, then clears it.
     fn run_with_fault(&mut self, fault: &str) -> anyhow::Result<()> {
         let all: Vec<u8> = self.cluster.numbers().collect();
         let leader = self.leader(&all)?;
@@ -108,7 +108,7 @@ impl Rig {
         }
         self.expect_one_ledger(&honest)?;
         self.run_on(&byzantine, "bft inject none")?;
-        // What they have signed twice is behind everybody before others begin to lie.
+        // All nodes must get past any equivocation before other nodes turn Byzantine.
         self.expect_one_ledger(&all)
     }
 
@@ -120,7 +120,7 @@ impl Rig {
         Ok(())
     }
 
-    /// The number of the newest entry with these words in it.
+    /// The number of the newest entry that contains `needle`.
     fn find(&mut self, node: u8, needle: &str) -> anyhow::Result<u64> {
         poll::until(needle, WITHIN, || {
             let answer = self.cluster.run(node, "bft entries 256 | json")?;
@@ -134,7 +134,7 @@ impl Rig {
         })
     }
 
-    /// Anchors a node's audit trail, and returns a directory with the TPM quote that node 1 has of it.
+    /// Anchors a node's audit trail; returns a directory with its TPM quote, exported from node 1.
     fn export_quote(&mut self, node: u8) -> anyhow::Result<Scratch> {
         self.run_on(&[node], "audit anchor")?;
         let entry = self.find(1, &format!("TPM quote of node {node}"))?;
@@ -147,7 +147,7 @@ impl Rig {
         Ok(scratch)
     }
 
-    /// The others know what a machine had booted and done, whatever its owner says later.
+    /// Checks that the ledger exposes a node that rewrites its audit trail.
     fn expect_audit_rewrite_detected(&mut self, node: u8) -> anyhow::Result<()> {
         let quote = self.export_quote(node)?;
         let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
@@ -169,7 +169,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Its secret key is in its TPM, and nowhere else.
+    /// Restarts a node whose secret key is stored only in its TPM.
     fn expect_return(&mut self, node: u8) -> anyhow::Result<()> {
         self.cluster.crash(node)?;
         self.cluster.start(&[node])?;
@@ -179,7 +179,7 @@ impl Rig {
         Ok(())
     }
 
-    /// A node with a new disk is a stranger until a quorum admits its new key. Answers with its first certificate.
+    /// A node with a new disk cannot append until a quorum admits its new key. Returns its first certificate.
     fn expect_admission(&mut self, node: u8) -> anyhow::Result<String> {
         self.cluster.crash(node)?;
         for file in fs::read_dir(self.disks.path().join(format!("node{node}")))? {
@@ -202,7 +202,7 @@ impl Rig {
         Ok(certificate)
     }
 
-    /// The command that a node suggests at the end of an answer.
+    /// The command that a node suggests at the end of its output.
     fn suggested_command(&mut self, node: u8, line: &str, start: &str) -> anyhow::Result<String> {
         poll::until(start, WITHIN, || {
             let output = self.cluster.run(node, line)?.output;
@@ -217,7 +217,7 @@ fn run_all_faults(nodes: u8) -> anyhow::Result<()> {
     rig.expect_audit_rewrite_detected(2)?;
     let certificate = rig.expect_admission(4)?;
     rig.expect_return(3)?;
-    // A forged wish for another view is remembered longest, so those who forge them are the last ones.
+    // Forged view-change requests are remembered longest, so that fault goes last.
     let mut faults = ByzantineFault::ALL;
     faults.sort_by_key(|(fault, _)| *fault == ByzantineFault::ForgeViews);
     for (_, fault) in faults {
@@ -258,7 +258,7 @@ mod interop {
 
     #[test]
     fn tpm2_tools_accept_the_quote_in_a_certificate() -> anyhow::Result<()> {
-        // A node that is alone puts no anchors into its ledger.
+        // A single node does not anchor its audit trail in the ledger.
         let mut rig = Rig::boot(2)?;
         rig.append(1, "the first entry")?;
         let quote = rig.export_quote(1)?;

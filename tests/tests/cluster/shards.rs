@@ -1,4 +1,4 @@
-//! The split store on real nodes: histories under faults, and `redis-cli -c`.
+//! The sharded store on real nodes: histories under faults, and `redis-cli -c`.
 
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
@@ -37,7 +37,7 @@ impl Connection for Client {
     }
 }
 
-/// A real client blocks, so its work is never pending.
+/// Polls a future once; the real client blocks, so it is never pending.
 fn poll_once<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
     match pin!(work).poll(&mut task::Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -46,7 +46,7 @@ fn poll_once<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
 }
 
 struct Rig {
-    /// The port of a dead node may by now lead to another test's cluster.
+    /// Unique to this cluster: another test's cluster may reuse a dead node's port.
     password: String,
     ports: Vec<AtomicU16>,
     workload: Workload,
@@ -119,7 +119,7 @@ impl Rig {
     }
 }
 
-/// A node refuses orders until it has heard from the others.
+/// Retries an admin command, which a node rejects until it is in contact with its peers.
 fn run_admin(session: &mut Session, line: &str) -> anyhow::Result<()> {
     poll::until(line, WITHIN, || {
         let answer = session.run_within(line, WITHIN)?;
@@ -196,7 +196,7 @@ mod interop {
     use super::*;
     use crate::cluster::client::query;
 
-    /// A node that clients reach at the address that it has in the cluster.
+    /// Boots a node that clients can reach at its cluster address.
     fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
         let (tap, disk) = (
             format!("node{node}"),

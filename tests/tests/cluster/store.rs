@@ -1,4 +1,4 @@
-//! Redis clients of a cluster whose nodes die: nothing acknowledged is lost, nobody reads the past.
+//! Redis clients of a cluster whose nodes crash: no acknowledged write is lost and no read is stale.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,18 +15,18 @@ use xtask::cluster::{Cluster, Plan};
 use super::client::{self, TIMEOUT, leader, query, run, term_as, try_run};
 
 const CLIENTS: u64 = 4;
-/// Of one register, so that all orders can be tried; the last one is the reading at the end.
+/// Operations per register, including the final read; few enough to try all orderings.
 const OPERATIONS: u64 = 40;
 const REDIS_PORT: u16 = 6379;
 
-/// What all clients saw, and where they find the nodes.
+/// The history recorded by all clients, and the nodes' ports.
 struct Rig {
-    /// Only its own nodes know it: a port may by now lead to another cluster of this host.
+    /// Unique to this cluster: another cluster on this host may reuse a port.
     password: String,
     start: Instant,
     is_over: AtomicBool,
     started: AtomicU64,
-    /// When the call of the newest acknowledged write began, in microseconds.
+    /// Start time of the newest acknowledged write, in microseconds.
     written: AtomicU64,
     ports: Mutex<Vec<u16>>,
     history: Mutex<Vec<(u64, Operation)>>,
@@ -76,7 +76,7 @@ impl Rig {
         Some(connection)
     }
 
-    /// Reads and writes registers until the trial is over, each time it fails through another node.
+    /// Reads and writes registers until the test ends, switching to another node after each error.
     fn run_client(&self, number: u64) {
         let mut index = number;
         while let Some(mut connection) = self.next_connection(&mut index) {
@@ -88,7 +88,7 @@ impl Rig {
         }
     }
 
-    /// Tries one node after the other; `None` when the trial is over.
+    /// Tries the nodes in turn; `None` once the test has ended.
     fn next_connection(&self, index: &mut u64) -> Option<Connection> {
         let connection = poll::until("a node that answers", TIMEOUT, || {
             *index += 1;
@@ -108,7 +108,7 @@ impl Rig {
         let key = format!("register-{register}");
         let (action, called) = match number % 3 {
             0 => (Action::Read, self.now()),
-            // Never the same twice, and never what is there at first.
+            // Values are unique and differ from the initial 0.
             _ => (Action::Write(number + 1), self.now()),
         };
         let answer = match action {
@@ -130,7 +130,7 @@ impl Rig {
         answer.map(|_| ())
     }
 
-    /// From now on until a write was acknowledged that began later.
+    /// Waits until a write that began after `since` is acknowledged; returns the time elapsed from `since`.
     fn until_written(&self, since: u64) -> anyhow::Result<Duration> {
         poll::until("a write that is acknowledged", TIMEOUT, || {
             let is_written = self.written.load(Ordering::Relaxed) > since;
@@ -138,7 +138,7 @@ impl Rig {
         })
     }
 
-    /// Reads every register once more, and judges all that was seen of each.
+    /// Reads every register once more and checks that its history is linearizable.
     fn check_history(&self) -> anyhow::Result<usize> {
         let mut history = std::mem::take(&mut *locked(&self.history));
         let mut connection = poll::until("a connection", TIMEOUT, || Ok(self.connect(0)))?;
@@ -196,7 +196,7 @@ fn trace_write_on_follower(cluster: &mut Cluster) -> anyhow::Result<u8> {
     })
 }
 
-/// A write on a node that does not lead is one trace, with what the others did for it.
+/// Checks that a write on a follower yields one trace that includes the other nodes' spans.
 fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
     let node = trace_write_on_follower(cluster)?;
     let show = format!("trace show {} | json", client::trace_of_set(cluster, node)?);
@@ -217,8 +217,7 @@ fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
     result.context(shown)
 }
 
-/// Disturbs a cluster while clients use it: the leader dies again and again, is cut off, and all nodes lose
-/// their power at once.
+/// Injects faults under client load: repeated leader crashes, a partitioned leader, and a power cut on all nodes.
 fn try_cluster(nodes: u8, crashes: u32) -> anyhow::Result<()> {
     let password = format!("password-of-{nodes}-nodes");
     let mut plan = Plan::new(nodes);
@@ -284,7 +283,7 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
     try_cluster(5, 1)
 }
 
-/// Long values are what memory in pieces is least fit for.
+/// Long values are the worst case for fragmented memory.
 #[test]
 fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()> {
     let mut plan = Plan::new(1);

@@ -1,6 +1,6 @@
-//! Disks, entropy, a console, a keyboard and a display of virtio, as the host sees them.
+//! Virtio disk, entropy, console, keyboard and display devices, observed from the host.
 //!
-//! What was seen stays under `target/xtask/screens`.
+//! Screenshots are saved in `target/xtask/screens`.
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
@@ -155,7 +155,7 @@ fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
     // A key is four events. These fit into the device's queue, however late the kernel reads it.
     screen::type_line(machine, "echo typed").unwrap();
     expect_on_screen(&mut guest, &["\ntyped\n"], "gpu-shell").unwrap();
-    // What runs here is told on the other side, too.
+    // The command also appears in the audit trail, read over the serial line.
     let (_, audit) = guest.attempt("device audit").unwrap();
     assert!(audit.contains("echo typed"), "{audit}");
     let report = guest.ask("display").unwrap();

@@ -32,7 +32,7 @@ fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
     ))
 }
 
-/// Repeats a command until its answer has this text.
+/// Repeats a command until its output contains `text`.
 fn expect(guest: &mut Guest, command: &str, text: &str) -> Result<String> {
     let mut output = String::new();
     let seen = poll::until(text, WITHIN, || {
@@ -110,7 +110,7 @@ fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBu
     guest.ask("device load start 1 block 2MB 60")?;
     guest.ask(&format!("device reset {controller}"))?;
     guest.ask("disk read disk0 0")?;
-    // QEMU cannot unplug a SATA disk, and SCSI disks are not searched for again.
+    // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
     if [Model::NVME, Model::USB].contains(&model) {
         unplug_disk(&mut guest)?;
         expect(&mut guest, "ls", "no disk is formatted")?;
@@ -144,7 +144,7 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
             "-device",
             "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
         ]);
-    // The third place is empty.
+    // The third slot is empty.
     for slot in 0..3 {
         let (address, line) = (0xfeb0_0000u32 + 512 * slot, 16 + slot);
         shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
@@ -318,7 +318,7 @@ mod interop {
             "{verdict:?}"
         );
 
-        // That the shell answers in JSON is a setting from the stick.
+        // The setting for JSON output was copied from the stick.
         let pc = pc.virtio(device.with("bootindex=1"));
         let mut guest = boot_installed(&pc)?;
         expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
@@ -333,7 +333,7 @@ mod interop {
         Ok(Guest { session })
     }
 
-    /// Brings a file to the node over the network, and says what `update install` answers.
+    /// Transfers a package to the node over the network; returns the output of `update install`.
     fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
         let (port, _) = xtask::serve_once::serve_once(package)?;
         expect(guest, "dhcp status", "10.0.2.15")?;
@@ -341,7 +341,7 @@ mod interop {
         Ok(guest.attempt("update install new")?.1)
     }
 
-    /// A kernel with another help text stays; one that faults at its entry does not.
+    /// An update with a changed help text is retained; one that faults at its entry point is rolled back.
     fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
         let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
         let help = b"update the kernel of an installed node";

@@ -1,4 +1,4 @@
-//! Devices that go, come back, or were never there: the shell works on and says what happened.
+//! Unplugged, replugged and absent devices: the shell keeps working and reports the change.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown};
@@ -16,7 +16,7 @@ use xtask::qemu::{Boot, Platform, Qmp, Shape};
 use xtask::workspace::Scratch;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
-/// The button of a slot blinks for five seconds before the power goes.
+/// A slot's indicator blinks for five seconds before it is powered off.
 const UNPLUGGED_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -28,21 +28,21 @@ pub fn soon() -> Deadline {
     Deadline::after(UNPLUGGED_WITHIN)
 }
 
-/// How many functions of `device list` are there.
+/// Number of devices in `device list` that are not gone.
 fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
     let report = guest.ask("device list")?;
     let states = report.column("devices", "state")?;
     Ok(states.iter().filter(|state| **state != "gone").count())
 }
 
-/// Waits until so many functions are there.
+/// Waits until `count` devices are present.
 fn expect_devices(guest: &mut Guest, count: usize) -> anyhow::Result<()> {
     poll::until(&format!("{count} devices"), NOTICED_WITHIN, || {
         Ok((device_count(guest)? == count).then_some(()))
     })
 }
 
-/// What is gone is still listed, with the reason.
+/// Checks that a removed device is still listed, with a reason.
 fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
     let states = report.column("devices", "state")?;
@@ -164,7 +164,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let mut free = None;
     let rounds = if form::is_long() { 20 } else { 3 };
     for round in 0..rounds {
-        // Frames that wait for a neighbour who does not exist are with the stack meanwhile.
+        // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
         let (is_answered, _) = guest.attempt("net ping 10.77.0.200 1").unwrap();
         assert!(!is_answered);
         if round % 5 == 2 {
@@ -183,7 +183,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
         stream.read_exact(&mut received).unwrap();
         assert_eq!(&received, b"still");
         let now = free_memory(&mut guest).unwrap();
-        // The first reset pays for what is made once.
+        // The first round includes one-off allocations.
         let first = *free.get_or_insert(now);
         assert!(
             now >= first,
@@ -193,7 +193,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     guest.check_health().unwrap();
 }
 
-/// Every device but the network's, which has tests of its own.
+/// All devices except the network card, which has its own tests.
 fn others(disk: &std::path::Path) -> Vec<Device> {
     vec![
         Device::new("disk0", Role::Disk(disk.to_path_buf())),
@@ -204,7 +204,7 @@ fn others(disk: &std::path::Path) -> Vec<Device> {
     ]
 }
 
-/// Resets the one virtio device of the machine and waits until it is driven again.
+/// Resets the machine's only virtio device and waits until its driver is back.
 fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
     let drivers = report.column("devices", "driver")?;
@@ -257,7 +257,7 @@ fn every_other_device_can_be_replugged() {
     }
 }
 
-/// How many places of files are in use.
+/// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
     let report = guest.ask("limits | where name=FILE_WORKS_MAX")?;
     let used = report.column("limits", "used")?;

@@ -47,7 +47,7 @@ fn checked(node: &mut Node, number: u64) -> Result<u64> {
     Ok(pages)
 }
 
-/// Waits until the first programs have checked so much more; returns all pages that they have checked.
+/// Waits until the first `programs` programs have each checked `mebibytes` more; returns the total pages checked.
 fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
     let before = (0..programs)
         .map(|it| checked(node, it))
@@ -78,7 +78,7 @@ fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
     })
 }
 
-/// The long form is 400 MiB in 256, for `RAYOS_SECONDS`.
+/// The long form uses 400 MiB on a 256 MiB machine, for `RAYOS_SECONDS` seconds.
 #[test]
 fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let (machine, each, seconds) = if form::is_long() {
@@ -110,7 +110,7 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     (0..4).try_for_each(|number| stop(&mut node, number))?;
     expect_stored(&mut node, |bytes| bytes == 0)?;
 
-    // Pages that stop compressing end their program, and the node goes on.
+    // A program whose pages become incompressible is killed, and the node keeps running.
     start(&mut node, 0, 3 * each, "0 spoil")?;
     let ending = node.ending("p0")?;
     ensure!(ending.starts_with("out of memory"), "{ending}");

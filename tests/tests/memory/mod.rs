@@ -12,7 +12,7 @@ use xtask::qemu::{Boot, Shape};
 fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
     for (machine, region) in [(64, 20), (256, 180)] {
         let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).cores(2).memory_mib(machine))?;
-        // New page tables stay.
+        // Allow for new page tables, which are not freed.
         let free = guest.ask("mem")?.number("memory", "free_bytes")? - (64 << 10);
         // The second round uses the addresses of the first.
         for _ in 0..2 {

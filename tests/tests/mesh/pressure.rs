@@ -1,4 +1,4 @@
-//! The mesh and a UDP load balancer on a real network, beside clients and servers that misbehave.
+//! The mesh and a UDP load balancer on a real network, with misbehaving clients and servers.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -30,7 +30,7 @@ fn the_mesh_serves_despite_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     guest.ask("mesh register localhost 127.0.0.1:80")?;
     guest.ask(&format!("mesh register silent {HOST}:9001"))?;
     guest.ask("mesh set silent --check none")?;
-    // Before the crowd: when it hangs up, the tap drops frames.
+    // Test UDP first: the tap drops frames when all the TCP clients disconnect.
     datagrams(&lab, &mut guest)?;
     lab.within(|| check_under_pressure(idle, slow))?;
     let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
@@ -133,7 +133,7 @@ fn check_under_pressure(idle: usize, slow: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// More clients than there are flows: servers take turns, and each client hears only its own.
+/// More clients than flow slots: servers are chosen round-robin, and each client receives only from its own server.
 fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask("lb create game 7000/udp --timeout 10m")?;
     guest.ask(&format!("lb add game {HOST}:7001"))?;

@@ -1,4 +1,4 @@
-//! Somebody holds thousands of connections and floods the port; somebody else is served meanwhile.
+//! A legitimate client is served while an attacker holds thousands of connections and floods the port.
 //!
 //! QEMU counts instructions (`-icount`): a nanosecond of the guest's busy time is one instruction, on any host.
 
@@ -24,11 +24,11 @@ const HELD: usize = 5000;
 const THREADS: usize = 8;
 /// SYNs from addresses that never answer, for each request of the good client.
 const SYNS_PER_REQUEST: usize = 6;
-/// The web server takes a connection for stalled after this time without progress.
+/// The web server treats a connection as stalled after this time without progress.
 const STALLED_AFTER_NS: u64 = 250_000_000;
 const WITHIN: Duration = Duration::from_secs(120);
 const GET: &str = "GET / HTTP/1.1\r\nHost: rayos\r\n";
-/// Unread answers that no socket's buffer holds.
+/// Number of unread responses; more than the socket buffers hold.
 const UNREAD: usize = 40;
 
 #[test]
@@ -41,7 +41,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     lab.namespace().ip(&format!("addr add {address}"))?;
     // Frames that the tap drops would be retransmitted during a measurement.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
-    // Hashing its own code would count as work of the first requests.
+    // The kernel's self-measurement would otherwise be charged to the first requests.
     poll::until("the kernel to measure itself", WITHIN, || {
         let report = guest.ask("tpm | where phase=kernel")?;
         Ok((report.column("phases", "state")? == ["measured"]).then_some(()))
@@ -55,7 +55,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     let sockets = guest.ask("net sockets")?;
     ensure!(sockets.number("tcp", "connections")? >= (HELD / 3) as u64);
     ensure!(sockets.number("tcp refusals", "syn_cookies_sent")? > 0);
-    // The attacker vanishes: nothing of it arrives any more, no end and no reset.
+    // The attacker vanishes without sending FIN or RST.
     lab.namespace().ip(&format!("addr del {address}"))?;
     drop(held);
     let after = instructions_per_request(&lab, &mut guest, 0)?;
@@ -71,7 +71,7 @@ fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
         .context("no time")
 }
 
-/// Waits until the server has answered all that it is going to, and has set the attacker's connections aside.
+/// Waits until the server has stopped responding to the attacker and treats its connections as stalled.
 fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
     let (mut last_count, mut since_ns) = (0, 0);
     poll::until("the attacker's connections to stall", WITHIN, || {
@@ -111,7 +111,7 @@ fn get_page() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A connection from one of the laboratory's addresses.
+/// Connects from one of the lab's addresses.
 fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
@@ -146,13 +146,12 @@ fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
         1 => GET.to_string(),
         _ => format!("{GET}\r\n").repeat(UNREAD),
     };
-    // The machine may have had enough of it already.
+    // The machine may have closed the connection already.
     let _ = stream.write_all(request.as_bytes());
     Ok(stream)
 }
 
-/// A request for a connection from somewhere on the link or behind the router, where nobody is. The host's kernel sums
-/// the IP header.
+/// A SYN from an unused address, on the link or beyond the router. The host's kernel fills in the IP checksum.
 fn syn(prng: &mut Prng) -> [u8; 44] {
     let source = match prng.below(2) {
         0 => Ipv4Addr::new(10, 77, 0, 100 + prng.below(150) as u8),

@@ -1,4 +1,4 @@
-//! Addresses from servers that nobody here wrote: QEMU's own, dnsmasq, busybox's udhcpd; and the time from chrony.
+//! DHCP against third-party servers (QEMU's, dnsmasq, busybox's udhcpd), and NTP against chrony.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,15 +13,15 @@ use rayos_tests::poll;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape};
 
-/// Longer than the minute after which a lost request to extend a lease is repeated.
+/// Longer than the one-minute retransmission interval of a renewal.
 const LEASED_WITHIN: Duration = Duration::from_secs(120);
-/// The port's own, and one of each tenant.
+/// One for the NIC itself and one per tenant.
 const CLIENTS: usize = 8;
 const LOGGED_WITHIN: Duration = Duration::from_secs(60);
 /// dnsmasq gives no shorter lease; T1 and T2 can be chosen.
 const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
-/// What `dhcp status` says of the first client.
+/// A field of the first client in `dhcp status`.
 fn client(guest: &mut Guest, key: &str) -> anyhow::Result<String> {
     let report = guest.ask("dhcp status")?;
     let value = report.fields("client")?.get(key).cloned();
@@ -57,7 +57,7 @@ fn leased(guest: &mut Guest, within: Duration) -> Ipv4Addr {
     .unwrap()
 }
 
-/// How often an event stands in the history, repetitions included.
+/// Number of occurrences of an event in the history, including repetitions.
 fn times(guest: &mut Guest, event: &str) -> u64 {
     let report = guest.ask("dhcp history").unwrap();
     let events = report.column("transactions", "event").unwrap();
@@ -167,7 +167,7 @@ fn eight_clients_side_by_side_have_eight_addresses() {
         let acknowledged = format!("DHCPACK(bridge0) {address}");
         dhcp.server.expect(&acknowledged, LOGGED_WITHIN).unwrap();
     }
-    // A hardware address each, and so a lease each at the server.
+    // Each client has its own MAC address, and hence its own lease on the server.
     let macs = String::from_utf8(dhcp.lease_bytes()).unwrap();
     let macs = macs.lines().filter_map(|line| line.split(' ').nth(1));
     let macs: BTreeSet<_> = macs.filter(|word| word.len() == 17).collect();
@@ -183,7 +183,7 @@ fn a_server_that_was_down_at_t1_extends_the_lease_at_t2() {
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
     expect_state(&mut guest, &["renewing", "rebinding"], LEASED_WITHIN);
-    // The next question goes to all, at T2: renewals are a minute apart.
+    // The next request is the broadcast at T2, because renewals are a minute apart.
     let mut again = dnsmasq_with_timers(&lab, 60, 90);
     let acknowledged = format!("DHCPACK(bridge0) {address}");
     again.server.expect(&acknowledged, LEASED_WITHIN).unwrap();
@@ -199,7 +199,7 @@ fn a_nak_on_renewal_leads_to_a_new_address() {
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
     std::fs::remove_file(&dhcp.leases).unwrap();
-    // Somebody else has a right to it now.
+    // The address is now reserved for another client.
     let reserved = format!("--dhcp-host=02:00:00:00:00:77,{address}");
     let options = ["--dhcp-authoritative", &reserved];
     let mut other = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
@@ -220,7 +220,7 @@ fn an_address_in_use_by_another_host_is_declined() {
     guest.ask("dhcp release").unwrap();
     let released = format!("DHCPRELEASE(bridge0) {address}");
     dhcp.server.expect(&released, LOGGED_WITHIN).unwrap();
-    // The laboratory's host answers for all of its addresses.
+    // The lab's host answers ARP for all of its addresses.
     lab.namespace()
         .ip(&format!("addr add {address}/32 dev lo"))
         .unwrap();
@@ -298,7 +298,7 @@ mod interop {
         dhcp.server.stop();
         expect_state(&mut guest, &["selecting"], LEASED_WITHIN);
         assert_eq!(client(&mut guest, "address").unwrap(), "none");
-        // So short a lease also expires when the host pauses.
+        // A lease this short also expires when the host pauses.
         assert!(times(&mut guest, "lease expired") >= 1);
         guest.check_health().unwrap();
     }

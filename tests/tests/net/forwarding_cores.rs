@@ -1,4 +1,4 @@
-//! Cores of their own forward between two Linux hosts, each with a pair of queues of both cards.
+//! Dedicated cores forward between two Linux hosts; each core owns a queue pair on both cards.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};

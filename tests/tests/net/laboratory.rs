@@ -1,4 +1,4 @@
-//! The laboratory itself: what the tests of the network stand on.
+//! Tests of the lab itself, on which the network tests depend.
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
@@ -58,7 +58,7 @@ mod interop {
 
     const SERVED_WITHIN: Duration = Duration::from_secs(60);
 
-    /// Asks for a lease as busybox does, on an interface that is plugged into the bridge.
+    /// Requests a lease with busybox's udhcpc, on an interface attached to the bridge.
     fn take_lease(lab: &Lab) -> String {
         lab.namespace()
             .ip("link add client0 type veth peer name plug0")

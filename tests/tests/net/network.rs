@@ -17,7 +17,7 @@ use xtask::qemu::devices::HARDWARE_ADDRESS;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
-/// Ended connections and forgotten flows are kept for minutes by design.
+/// Closed connections and idle flows are retained for minutes by design.
 const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
@@ -64,7 +64,7 @@ fn an_address_from_a_router_is_reachable_over_ipv6() {
     host::echo(&lab, address, b"over IPv6").unwrap();
 }
 
-/// The address that a machine makes of the laboratory's prefix and its hardware address (RFC 4291, appendix A).
+/// The address that the machine derives from the lab's prefix and its MAC address (RFC 4291, appendix A).
 fn slaac_address() -> IpAddr {
     let bytes: Vec<u16> = HARDWARE_ADDRESS
         .split(':')
@@ -84,7 +84,7 @@ fn jumbo_frames_pass_if_the_device_supports_them() {
     let device = lab.network_device().with("host_mtu=9000");
     let mut guest = Guest::boot(&lab.shape_with(device)).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    // More than one Ethernet frame of the usual size holds, and the bridge never puts fragments together.
+    // Larger than a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
@@ -119,7 +119,7 @@ fn a_transfer_arrives_whole_over_a_good_wire() {
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER)).unwrap();
     let path = guest.ask("netio").unwrap();
     let in_place = path.number("data path", "tcp_sent_in_place_bytes").unwrap();
-    // Only virtio cards read the buffers of TCP.
+    // Only virtio cards transmit directly from TCP's buffers.
     assert_eq!(in_place > 0, lab.network_device().model.is_none());
 }
 
@@ -155,7 +155,7 @@ fn transfers_work_without_optional_device_features() {
     transfers_both_ways(&lab, &mut guest, 1_000_000).unwrap();
 }
 
-/// Limits of what is remembered of connections that have ended.
+/// Limits on state that outlives a closed connection.
 const LINGERING_LIMITS: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TENANT_MAX"];
 
 #[test]
@@ -169,18 +169,18 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    // The first connection pays for what is made once.
+    // The first connection triggers one-off allocations.
     host::echo(&lab, ADDRESS, b"first").unwrap();
     let mut before = guest.usage().unwrap();
     if !form::is_long() {
-        // What is remembered of ended connections is forgotten after a minute, and nothing can hurry that.
+        // The state of closed connections takes a minute to expire, so the short form ignores it.
         before.retain(|(name, _)| !LINGERING_LIMITS.contains(&name.as_str()));
         before.extend(LINGERING_LIMITS.map(|name| (name.to_string(), u64::MAX)));
     }
     for number in 0..count {
         match number % 4 {
             0 => host::echo(&lab, ADDRESS, b"hello").unwrap(),
-            // Closed by us with a reset: what was generated is never read.
+            // Closing with unread chargen data sends a reset.
             1 => drop(host::connect(&lab, ADDRESS, 19).unwrap()),
             2 => drop(host::connect(&lab, ADDRESS, 9).unwrap()),
             _ => {
@@ -210,11 +210,11 @@ fn a_port_that_nobody_listens_on_is_not_opened() {
     let stream = host::start_connect(&lab, HOST, 23).unwrap();
     // Frames are handled in order, so an answer to the SYN would arrive before the echo.
     host::echo(&lab, ADDRESS, b"after the SYN").unwrap();
-    // Refused or, where the firewall keeps silent, not answered.
+    // The SYN is either refused or silently dropped by the firewall.
     assert!(stream.peer_addr().is_err());
 }
 
-/// A frame that looks like one of the laboratory's, with something wrong in it.
+/// A plausible but malformed frame.
 fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
     let hardware: Vec<u8> = HARDWARE_ADDRESS
         .split(':')
@@ -239,7 +239,7 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
         [0x86, 0xdd] => &[0x60, 0, 0, 0, 0, 40, 6, 64],
         _ => &[],
     };
-    // Most of the beginning is right, so that the mistake is found late.
+    // Keep most of the header valid, so that the frame gets deep into the parser.
     for (byte, right) in payload.iter_mut().zip(start) {
         if !prng.one_in(12) {
             *byte = *right;
@@ -277,7 +277,7 @@ fn hostile_frames_break_nothing() {
     for number in 0..count {
         let mut frame = hostile_frame(&mut prng);
         if prng.one_in(10) {
-            // At least a byte: an empty datagram is the end of the line to QEMU, which then reads no more of it.
+            // Keep at least one byte: QEMU treats an empty datagram as end of file and stops reading.
             frame.truncate(1 + prng.below(frame.len() as u64) as usize);
         }
         assert!(wire.inject(&frame), "frame {number} is not taken");
@@ -290,7 +290,7 @@ fn hostile_frames_break_nothing() {
     let errors = report.column("drops", "received").unwrap();
     let dropped: u64 = errors.iter().filter_map(|count| count.as_u64()).sum();
     println!("of {count} hostile frames {dropped} were dropped with a reason");
-    // The others were right by chance, or of a protocol that counts its errors itself.
+    // The others were valid by chance, or belong to a protocol with its own error counters.
     assert!(dropped > count / 4, "{dropped} of {count}");
     guest.check_health().unwrap();
 }

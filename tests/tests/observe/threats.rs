@@ -1,4 +1,4 @@
-//! A port scanner and a guesser attack the real kernel in the lab network.
+//! A port scan and a token-guessing attack against the real kernel in the lab.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
@@ -75,7 +75,7 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     guest.check_health().unwrap();
 }
 
-/// The beginning of the answer to a request from one of the lab's addresses.
+/// Sends a request from one of the lab's addresses; returns the start of the status line.
 fn status(lab: &Lab, source: Ipv4Addr, token: &str) -> anyhow::Result<String> {
     lab.within(|| {
         let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
@@ -98,7 +98,7 @@ mod interop {
 
     #[test]
     fn the_decoy_of_nmap_is_not_blocked() {
-        // With its own ARP requests and their short timeout, nmap could take the node for down.
+        // With its own ARP probes and their short timeout, nmap could consider the node down.
         let options = "-n -Pn --send-ip --disable-arp-ping --max-retries 0 --max-rtt-timeout 100ms";
         let scan = format!("{options} -sS -p 1-40 -D {DECOY},ME {GUEST}");
         scan_and_guess(|lab| {

@@ -1,4 +1,4 @@
-//! What was done before QEMU was killed is known after the next start.
+//! Logs written before QEMU is killed are readable after the next boot.
 
 use std::fs::File;
 use std::path::Path;
@@ -39,7 +39,7 @@ fn format_disk(guest: &mut Guest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All that was appended to the audit log is safe.
+/// Waits until everything appended to the audit log is durable.
 fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
     let mut appended = None;
     poll::until("a trail that is safe", WITHIN, || {
@@ -71,7 +71,7 @@ fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<
         guest.ask(&format!("device quota set 2 network-out {number}MB"))?;
         guest.ask("echo between")?;
         wait_until_durable(&mut guest)?;
-        // As by a power cut: QEMU is killed where it stands.
+        // Kill QEMU to simulate a power cut.
         drop(guest);
         guest = boot(&image)?;
         wait_until_durable(&mut guest)?;

@@ -1,6 +1,6 @@
 //! Real-time tasks on the real kernel.
 //!
-//! Where deadlines matter, the clock counts instructions, so a busy host makes nobody late.
+//! Where deadlines matter, the clock counts instructions, so a busy host causes no misses.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn boot_counting() -> Result<Guest> {
     Ok(guest)
 }
 
-/// The number in the row whose first column has the name.
+/// The value of `column` in the row whose `key` column is `name`.
 fn number(report: &Report, table: &str, (key, name): (&str, &str), column: &str) -> Result<u64> {
     let row = report.column(table, key)?.iter().position(|it| *it == name);
     let values = report.column(table, column)?;
@@ -38,7 +38,7 @@ fn measured(report: &Report, name: &str, column: &str) -> Result<u64> {
     number(report, "measured", ("name", name), column)
 }
 
-/// Waits until a figure of a task has reached a value.
+/// Waits until a task's counter reaches `min`.
 pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -> Result<Report> {
     poll::until(&format!("{min} {column} of {name}"), WITHIN, || {
         let report = guest.ask("rt tasks")?;
@@ -46,7 +46,7 @@ pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -
     })
 }
 
-/// Runs tasks until the last one has finished so many jobs, and `rt misses` has shown each of `misses`. Only tasks named
+/// Runs tasks until the last one has finished `jobs` jobs and `rt misses` has shown each of `misses`. Only tasks named
 /// `late...` miss deadlines.
 fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str]) -> Result<Report> {
     let tasks: Vec<_> = tasks

@@ -1,4 +1,4 @@
-//! Do threads, exceptions and wake-ups hold on a real machine? The kernel's own proofs, run and judged from outside.
+//! Runs the kernel's self-tests of threads, exceptions and wake-ups, and checks their results.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use xtask::qemu::{Boot, Shape};
 use xtask::session::Session;
 
 const TITLE: &str = "self test";
-/// A self test that neither passes nor fails in this time, beside what it was asked to take, hangs.
+/// Time allowed for a self-test beyond its requested duration.
 const END_WITHIN: Duration = Duration::from_secs(120);
-/// A core may be done before the next one has begun, and the test must not end then. That is rare, so it is repeated.
+/// Repetitions to hit a rare race: one core finishes before the next starts, which must not end the test.
 const ROUNDS: usize = 30;
 
 fn boot(cores: u32) -> anyhow::Result<Session> {
     report::boot(&Shape::new(Boot::Pvh).cores(cores))
 }
 
-/// What a self test came to.
+/// The result of a self-test.
 #[derive(Debug)]
 struct Outcome {
     passed: u64,
@@ -44,7 +44,7 @@ fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Ou
     })
 }
 
-/// Nothing failed, and something was tried.
+/// Checks that at least one check ran and none failed.
 fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
     ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(outcome.passed > 0, "{outcome:?}");
@@ -55,7 +55,7 @@ fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repeats the pre-emption test until it has made checks and so many context switches. No run may find a fault.
+/// Repeats the pre-emption test until it has run checks and made `switches` context switches. No run may fail.
 fn preempt(session: &mut Session, seconds: u64, switches: u64) -> anyhow::Result<()> {
     let within = Duration::from_secs(seconds) + END_WITHIN;
     let mut switched = 0;
@@ -78,7 +78,7 @@ fn every_exception_is_handled_on_every_core() {
         for _ in 0..ROUNDS {
             let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
             check_passed(&outcome).unwrap();
-            // All 32 stubs were entered, and some exceptions were raised besides; on each core the same.
+            // Each core enters all 32 stubs and raises some further exceptions, the same number on every core.
             let on_one = *passed_on_one.get_or_insert(outcome.passed);
             assert!(on_one > 32, "{outcome:?}");
             assert_eq!(outcome.passed, u64::from(cores) * on_one, "{cores} cores");
@@ -140,7 +140,7 @@ fn self_tests_can_be_run_one_after_the_other() {
     a_profile_names_what_kept_the_cores_busy(&mut session).unwrap();
 }
 
-/// Jobs that only hash, one more than there are cores for them: most of the time is theirs, and some wait.
+/// Runs one more hashing job than there are job cores, so hashing dominates the profile and some jobs wait.
 fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Result<()> {
     Report::ask(session, "profile start --rate 200")?;
     Report::ask(session, "selftest jobs 1")?;
@@ -164,14 +164,14 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
         location.starts_with("observe/commands/selftest.rs:")
     });
     let waited = planted.and_then(|(_, waited)| waited.as_u64());
-    // Each of the three cores for jobs is busy for a second, and there is always one job more.
+    // Each of the three job cores is busy for a second, and one more job is always waiting.
     ensure!(waited.is_some_and(|nanos| nanos > 333_000_000), "{waits:?}");
     Ok(())
 }
 
-/// The clock counts instructions and skips the time when all cores sleep, so that a minute takes a moment, and a busy
-/// host makes no tick long. There is one core, because QEMU has one such clock for all and runs them in turns: a tick
-/// would be charged with the turns of the others.
+/// The clock counts instructions and skips idle time, so a minute passes quickly and a busy host cannot lengthen a
+/// tick. Uses one core, because QEMU runs all cores in turn on one such clock and would charge a tick for the other
+/// cores' time.
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {
     let minutes = if form::is_long() { 10 } else { 1 };

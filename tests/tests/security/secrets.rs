@@ -1,4 +1,4 @@
-//! Are the token and the owner's secret told by nobody, whatever is asked, by whom, and however it ends?
+//! The API token and the TPM owner password never appear in any output.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -22,7 +22,7 @@ use xtask::workspace::Scratch;
 const SECRETS: [&str; 2] = ["token-that-nobody-tells", "owner-that-nobody-tells"];
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Everything that was said, by what was asked.
+/// All captured output, labelled with its source.
 #[derive(Default)]
 struct Transcript(Vec<(String, Vec<u8>)>);
 
@@ -31,7 +31,7 @@ impl Transcript {
         self.0.push((what.to_string(), output.into()));
     }
 
-    /// Nothing of it has a secret in it, neither as it is nor in digits.
+    /// Asserts that no output contains a secret, in plain text or hex.
     fn expect_no_secret(&self) {
         for (what, output) in &self.0 {
             let lower = output.to_ascii_lowercase();
@@ -58,7 +58,7 @@ fn shape(state: &Scratch, shell: &str) -> Shape {
         .setting(shell)
 }
 
-/// An action as it can be typed: what must be given is given.
+/// A command line for an action, with all required arguments filled in.
 fn line(command: &Command, action: &Action) -> String {
     let mut words = vec![command.name.to_string()];
     if command.has_actions() {
@@ -74,14 +74,14 @@ fn line(command: &Command, action: &Action) -> String {
             ArgumentKind::Number { min, .. } => min.to_string(),
             ArgumentKind::Tenant { min } => format!("tenant-{min}"),
             ArgumentKind::Command => "help".to_string(),
-            // Enough for a name, an address of a device or a nonce; what it is not is refused, and that is heard too.
+            // Serves as a name, device address or nonce; where it is invalid, the error message is checked instead.
             _ => "00".to_string(),
         });
     }
     words.join(" ")
 }
 
-/// Every action that only looks.
+/// Command lines for all read-only actions.
 fn read_only_actions() -> Vec<String> {
     let actions =
         commands().flat_map(|command| command.actions.iter().map(move |action| (command, action)));
@@ -98,7 +98,7 @@ fn run_all_commands(session: &mut Session, transcript: &mut Transcript) {
         let answer = session.run_within(line, WITHIN).unwrap();
         transcript.add(line, answer.output);
     }
-    // Both secrets are in force, so both are in use while everything is asked.
+    // Confirms that the secrets are actually in use during the test.
     let answer = session.run_within("tpm nv store", WITHIN).unwrap();
     assert!(answer.ok, "{}", answer.output);
     transcript.add("tpm nv store", answer.output);
@@ -161,7 +161,7 @@ fn request_all_paths(
     Ok(())
 }
 
-/// A TPM whose owner has the secret.
+/// A TPM with the owner password set.
 fn owned_tpm() -> Scratch {
     let state = Scratch::new().unwrap();
     set_owner_password(state.path(), SECRETS[1]).unwrap();

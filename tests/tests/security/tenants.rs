@@ -1,4 +1,4 @@
-//! Tenants on real devices: who asks for ten times its quota is refused, and the next one is not.
+//! Tenants on real devices: one that requests ten times its quota is throttled, and another is unaffected.
 //!
 //! `crates/sim/tests/security/tenants.rs` compares their throughputs, in simulated time.
 
@@ -16,7 +16,7 @@ use xtask::workspace::Scratch;
 
 const FLOODING: u64 = 1;
 const MODEST: u64 = 2;
-/// The longest load; the tests stop theirs when they have seen enough.
+/// Maximum duration of a load; the tests stop theirs earlier.
 const SECONDS: u64 = 3600;
 const LEASED_WITHIN: Duration = Duration::from_secs(60);
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ fn stop_when(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) 
     wait_for(guest, tenant, |it| it.has_ended)
 }
 
-/// What `device quota` says of one quota of a tenant: how much is used, and how often it refused.
+/// Usage and denial count of a tenant's quota, from `device quota`.
 fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
     let report = guest.ask(&format!("device quota {tenant}")).unwrap();
     let names = report.column("quotas", "quota").unwrap();
@@ -89,18 +89,18 @@ fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
     ]
 }
 
-/// What a quota allows during a load, with a burst of a quarter of a second.
+/// The amount a quota allows during a load, including a quarter-second burst.
 fn allowance(per_second: u64, load: &Load) -> u64 {
     (per_second as f64 * (load.elapsed.as_secs_f64() + 0.25)) as u64
 }
 
-/// A tenant does nothing that it was not granted.
+/// Grants a capability; tenants have none by default.
 fn allow(guest: &mut Guest, tenant: u64, capability: &str) {
     let grant = format!("cap grant tenant-{tenant} {capability} 1h");
     guest.ask(&grant).unwrap();
 }
 
-/// Frames that the laboratory's host has taken from the machine.
+/// Number of frames that the lab's host has received from the machine.
 fn frames_received(lab: &Lab) -> u64 {
     let table = lab.run("cat", &["/proc/self/net/dev"]).unwrap();
     let line = table.lines().find(|line| line.trim().starts_with("tap0:"));
@@ -157,7 +157,7 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
     );
     let (_, denied) = quota(&mut guest, FLOODING, "network-out");
     assert!(denied >= flooding.denied, "{denied} are counted");
-    // What is counted as done has left the machine.
+    // Every datagram counted as done must have left the machine.
     poll::until("all datagrams at the host", ENDED_WITHIN, || {
         let carried = frames_received(&lab) - before;
         Ok((carried >= flooding.done + beside.done).then_some(()))
@@ -219,7 +219,7 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     assert_eq!(reader.failed, 0, "{reader:?}");
     // The first mebibyte may be read, and no more.
     assert_eq!(reader.bytes, 1 << 20);
-    // A console refuses nothing, and remembers all of it.
+    // Console writes are recorded but never denied.
     let lines = stop_when(&mut guest, 6, |it| it.done > 50);
     assert_eq!(lines.denied, 0, "{lines:?}");
     guest.check_health().unwrap();
@@ -233,7 +233,7 @@ fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
     Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
 }
 
-/// Operations of a tenant's load that were done.
+/// Number of completed operations of a tenant's load.
 fn done(guest: &mut Guest, tenant: u64) -> u64 {
     let load = format!("device load | where tenant={tenant}");
     let report = guest.ask(&load).unwrap();
@@ -241,7 +241,7 @@ fn done(guest: &mut Guest, tenant: u64) -> u64 {
     done.as_u64().unwrap()
 }
 
-/// Operations that were refused for want of a capability.
+/// Number of operations denied for lack of a capability.
 fn forbidden(guest: &mut Guest) -> u64 {
     let audit = "device audit | where event=forbidden";
     let report = guest.ask(audit).unwrap();
@@ -270,7 +270,7 @@ fn a_reader_stops_at_once_when_its_capability_is_revoked() {
         Ok((forbidden(&mut guest) > refused + 20).then_some(()))
     })
     .unwrap();
-    // What was under way has been answered; two reads may be.
+    // Up to two reads in flight may still complete.
     assert!(done(&mut guest, 3) <= after + 2);
     guest.ask("device load stop 3").unwrap();
     guest.check_health().unwrap();

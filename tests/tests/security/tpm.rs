@@ -1,4 +1,4 @@
-//! What if the TPM is another's, dies, or is not there? It is said as it is, and the machine goes on.
+//! A TPM that has another owner, fails or is absent is reported as such, and the machine keeps running.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -135,7 +135,7 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
 #[test]
 fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
     let state = Scratch::new().unwrap();
-    // A TPM that loses its power after a key with protection was used counts that as a wrong guess; three are allowed.
+    // A power loss after using a key with dictionary attack protection counts as a failed attempt; three are allowed.
     for round in 0..6 {
         let mut guest = Guest::boot_plain(&shape(TpmInterface::Crb, &state)).unwrap();
         let (ok, output) = guest.attempt("tpm quote 00").unwrap();

@@ -1,4 +1,4 @@
-//! Do the scenario files, which pass on a simulated machine, pass on a real kernel too?
+//! Runs the simulator's scenario files against a real kernel.
 
 use rayos_sim::scenario::{self, Only, Scenario};
 use rayos_tests::form;

@@ -1,4 +1,4 @@
-//! A person at the serial line: what they type, what they see, and what a careless paste does.
+//! The interactive shell on the serial line: typing, echo and pasting.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use xtask::session::{PROMPT, Terminal};
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// A kernel under emulation takes all of it, and all that it echoes is read.
+/// Time for an emulated kernel to consume and echo a whole paste.
 const PASTE_WITHIN: Duration = Duration::from_secs(120);
-/// Several times what the driver buffers.
+/// Several times the driver's buffer size.
 const PASTE_BYTES: usize = 4 * SERIAL_RECEIVE_BYTES;
 
-/// A terminal at the first prompt, and how much was typed on it.
+/// A terminal at the first prompt, and the number of bytes typed.
 struct Rig {
     terminal: Terminal,
     typed_bytes: u64,
@@ -41,7 +41,7 @@ impl Rig {
         Ok(self.terminal.send(bytes, within)?)
     }
 
-    /// Types a line and returns what is answered, without the echo, up to the next prompt.
+    /// Types a line and returns the output up to the next prompt, without the echo.
     fn ask(&mut self, line: &str) -> anyhow::Result<String> {
         self.type_keys(line.as_bytes())?;
         self.enter()
@@ -51,7 +51,7 @@ impl Rig {
         self.send(keys, ANSWER_WITHIN)
     }
 
-    /// Ends the line and returns what is answered up to the next prompt.
+    /// Presses Enter and returns the output up to the next prompt.
     fn enter(&mut self) -> anyhow::Result<String> {
         self.type_keys(b"\r")?;
         let prompt = format!("\n{PROMPT}");
@@ -63,7 +63,7 @@ impl Rig {
         Ok(answer.trim_end().to_string())
     }
 
-    /// What the kernel counts on the serial line: bytes received, and bytes dropped of them.
+    /// The kernel's counts of received and dropped bytes on the serial line.
     fn counts(&mut self) -> anyhow::Result<(u64, u64)> {
         let status = self.ask("status | json")?;
         let report = Report::parse(&status)?;
@@ -93,7 +93,7 @@ fn a_typed_line_is_shown_run_and_followed_by_a_prompt() {
     assert_eq!(rig.ask("").unwrap(), "");
 }
 
-/// More than the loop takes at once waits in the driver's queue, and none of it is lost there.
+/// Input that the control loop cannot read at once waits in the driver's queue without loss.
 #[test]
 fn a_maximum_length_line_arrives_intact() {
     let mut session = report::boot(&Shape::new(Boot::Pvh)).unwrap();
@@ -188,12 +188,12 @@ fn non_text_bytes_do_no_harm() {
     assert_eq!((received, dropped), (rig.typed_bytes, 0));
 }
 
-/// The lines of a text that is pasted, more than any buffer on the way holds.
+/// Lines to paste; together larger than any buffer on the path.
 fn lines() -> impl Iterator<Item = String> {
     (0..600).map(|number| format!("line {number} of a pasted text"))
 }
 
-/// They run one after the other, each with its answer.
+/// Checks that the pasted lines ran in order and no byte was dropped.
 fn expect_answers(rig: &mut Rig) {
     for line in lines() {
         let answer = format!("\n{line}\r\n");
@@ -225,7 +225,7 @@ fn a_bracketed_paste_waits_for_enter() {
     expect_answers(&mut rig);
 }
 
-/// Nothing is dropped, and a line works afterwards.
+/// Checks that a paste drops no bytes and the shell still works afterwards.
 fn survives(paste: &[u8]) -> anyhow::Result<()> {
     let mut rig = Rig::new()?;
     rig.send(paste, PASTE_WITHIN)?;
@@ -255,7 +255,7 @@ fn a_paste_that_is_too_long_runs_nothing() {
 
 #[test]
 fn pasted_noise_does_no_harm() {
-    // A linear congruence: no two of its states are alike, and every byte value occurs.
+    // A linear congruential generator: no state repeats, and every byte value occurs.
     let mut state: u32 = 1;
     let noise: Vec<u8> = (0..PASTE_BYTES)
         .map(|_| {
@@ -308,9 +308,9 @@ fn a_machine_that_may_restart_comes_back_to_its_prompt() {
         rig.type_keys(ending.as_bytes()).unwrap();
         rig.terminal.expect("RayOS ", BOOT_WITHIN).unwrap();
         rig.terminal.expect(PROMPT, BOOT_WITHIN).unwrap();
-        // What was typed before is forgotten.
+        // The history does not survive a restart.
         assert_eq!(rig.ask("history").unwrap().matches("echo one").count(), 0);
-        // Why the machine restarted is known once.
+        // The panic is reported only in the boot that follows it.
         let last = rig.ask("log panic | match failure").unwrap();
         assert_eq!(last.contains("debug panic requested"), is_panic, "{last}");
         assert_eq!(

@@ -18,7 +18,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 const LARGE_BYTES: usize = 1_300_007;
 const LONG_NAME: &str = "Ein längerer Name mit Leerzeichen, für beide Seiten.txt";
 
-/// A disk image that grows as it is written.
+/// Creates a sparse disk image.
 fn disk(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
     let path = scratch.path().join("disk.img");
     File::create(&path)?.set_len(mebibytes << 20)?;
@@ -76,7 +76,7 @@ pub fn fetch(guest: &mut Guest, path: &str, bytes: &[u8]) -> anyhow::Result<()> 
     serving.join().ok().context("the server broke")
 }
 
-/// What the kernel writes for the host to read.
+/// Writes files in the guest for the host to read.
 fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
     guest.ask("put NOTE.TXT written by the kernel")?;
     guest.ask(&format!("put '{LONG_NAME}' first line"))?;
@@ -139,7 +139,7 @@ mod interop {
         Ok(())
     }
 
-    /// The host writes, a kernel that boots anew reads.
+    /// The host writes files, and a freshly booted kernel reads them.
     fn host_to_guest(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
         let large = noise(2);
         let file = scratch.path().join("from the host");
@@ -169,7 +169,8 @@ mod interop {
         Ok(())
     }
 
-    /// A disk that the kernel lays out, and an exchange partition of that kind on it.
+    /// Exchanges files both ways on a partition of kind `expected`, formatted by the kernel or, with `host`, by the
+    /// host.
     fn exchange_both_ways(
         mebibytes: u64,
         expected: &str,
@@ -188,7 +189,7 @@ mod interop {
         ensure!(kind(&mut guest)? == expected);
         let large = noise(1);
         write_on_the_kernel(&mut guest, &large)?;
-        // Dropping the session kills QEMU; everything was answered.
+        // Dropping the session kills QEMU; all writes have been acknowledged.
         drop(guest);
         let exchange = Exchange::of(&image)?;
         read_on_the_host(&exchange, &large)?;

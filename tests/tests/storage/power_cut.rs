@@ -1,7 +1,7 @@
-//! The power goes at any moment, and nothing that was acknowledged is lost.
+//! A power cut at any moment loses nothing that was acknowledged.
 //!
-//! QEMU is killed while commands run that change what is on the disk. After the next boot there is what was
-//! acknowledged, and of the one command that was running all or nothing.
+//! QEMU is killed while commands modify the disk. After the next boot, every acknowledged change is present, and the
+//! command in flight has been applied completely or not at all.
 
 use std::fs;
 use std::path::PathBuf;
@@ -22,9 +22,9 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// A life begins with fewer acts than this that are not cut short, so that a slow host too has something to lose.
+/// Exclusive bound on the operations that each boot completes first, so that there is data to lose even on a slow host.
 const UNCUT_OPERATIONS_BELOW: u64 = 4;
-/// The machine lives at most so long after these.
+/// Maximum time from those operations to the cut.
 const CUT_DELAY_MS_MAX: u64 = 150;
 /// `crates/sim/tests/storage/power_cut.rs` cuts at every write; these cuts add the real drivers.
 const CUTS: u64 = 12;
@@ -39,7 +39,7 @@ fn boot(disk: &Device) -> anyhow::Result<Guest> {
     Guest::boot_plain(&shape)
 }
 
-/// Until the disk is in use.
+/// Waits until the disk is ready.
 fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("the disk", WITHIN, || {
         let is_there =
@@ -48,7 +48,7 @@ fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
     })
 }
 
-/// Lays a disk out, with a volume for objects.
+/// Formats the disk and creates an object volume.
 fn prepare(disk: &Device) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
     let command = "storage format disk0";
@@ -63,7 +63,7 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs an act; returns it if it was not acknowledged in time.
+/// Runs a random operation; returns it if it was not acknowledged in time.
 fn attempt(
     guest: &mut Guest,
     state: &mut State,
@@ -82,7 +82,7 @@ fn attempt(
     }
 }
 
-/// Runs `uncut` acts, then more until the time is over; returns the one that is running then.
+/// Runs `uncut` operations, then more until a random deadline; returns the one in flight at that time.
 fn run_until_cut(
     guest: &mut Guest,
     state: &mut State,
@@ -103,7 +103,7 @@ fn run_until_cut(
     }
 }
 
-/// What stands on the disk after a boot is what is expected, the running act done or not done.
+/// Checks the disk against the expected state, with or without the operation in flight, and updates `state`.
 fn reconcile(
     guest: &mut Guest,
     state: &mut State,
@@ -129,7 +129,7 @@ fn reconcile(
     Ok(())
 }
 
-/// Everything that is in use can be read, and the trail of all boots holds.
+/// Checks that all allocated data is readable and the audit chain is intact across boots.
 fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
     let found = guest.ask("storage scrub")?;
     let scrub = found.fields("scrub")?;
@@ -152,7 +152,7 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
     guest.check_health()
 }
 
-/// Returns the image as the last boot has repaired it.
+/// Runs `cuts` power cuts; returns the image as repaired by the last boot.
 fn run_cuts(
     scratch: &Scratch,
     seed: u64,
@@ -205,7 +205,7 @@ mod interop {
 
     use super::*;
 
-    /// Only in the long form; with `RAYOS_DISK` such a disk gets all of the above.
+    /// Long form only. A disk model selected with `RAYOS_DISK` gets the full number of cuts.
     const CUTS_OTHER_DISKS: u64 = 10;
 
     fn run_cuts_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! A pool over two disk images: one rots, one is missing, one is filled again.
+//! A pool mirrored over two disk images: bit rot, a missing disk, and resynchronisation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Where the pool of a disk of that size begins.
+/// Byte offset of the pool on a disk of that size.
 const POOL_FIRST: usize = (1 + 4 + 4) << 20;
 
 fn boot(images: &[&Path]) -> anyhow::Result<Guest> {
@@ -49,10 +49,10 @@ fn format(guest: &mut Guest, disk: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads everything, until a pass that had nothing to mend has ended.
+/// Scrubs until a pass completes without repairs.
 fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("a scrub that has nothing to mend", WITHIN, || {
-        // It may run still.
+        // May fail if a scrub is still running.
         guest.attempt("storage scrub")?;
         let status = guest.ask("storage status")?;
         let what = status.column("scrub", "what")?;
@@ -85,7 +85,7 @@ fn offsets_of(image: &Path, text: &str) -> anyhow::Result<Vec<usize>> {
         .collect())
 }
 
-/// Where that text stands, some bytes become others.
+/// Flips a bit in every occurrence of `text`; returns the number of occurrences.
 fn corrupt(image: &Path, text: &str) -> anyhow::Result<usize> {
     let offsets = offsets_of(image, text)?;
     let mut bytes = fs::read(image)?;
@@ -124,7 +124,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.check_health()?;
     drop(guest);
 
-    // What was there before it came is on the second disk as well, and rots there.
+    // Data written before the second disk joined was copied to it; corrupt that copy.
     ensure!(corrupt(&second, OLD)? > 0, "the second disk was not filled");
     let mut guest = boot(&[&first, &second])?;
     wait_for(&mut guest, "ready").context("with a rotten block")?;
@@ -147,7 +147,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.check_health()?;
     drop(guest);
 
-    // The first one knows that it is the newest.
+    // The first disk records that it is the most recent, so the pool does not wait.
     let mut guest = boot(&[&first])?;
     wait_for(&mut guest, "degraded")?;
     drop(guest);

@@ -1,4 +1,4 @@
-//! Is what the book says true? Its commands are run, its sessions repeated, its tables compared with the code.
+//! Checks the documentation: runs its commands, replays its sessions, and compares its tables with the code.
 
 mod sessions;
 
@@ -62,7 +62,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it takes minutes, and wants a machine for itself",
     ),
 ];
-/// How the commands begin that need boot images or programs beyond those of `cargo xtask test`.
+/// Prefixes of commands that need boot images or programs beyond those of `cargo xtask test`.
 const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
 const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
 /// `cargo xtask image` may have to build.
@@ -120,7 +120,8 @@ fn link_targets_exist() {
     assert_no_problems(problems);
 }
 
-/// Files that the book names though they are not in the tree: on sticks, or in a folder that the sentence names.
+/// Files that the documentation names but that are not in the tree: they are on USB sticks, or relative to a folder
+/// named in the text.
 const NOT_IN_TREE: [&str; 2] = ["rayos.cfg", "Cargo.lock"];
 
 #[test]
@@ -156,9 +157,9 @@ fn is_path(name: &str) -> bool {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
     let looks_like_one = name.contains('/') || ENDINGS.iter().any(|ending| name.ends_with(ending));
-    // What is built is not in the tree, and a device is on the reader's machine.
+    // Build outputs and absolute paths, such as devices, are not in the tree.
     let is_elsewhere = name.starts_with("target/") || name.starts_with('/');
-    // `10.0.0.0/8`, `ADDRESS/LENGTH`: networks, and what a reader puts in.
+    // Networks and placeholders: `10.0.0.0/8`, `ADDRESS/LENGTH`.
     let is_network = name.contains('/') && !name.contains(|c: char| c.is_ascii_lowercase());
     // `10/s`, `1MiB/s`.
     let is_rate = name.ends_with("/s");

@@ -1,4 +1,4 @@
-//! The guides of the book, followed word for word on a copy of the tree: what they add compiles and works.
+//! Applies the guides verbatim to a copy of the tree, and checks that the result compiles and works.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,7 +12,7 @@ use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
 const GUIDES: [&str; 2] = ["docs/adding-a-subsystem.md", "docs/adding-a-command.md"];
-/// What a build on the host is made of.
+/// The files and folders needed for a host build.
 const COPIED: [&str; 7] = [
     ".cargo",
     "Cargo.toml",
@@ -35,8 +35,7 @@ const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 const FORMAT_WITHIN: Duration = Duration::from_secs(60);
 
-/// A copy of the tree. It stays where it is, and files that did not change are not written again, so that cargo
-/// builds only what did.
+/// A copy of the tree. It persists between runs and unchanged files are not rewritten, so cargo builds incrementally.
 struct TreeCopy {
     root: PathBuf,
 }
@@ -90,7 +89,7 @@ impl TreeCopy {
         assert!(output.success, "{}{}", output.stdout, output.stderr);
     }
 
-    /// The lint looks at the files that git knows.
+    /// Runs the lint, which needs a git repository to list the files.
     fn lint(&self) {
         let mut git = Command::new("git");
         git.current_dir(&self.root).args(["init", "--quiet"]);
@@ -102,7 +101,7 @@ impl TreeCopy {
         self.cargo(&arguments, &[]);
     }
 
-    /// Runs cargo in the copy. It uses the dependencies that are there, and replaces no program of the real tree.
+    /// Runs cargo in the copy, reusing built dependencies without overwriting the real tree's binaries.
     fn cargo(&self, arguments: &[&str], variables: &[(&str, &str)]) {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command
@@ -128,7 +127,7 @@ impl TreeCopy {
     }
 }
 
-/// The rules that read; a build with clippy would take longer than all the rest.
+/// The rules that only read sources; a clippy build would take longer than everything else.
 const RULES: [&str; 7] = [
     "layers",
     "unsafe",
@@ -162,7 +161,7 @@ fn write_if_new(path: &Path, bytes: &[u8]) {
     fs::write(path, bytes).unwrap();
 }
 
-/// What the guides make of the tree: every file that is new or changed, with its text.
+/// Path and content of every file that the guides add or change.
 fn changes() -> Vec<(String, String)> {
     let mut changed: Vec<(String, String)> = Vec::new();
     for block in GUIDES.iter().flat_map(|path| Document::read(path).blocks()) {
@@ -192,7 +191,7 @@ fn changes() -> Vec<(String, String)> {
     changed
 }
 
-/// Makes the changes of a block; `@@` stands between two of them. Each says enough to be found in one place only.
+/// Applies a diff block whose hunks are separated by `@@`. Each hunk must match exactly once.
 fn apply(text: &str, block: &Block) -> String {
     let mut text = text.to_string();
     for hunk in block.lines.split(|line| line == "@@") {
@@ -219,7 +218,7 @@ fn apply(text: &str, block: &Block) -> String {
     text
 }
 
-/// Lines that the guide to a subsystem changes outside of the subsystem's own folder.
+/// Number of lines that the subsystem guide changes outside the subsystem's folder.
 fn lines_elsewhere() -> usize {
     let blocks = Document::read(GUIDES[0]).blocks();
     let elsewhere = blocks.iter().filter(|block| block.language == "diff");
@@ -244,7 +243,7 @@ fn following_the_guides_produces_working_code() {
         );
     }
     copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
-    // The new ones, and those that list commands and limits: one command more changes no other answer.
+    // The new scenarios, and those that list commands and limits; a new command affects no others.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];
     copy.cargo(&["test", "-p", "rayos-sim", "scenarios::every"], &chosen);
     let rewrite = [("RAYOS_REWRITE", "1")];

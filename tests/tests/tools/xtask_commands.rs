@@ -1,4 +1,4 @@
-//! Does `cargo xtask` do on the command line what scripts rely on: exit codes, JSON, a run without a terminal?
+//! The behaviour of `cargo xtask` that scripts rely on: exit codes, JSON, and running without a terminal.
 
 use std::process::Command;
 use std::time::Duration;
@@ -172,7 +172,7 @@ fn run_reads_commands_from_a_pipe_and_ends_with_its_input() {
     assert!(output.stdout.contains("powering off"), "{output:?}");
 }
 
-/// Many more bytes than the kernel keeps while it works.
+/// The script is much larger than the kernel's input buffer.
 #[test]
 fn run_loses_no_line_of_a_long_script() {
     let scratch = Scratch::new().unwrap();

@@ -1,4 +1,4 @@
-//! Hostile programs in both engines of a real machine, beside an HTTP handler that has to go on answering.
+//! Hostile programs in both engines of a real machine, while an HTTP handler must keep responding.
 
 use std::fs;
 
@@ -85,7 +85,7 @@ mod interop {
             "cgi",
             &programs::compile("cgi").map_err(anyhow::Error::msg)?,
         )?;
-        // The others cannot be stored as images, and have no code.
+        // Invalid modules cannot be stored as images or compiled.
         let all = rounds.iter().zip(hostile::mutants());
         let valid: Vec<_> = all
             .filter(|(_, bytes)| Program::new(bytes).is_ok())

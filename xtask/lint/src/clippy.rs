@@ -28,7 +28,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     });
     let mut findings = on_host?;
     findings.extend(on_bare_metal.unwrap_or_else(|panic| resume_unwind(panic))?);
-    // A module that several crates compile is warned of several times.
+    // A module compiled by several crates produces duplicate warnings.
     findings.sort();
     findings.dedup();
     Ok(findings)
@@ -62,7 +62,7 @@ fn bare_metal() -> anyhow::Result<Command> {
 }
 
 fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
-    // Warnings are left warnings, so that one crate's do not keep clippy from the next; here each is a finding.
+    // Warnings are not denied, so that clippy continues with the next crate; each still counts as a finding.
     command.args(["--message-format=short", "--keep-going"]);
     let (is_success, output) = progress::capture(label, &mut command, Deadline::after(TIMEOUT))?;
     let findings = output.lines().filter_map(read).collect::<Vec<_>>();
@@ -72,7 +72,7 @@ fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Reads `path:line:column: error: what`; other lines are progress and sums.
+/// Parses `path:line:column: error: message`; other lines are progress and summaries.
 fn read(line: &str) -> Option<Finding> {
     let (location, message) = line.split_once(": ")?;
     let mut parts = location.rsplitn(3, ':');
@@ -100,7 +100,7 @@ mod interop {
         fs::write(scratch.path().join("Cargo.toml"), manifest).unwrap();
         fs::write(scratch.path().join("src/main.rs"), program).unwrap();
         let mut command = host(scratch.path());
-        // The scratch crate must not wait for whoever builds in the real target directory.
+        // Avoids waiting for the lock on the real target directory.
         command.env("CARGO_TARGET_DIR", scratch.path().join("target"));
         let findings = run("clippy", command).unwrap();
         findings.iter().map(Finding::to_string).collect()

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// One place that breaks one rule.
+/// A single violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     /// Path from the workspace's root.

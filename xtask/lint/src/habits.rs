@@ -7,7 +7,7 @@ use super::tokens::matches_at;
 
 pub const NAME: &str = "tests";
 
-/// The one place where a test may sleep: between two looks at a condition, until a deadline.
+/// The only file in which a test may sleep, between polls of a condition.
 const POLLING_HELPER: &str = "tests/src/poll.rs";
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
@@ -64,7 +64,7 @@ fn check_source(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// `sleep(...)` as a function of its own or of `thread`; a method of that name may be what is tested.
+/// Matches `sleep(...)` and `thread::sleep(...)`, but not methods, which may be the code under test.
 fn is_sleep(source: &Source, at: usize) -> bool {
     let tokens = &source.tokens;
     let follows = |text: &str| at > 0 && matches_at(tokens, at - 1, &[text]);

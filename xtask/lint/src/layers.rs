@@ -9,7 +9,7 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "layers";
 
-/// The floors of `crates/kernel/src`, lowest first; `docs/architecture.md` draws the same.
+/// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/architecture.md`.
 const LAYERS: [Layer; 10] = [
     Layer::closed("1", &["config", "sched", "handlers"]),
     Layer::closed("2", &["subsystem"]),
@@ -26,9 +26,8 @@ const LAYERS: [Layer; 10] = [
     Layer::open("8", &["kernel", "boot", "failure", "main", "lib"]),
 ];
 
-/// Modules of one height.
 struct Layer {
-    /// As `docs/architecture.md` counts them.
+    /// The layer's number in `docs/architecture.md`.
     name: &'static str,
     modules: &'static [&'static str],
     /// Whether its modules may use each other: only on the top layer.
@@ -147,7 +146,7 @@ fn macro_names(tokens: &[Token]) -> impl Iterator<Item = String> {
         .map(|window| window[2].text.clone())
 }
 
-/// `lib.rs` is a list of modules; anything else in it belongs into one of them.
+/// Checks that `lib.rs` contains only module declarations.
 fn only_declares(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut rest = source.tokens.as_slice();
@@ -168,7 +167,7 @@ fn only_declares(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// How many tokens the attribute, `mod name;` or `extern crate name;` at the front has; 0 when something else stands there.
+/// Length in tokens of a leading attribute, `mod name;` or `extern crate name;`; 0 for anything else.
 fn declaration_length(tokens: &[Token]) -> usize {
     for attribute in [&["#", "["][..], &["#", "!", "["][..]] {
         if matches_at(tokens, 0, attribute) {

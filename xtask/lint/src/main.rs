@@ -40,12 +40,11 @@ struct Arguments {
     rules: Vec<String>,
 }
 
-/// A rule and how it is judged.
 #[derive(Clone, Copy)]
 struct Rule {
     name: &'static str,
     check: fn(&Tree) -> anyhow::Result<Vec<Finding>>,
-    /// Whether programs are called that a machine may lack.
+    /// Whether the rule runs external programs, which may be missing.
     needs_tools: bool,
 }
 
@@ -70,7 +69,7 @@ impl Rule {
     }
 }
 
-/// In this order: what is judged in milliseconds first, what compiles last.
+/// Fast rules first, rules that compile last.
 const RULES: [Rule; 10] = [
     Rule::builtin(layers::NAME, layers::check),
     Rule::builtin(unsafe_code::NAME, unsafe_code::check),
@@ -88,7 +87,7 @@ fn main() -> ExitCode {
     outcome::exit_code(run(&Arguments::parse()))
 }
 
-/// Prints a line for each finding as its rule ends, and a sum; fails when there is a finding.
+/// Prints each rule's findings as it finishes, then a summary. Fails if there are any.
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let is_chosen = |rule: &Rule| {
         arguments.rules.is_empty() || arguments.rules.iter().any(|name| name == rule.name)

@@ -14,7 +14,7 @@ const DIRECTORIES: [(&str, &str); 5] = [
     ("/tmp", "/w/"),
 ];
 
-/// What the names of package mirrors contain, in two parts as well.
+/// Substrings that indicate a package mirror, split for the same reason.
 const MIRRORS: [(&str, &str); 5] = [
     ("artifac", "tory"),
     ("jfr", "og"),
@@ -63,7 +63,7 @@ fn check_source(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// Whether `directory` stands in `line` as the beginning of a path, with something behind it.
+/// Whether `line` contains a path below `directory`.
 fn names_directory(line: &str, directory: &str) -> bool {
     line.match_indices(directory).any(|(at, _)| {
         let before = line[..at].chars().next_back();

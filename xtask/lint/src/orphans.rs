@@ -1,4 +1,4 @@
-//! Rule `orphan`: every file of tests belongs to the program that runs them.
+//! Rule `orphan`: every test file is declared in its test binary.
 
 use super::finding::Finding;
 use super::source::Tree;
@@ -6,7 +6,7 @@ use super::tokens::matches_at;
 
 pub const NAME: &str = "orphan";
 
-/// The programs whose files cargo does not look for itself.
+/// Test binaries whose files cargo does not discover.
 const PROGRAMS: [&str; 2] = ["crates/sim/tests/", "tests/tests/"];
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
@@ -36,7 +36,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The module of `program` that a file directly below it is: `tests/a.rs` and `tests/a/mod.rs` are `a`.
+/// Maps a file to a top-level module of `program`: `tests/a.rs` and `tests/a/mod.rs` give `a`.
 fn module_of<'a>(path: &'a str, program: &str) -> Option<&'a str> {
     let stem = path.strip_prefix(program)?.strip_suffix(".rs")?;
     let module = stem

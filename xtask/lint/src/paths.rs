@@ -1,4 +1,4 @@
-//! Finds the paths into the own crate that a file of the kernel uses.
+//! Finds the crate-internal paths that a kernel file uses.
 
 use super::tokens::{Kind, Token, matches_at};
 
@@ -10,7 +10,7 @@ pub struct UsedPath {
     pub segments: Vec<String>,
 }
 
-/// The module that a file is, from its path inside `src`: `net/dhcp.rs` is `["net", "dhcp"]`.
+/// Converts a path inside `src` to a module path: `net/dhcp.rs` gives `["net", "dhcp"]`.
 pub fn module_of(path: &str) -> Vec<String> {
     let stem = path.trim_end_matches(".rs");
     let stem = stem.strip_suffix("/mod").unwrap_or(stem);
@@ -73,12 +73,12 @@ pub fn group_end(tokens: &[Token], open: usize) -> usize {
     tokens.len().saturating_sub(1)
 }
 
-/// Whether a word is followed by `::` and is not itself behind one.
+/// Whether a word is followed, but not preceded, by `::`.
 fn begins_path(tokens: &[Token], at: usize) -> bool {
     matches_at(tokens, at + 1, &[":", ":"]) && !(at >= 2 && matches_at(tokens, at - 2, &[":", ":"]))
 }
 
-/// The module that the first word of a path stands for, when it is in this crate and above the own module.
+/// Resolves a path's first segment if it names the crate root or the parent module.
 fn prefix_of(first: &str, module: &[String]) -> Option<Vec<String>> {
     match first {
         "crate" | "rayos_kernel" => Some(Vec::new()),
@@ -91,7 +91,7 @@ fn parent(module: &[String]) -> Vec<String> {
     module[..module.len().saturating_sub(1)].to_vec()
 }
 
-/// Reads what follows `prefix::`, which may be a tree of paths, and says where it ends.
+/// Parses the use tree after `prefix::` and returns its end index.
 fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<UsedPath>) -> usize {
     let Some(token) = tokens.get(at) else {
         return at;
@@ -108,7 +108,7 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
             let end = group_end(tokens, at);
             let mut next = at + 1;
             while next < end {
-                // Behind a branch stands a comma, or `as name` and a comma.
+                // A branch is followed by a comma, or by `as name` and a comma.
                 let after = read_tree(tokens, next, prefix.clone(), used);
                 let comma = (after..end).find(|&at| matches_at(tokens, at, &[","]));
                 next = comma.unwrap_or(end) + 1;

@@ -7,7 +7,7 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "shortcuts";
 
-/// Code that may stand in tests only, and what to write instead.
+/// Patterns allowed only in tests, each with advice.
 const SHORTCUTS: [(&[&str], &str); 6] = [
     (&["todo", "!"], "write it, or leave out what needs it"),
     (
@@ -45,7 +45,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Whether the call whose `(` stands at `open` has two arguments: then it is a method of our own by the same name.
+/// Whether the call opened at `open` has a second argument, and so is our own method of the same name.
 fn has_second_argument(tokens: &[Token], open: usize) -> bool {
     let end = group_end(tokens, open);
     let mut at = open + 1;

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 
 use super::tokens::{self, Token};
 
-/// Everything that the rules look at.
+/// All files that the rules check.
 pub struct Tree {
     pub root: PathBuf,
     /// Sorted by path.
@@ -17,10 +17,10 @@ pub struct Tree {
 
 /// A text file.
 pub struct Source {
-    /// From the root, with `/` between the parts.
+    /// Relative to the root, separated by `/`.
     pub path: String,
     pub text: String,
-    /// Of Rust files; empty for others and for those that do not lex (the compiler tells about them).
+    /// Empty for non-Rust files and for files that do not lex, which the compiler reports.
     pub tokens: Vec<Token>,
 }
 
@@ -46,7 +46,7 @@ impl Tree {
         );
         let mut sources = Vec::new();
         for path in String::from_utf8_lossy(&output.stdout).split_terminator('\0') {
-            // What is not there was deleted and not committed yet; what is not text (a picture) has no lines to judge.
+            // Skips uncommitted deletions and binary files.
             if let Ok(text) = fs::read_to_string(root.join(path)) {
                 sources.push(Source::new(path, text));
             }

@@ -2,7 +2,7 @@
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 
-/// A token and where it stands.
+/// A token and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     pub kind: Kind,
@@ -10,11 +10,10 @@ pub struct Token {
     pub text: String,
     /// Counted from 1.
     pub line: usize,
-    /// Whether it stands in code that only tests compile.
+    /// Whether the token is in test-only code.
     pub is_test: bool,
 }
 
-/// What a token is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Word,
@@ -101,7 +100,7 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
     }
 }
 
-/// What an attribute speaks about.
+/// The code that an attribute applies to.
 enum AttributeScope {
     /// `#[...]`
     NextItem,
@@ -109,7 +108,7 @@ enum AttributeScope {
     WholeStream,
 }
 
-/// The attribute whose `#` stands at `index`.
+/// The attribute whose `#` is at `index`.
 fn attribute_at(trees: &[TokenTree], index: usize) -> Option<(AttributeScope, &Group)> {
     let is = |offset: usize, character| matches!(trees.get(index + offset), Some(TokenTree::Punct(punct)) if punct.as_char() == character);
     let group_at = |offset: usize| match trees.get(index + offset) {

@@ -6,7 +6,8 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "unsafe";
 
-/// The only folders with unsafe code; the compiler has to promise its library what the kernel checks.
+/// The only paths that may contain unsafe code. The compiler crate needs it to assert to its library what the kernel
+/// checks.
 const FOLDERS: [&str; 5] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
@@ -48,7 +49,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Who has to be told what.
+/// The kind of safety comment required.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
     /// To the reader: why this is sound.
@@ -73,8 +74,8 @@ impl Reason {
     }
 }
 
-/// What the `unsafe` at `at` introduces, and the reason that it owes. Attributes, types of functions and declarations
-/// of what the linker knows owe none.
+/// The construct that the `unsafe` at `at` introduces, and the comment it requires. Attributes, function pointer types
+/// and extern blocks require none.
 fn required_reason(tokens: &[Token], at: usize) -> Option<(&'static str, Reason)> {
     let follows = |pattern: &[&str]| matches_at(tokens, at + 1, pattern);
     if follows(&["{"]) {
@@ -90,7 +91,7 @@ fn required_reason(tokens: &[Token], at: usize) -> Option<(&'static str, Reason)
     }
 }
 
-/// Whether `unsafe` is followed by `fn` with a name, or by `extern "C" fn` with one: a type of functions has none.
+/// Whether `unsafe` begins a named `fn` or `extern "C" fn`, rather than a function pointer type.
 fn is_function(tokens: &[Token], at: usize) -> bool {
     let mut next = at + 1;
     if matches_at(tokens, next, &["extern"]) {
@@ -105,7 +106,7 @@ fn is_function(tokens: &[Token], at: usize) -> bool {
             .is_some_and(|token| token.kind == Kind::Word)
 }
 
-/// Whether the innermost braces around `at` are those of `impl Trait for Type`: the contract stands in the trait.
+/// Whether `at` is directly inside `impl Trait for Type`, whose contract the trait documents.
 fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
     let mut depth = 0usize;
     let open = tokens[..at].iter().rposition(|token| match token.kind {
@@ -132,7 +133,7 @@ fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
 fn has_reason(source: &Source, at: usize, reason: Reason) -> bool {
     let line = source.tokens[at].line;
     let statement = statement_line(&source.tokens, at);
-    // A function of a trait has its contract in the trait; where it is implemented, it says why it keeps it.
+    // A trait documents its methods' contracts; an implementation explains why it upholds them.
     let says = |text: &str| text.contains(reason.marker()) || text.contains(Reason::Sound.marker());
     [line, statement].into_iter().any(|line| {
         comment_of(source.line(line)).is_some_and(says) || comment_above(source, line).any(says)

@@ -10,13 +10,13 @@ const PE32_PLUS: u16 = 0x020b;
 const SECTIONS_MAX: u16 = 96;
 const SECTION_BYTES: usize = 40;
 
-/// Places in the optional header of a 64-bit program.
+/// Offsets in the PE32+ optional header.
 const HEADERS_SIZE_AT: usize = 60;
 const CHECKSUM_AT: usize = 64;
 const DIRECTORIES_AT: usize = 112;
 const CERTIFICATES: usize = 4;
 
-/// The pieces in the order in which they are hashed.
+/// The parts of the file that are hashed, in order.
 pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
     let number = |at: usize| -> anyhow::Result<usize> {
         let bytes = program.get(at..).context("the program ends too early")?;
@@ -64,7 +64,7 @@ pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         hashed_parts.push(slice(at, at.saturating_add(bytes))?);
         hashed += bytes;
     }
-    // What lies behind the sections counts too, up to the signatures.
+    // Data after the sections is hashed too, up to the signatures.
     let end = program
         .len()
         .checked_sub(certificate_bytes)
@@ -81,7 +81,7 @@ mod tests {
 
     const HEADERS: usize = 0x200;
 
-    /// A program with one section of 16 bytes, 8 bytes behind it, and a signature of 4.
+    /// A program with a 16-byte section, 8 trailing bytes and a 4-byte signature.
     fn program() -> Vec<u8> {
         let mut bytes = b"MZ".to_vec();
         bytes.resize(HEADERS, 0x11);

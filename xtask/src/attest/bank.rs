@@ -1,4 +1,4 @@
-//! The hash algorithms of PCR banks, and a register of one.
+//! The hash algorithms of PCR banks.
 
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha384, Sha512};
@@ -28,7 +28,7 @@ impl Bank {
         Bank::ALL.into_iter().find(|bank| bank.number() == number)
     }
 
-    /// The name that tpm2-tools have for it.
+    /// The name used by tpm2-tools.
     pub fn name(self) -> &'static str {
         match self {
             Bank::Sha1 => "sha1",
@@ -51,7 +51,7 @@ impl Bank {
         }
     }
 
-    /// The hash of all parts, one behind the other.
+    /// Hashes the concatenation of `parts`.
     pub fn hash(self, parts: &[&[u8]]) -> Vec<u8> {
         fn of<D: Digest>(parts: &[&[u8]]) -> Vec<u8> {
             let mut hasher = D::new();
@@ -76,7 +76,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes of hexadecimal digits of either case; none for an odd one or a stranger.
+/// Decodes hexadecimal of either case; `None` for an odd length or an invalid digit.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     if !digits.len().is_multiple_of(2) {

@@ -12,7 +12,7 @@ use super::reader::Reader;
 pub const REGISTERS: usize = 24;
 /// More events than any machine logs; a log that claims more is broken or hostile.
 const EVENTS_MAX: usize = 4096;
-/// Algorithms that a log may use: every one that the TCG knows, and some.
+/// Maximum number of algorithms in a log; more than the TCG defines.
 const ALGORITHMS_MAX: u32 = 16;
 
 pub const EV_NO_ACTION: u32 = 0x03;
@@ -27,7 +27,7 @@ const STARTUP_LOCALITY: &[u8; 16] = b"StartupLocality\0";
 pub struct Event<'a> {
     pub pcr: usize,
     pub kind: u32,
-    /// Of the banks that are known here.
+    /// Digests of the supported banks only.
     pub digests: Vec<(Bank, &'a [u8])>,
     pub data: &'a [u8],
 }
@@ -92,20 +92,20 @@ impl<'a> EventLog<'a> {
 }
 
 impl Event<'_> {
-    /// The data as text, when it is text of the kernel's own.
+    /// The event's text, if RayOS logged it.
     pub fn own_text(&self) -> Option<&str> {
         let text = std::str::from_utf8(self.data).ok()?;
         text.strip_prefix("rayos ")
     }
 
-    /// The bank in which the digest is not that of the data: then the data says nothing about the register.
+    /// A bank whose digest does not match the data, in which case the data cannot be trusted.
     pub fn mismatched_bank(&self) -> Option<Bank> {
         let differs = |(bank, digest): &&(Bank, &[u8])| bank.hash(&[self.data]) != *digest;
         self.digests.iter().find(differs).map(|(bank, _)| *bank)
     }
 }
 
-/// The locality from which the TPM was started, which is what its first register starts with.
+/// The TPM's startup locality, which is the initial value of PCR 0.
 fn startup_locality(event: &Event<'_>) -> Option<u8> {
     let locality = event.data.strip_prefix(STARTUP_LOCALITY)?;
     (event.pcr == 0)
@@ -113,7 +113,7 @@ fn startup_locality(event: &Event<'_>) -> Option<u8> {
         .flatten()
 }
 
-/// The first event has the old format and says how the others are to be read.
+/// Parses the first event, which has the legacy format and describes the format of the rest.
 fn header(reader: &mut Reader<'_>) -> anyhow::Result<Vec<Algorithm>> {
     let (pcr, kind) = (reader.u32_le()?, reader.u32_le()?);
     ensure!(

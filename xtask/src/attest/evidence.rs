@@ -13,10 +13,10 @@ use super::quote::{Key, Registers, registers_file};
 use crate::deadline::Deadline;
 use crate::session::Session;
 
-/// Twice what the kernel keeps; more is not fetched.
+/// Download limit: twice the kernel's log capacity.
 const LOG_BYTES_MAX: usize = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The state in which the kernel is not done with its own boot.
+/// The TPM state while the kernel is still measuring its boot.
 const UNFINISHED: &str = "measuring";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Evidence {
     pub signature: Vec<u8>,
     pub public: Vec<u8>,
     pub registers: Registers,
-    /// As long as it was when the quote was made.
+    /// The event log, truncated to its length at the time of the quote.
     pub log: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ impl Files {
 }
 
 impl Evidence {
-    /// Asks a kernel whose shell answers in JSON.
+    /// Fetches the evidence. The shell must be in JSON mode.
     pub fn take(
         session: &mut Session,
         nonce: &[u8],
@@ -86,7 +86,7 @@ impl Evidence {
             log_bytes <= log.len(),
             "the log is shorter than when the quote was made"
         );
-        // What was measured after the quote is not in it.
+        // The quote does not cover later measurements.
         log.truncate(log_bytes);
         Ok(Evidence {
             nonce: nonce.to_vec(),
@@ -98,7 +98,7 @@ impl Evidence {
         })
     }
 
-    /// Writes it as tpm2-tools want it.
+    /// Writes the evidence in the formats of tpm2-tools.
     pub fn write(&self, directory: &Path) -> anyhow::Result<Files> {
         fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
@@ -119,7 +119,7 @@ impl Evidence {
     }
 }
 
-/// Something of the boot may still be on its way to the TPM.
+/// Waits until all boot measurements have reached the TPM.
 fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Result<()> {
     loop {
         let report = query(session, "tpm status", deadline)?;

@@ -13,7 +13,7 @@ use crate::image::{self, config, files};
 use crate::kernel_digests;
 use crate::qemu::Boot;
 
-/// Settings whose values are never shown, and so never measured as they are.
+/// Settings whose values are redacted before being shown or measured.
 const SECRETS: [&str; 6] = [
     "token=",
     "store-password=",
@@ -23,7 +23,7 @@ const SECRETS: [&str; 6] = [
     "ntp-key=",
 ];
 const HIDDEN: &str = "(hidden)";
-/// A token that the kernel takes.
+/// Token lengths that the kernel accepts.
 const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 8..=64;
 const TOKEN_ROUNDS: usize = 4096;
 
@@ -37,12 +37,12 @@ pub struct Inputs {
     pub initrd: Option<PathBuf>,
 }
 
-/// How something shows in the log.
+/// The form of a measurement in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Measured {
-    /// An event of the kernel's own: its name, and this text behind it.
+    /// A kernel event: the text after its name.
     Text(String),
-    /// An event of the firmware's: the hashes of what it measured.
+    /// A firmware event: the digests of the measured data.
     Digests(Vec<(Bank, Vec<u8>)>),
 }
 
@@ -57,7 +57,7 @@ pub struct Expected {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Golden(pub Vec<Expected>);
 
-/// The name of what the UEFI loader has the firmware measure, and that of the loader itself.
+/// Names of the UEFI measurements of the kernel file and of the loader.
 pub const KERNEL_FILE: &str = "kernel-file";
 pub const BOOT_APPLICATION: &str = "boot-application";
 
@@ -106,7 +106,7 @@ impl Golden {
             4,
             content(redacted(&command_line).as_bytes()),
         );
-        // The file's settings come first, and of a key that comes twice the last one counts.
+        // The file's settings come first; the last occurrence of a key wins.
         let file = ramdisk.as_deref().map(std::str::from_utf8);
         let file = file.and_then(Result::ok).unwrap_or_default();
         add("token", 4, token(&format!("{file}\n{command_line}")));
@@ -141,7 +141,7 @@ impl Golden {
     }
 }
 
-/// What the firmware measures on the way to the kernel: the boot loader, and for it the kernel's file.
+/// The firmware's measurements: the boot loader and, at its request, the kernel file.
 fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[Expected; 2]> {
     let image = image::for_boot(&inputs.kernel, &inputs.settings)?.uefi;
     let kernel = files::read(&image, files::KERNEL)?;
@@ -217,7 +217,7 @@ fn token(settings: &str) -> String {
     }
 }
 
-/// Where the golden values are kept beside the evidence.
+/// Saves the golden values next to the evidence.
 pub fn write(golden: &Golden, directory: &Path) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(&golden.to_json())? + "\n";
     fs::write(directory.join("golden.json"), text).context("golden.json cannot be written")

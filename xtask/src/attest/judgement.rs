@@ -11,15 +11,15 @@ use super::golden::{BOOT_APPLICATION, Expected, Golden, KERNEL_FILE, Measured};
 use super::quote::{Key, Quote};
 use super::tools;
 
-/// Something that must hold whatever was booted.
+/// A check of the evidence that is independent of what was booted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     pub name: &'static str,
-    /// Why it does not hold.
+    /// The reason for failure, if any.
     pub problem: Option<String>,
 }
 
-/// What became of one thing that must be in the log, or of one that must not.
+/// The result of comparing one measurement with its expected value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     AsBuilt,
@@ -42,9 +42,9 @@ pub struct Judgement {
     pub items: Vec<Item>,
 }
 
-/// Names that the kernel measures and that are not part of a build.
+/// Kernel measurements that do not depend on the build.
 const RUNTIME_EVENTS: [&str; 4] = ["loader", "policy", "launch", "audit"];
-/// The registers in which nothing but what was built may be.
+/// PCRs that may hold only measurements of the build.
 const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
 impl Judgement {
@@ -148,7 +148,7 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-/// By a program that nobody here wrote.
+/// Verifies the signature with an independent tool.
 fn signature_problem(evidence: &Evidence, files: &Files) -> anyhow::Result<Option<String>> {
     let output = tools::check_quote(files, &evidence.nonce)?;
     Ok((!output.success).then(|| {
@@ -174,7 +174,7 @@ fn quote_problem(evidence: &Evidence) -> Option<String> {
     }
 }
 
-/// Data with another digest than its own would be a lie about the register.
+/// Checks that event data matches its digests; otherwise it misrepresents the PCR.
 fn text_problem(log: &EventLog<'_>) -> Option<String> {
     let is_hashed = |event: &&Event<'_>| match event.own_text() {
         Some(text) => text != KERNEL_FILE,
@@ -217,7 +217,7 @@ fn register_problem(log: &EventLog<'_>, evidence: &Evidence) -> Option<String> {
     })
 }
 
-/// Two readers of one log must agree, in every bank.
+/// Checks that our replay agrees with `tpm2_eventlog` in every bank.
 fn reader_problem(log: &EventLog<'_>, files: &Files) -> Option<String> {
     let computed = match tools::replay(files) {
         Ok(computed) => computed,
@@ -240,7 +240,7 @@ fn reader_problem(log: &EventLog<'_>, files: &Files) -> Option<String> {
     None
 }
 
-/// What became of everything that must be in this log, and what else is there that must not.
+/// Verdicts for all expected measurements, followed by the unexpected events.
 pub fn items(log: &EventLog<'_>, golden: &Golden) -> Vec<Item> {
     let mut items: Vec<Item> = golden
         .0
@@ -281,7 +281,7 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
             }
         }
         ([event], Measured::Digests(digests)) => {
-            // In every bank that the log has, or a machine could choose the bank in which it lies.
+            // Check every bank in the log, or a machine could lie in an unchecked one.
             let is_built = |digest: &(Bank, &[u8])| {
                 digests
                     .iter()
@@ -310,7 +310,7 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
     }
 }
 
-/// Is it the event of this thing, whatever it says of it?
+/// Whether `event` is the measurement of `expected`, regardless of its value.
 fn is_about(event: &Event<'_>, expected: &Expected) -> bool {
     if event.pcr != expected.pcr {
         return false;
@@ -322,7 +322,7 @@ fn is_about(event: &Event<'_>, expected: &Expected) -> bool {
     event.kind == EV_IPL && name == Some(expected.name)
 }
 
-/// Of what is not expected, firmware measures much that is its own affair; the kernel's registers and words are not.
+/// Whether to report an unexpected event. Firmware events outside the build PCRs are ignored.
 fn is_of_interest(event: &Event<'_>) -> bool {
     match event.own_text() {
         Some(text) => !RUNTIME_EVENTS.contains(&text.split(' ').next().unwrap_or_default()),
@@ -340,7 +340,7 @@ fn expected_text(expected: &Expected) -> String {
     }
 }
 
-/// Text of an outsider is shown without what could move a terminal's cursor.
+/// Formats untrusted event data with control characters escaped.
 fn describe(event: &Event<'_>) -> String {
     match std::str::from_utf8(event.data) {
         Ok(text) if !event.data.is_empty() => format!("{text:?}"),

@@ -32,7 +32,7 @@ use crate::table::Table;
 use crate::workspace;
 
 const NONCE_BYTES: usize = 32;
-/// What a TPM takes as qualifying data: the size of its largest name less the algorithm's number.
+/// Maximum qualifying data: the largest TPM name minus its algorithm ID.
 const NONCE_BYTES_MAX: usize = 64;
 
 /// Boot with a TPM and verify that the machine runs what was built
@@ -91,7 +91,7 @@ pub struct Options {
     pub json: bool,
 }
 
-/// Evidence, where it lies, and what it is worth.
+/// The evidence, its files and the verification result.
 #[derive(Debug)]
 pub struct Attestation {
     pub evidence: Evidence,
@@ -124,12 +124,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     .into())
 }
 
-/// Boots, asks, and judges.
+/// Boots a machine, fetches the evidence and verifies it.
 pub fn attest(options: &Options) -> anyhow::Result<Attestation> {
     attest_shaped(options, |shape| shape)
 }
 
-/// The same with a machine that differs from the usual one.
+/// Like `attest`, but `change` adjusts the machine first.
 pub fn attest_shaped(
     options: &Options,
     change: impl FnOnce(Shape) -> Shape,
@@ -140,7 +140,7 @@ pub fn attest_shaped(
     let initrd = options.boot_initrd.as_ref().or(options.initrd.as_ref());
     let machine = shape(options, settings, initrd.map(PathBuf::as_path));
     let machine = shape_options::with_tpm(machine, options.tpm, options.tpm_state.as_deref())?;
-    // Before anything is built for it.
+    // Fail before building anything.
     if let Some(problem) = machine.problem() {
         bail!(Unusable(problem));
     }

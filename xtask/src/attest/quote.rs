@@ -6,7 +6,7 @@ use super::bank::{Bank, sha256};
 use super::event_log::REGISTERS;
 use super::reader::Reader;
 
-/// "This was made inside a TPM" (TPM 2.0 Library, part 2, section 6.2).
+/// TPM_GENERATED_VALUE (TPM 2.0 Library, part 2, section 6.2).
 const GENERATED: u32 = 0xff54_4347;
 const ATTEST_QUOTE: u16 = 0x8018;
 const SELECTIONS_MAX: u32 = 16;
@@ -26,10 +26,10 @@ const ATTRIBUTES: &[(u32, &str)] = &[
     (1 << 18, "sign"),
 ];
 
-/// The registers that a quote is about, of one bank, in ascending order.
+/// The quoted PCRs of one bank, in ascending order.
 pub type Registers = Vec<(usize, [u8; 32])>;
 
-/// A quote, taken apart.
+/// A parsed quote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote<'a> {
     pub nonce: &'a [u8],
@@ -38,7 +38,7 @@ pub struct Quote<'a> {
     pub restarts: u32,
     /// Banks by their numbers, with the registers of each.
     pub selection: Vec<(u16, Vec<usize>)>,
-    /// The hash of all selected registers, one behind the other.
+    /// Hash of the concatenated selected PCRs.
     pub digest: &'a [u8],
 }
 
@@ -90,7 +90,7 @@ impl<'a> Quote<'a> {
         })
     }
 
-    /// Why the quote is not about this nonce and these registers of the SHA-256 bank.
+    /// Describes any mismatch with this nonce or these SHA-256 PCRs.
     pub fn problem(&self, nonce: &[u8], registers: &Registers) -> Option<String> {
         if self.nonce != nonce {
             return Some("it answers another nonce".to_string());
@@ -115,7 +115,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Takes a TPM2B_PUBLIC apart.
+    /// Parses a TPM2B_PUBLIC.
     pub fn parse(public: &[u8]) -> anyhow::Result<Key> {
         let mut outer = Reader::new(public);
         let mut reader = Reader::new(outer.sized_be()?);
@@ -151,7 +151,7 @@ impl Key {
         Ok(Key { attributes, point })
     }
 
-    /// What the key does not promise: without these, somebody could have it sign what no TPM measured.
+    /// Required attributes that the key lacks. Without them it could sign forged measurements.
     pub fn missing_attributes(&self) -> Vec<&'static str> {
         let missing = ATTRIBUTES
             .iter()
@@ -159,9 +159,9 @@ impl Key {
         missing.map(|(_, name)| *name).collect()
     }
 
-    /// As OpenSSL and everybody else want it (RFC 5480).
+    /// The key in PEM format (RFC 5480).
     pub fn pem(&self) -> String {
-        /// SubjectPublicKeyInfo of a point on P-256 that is not compressed, up to the point.
+        /// SubjectPublicKeyInfo prefix for an uncompressed P-256 point.
         const BEFORE: &[u8] = &[
             0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06,
             0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
@@ -202,8 +202,8 @@ fn base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Registers as `tpm2_quote -o` writes them and `tpm2_checkquote -f` reads them: its structures as they lie in the
-/// memory of a machine with its low byte first, a TPML_PCR_SELECTION, a count, and lists of eight digests each.
+/// Encodes PCRs as for `tpm2_quote -o` and `tpm2_checkquote -f`, which use raw little-endian C structures: a
+/// TPML_PCR_SELECTION, a count, and lists of eight digests each.
 pub fn registers_file(registers: &Registers) -> Vec<u8> {
     const SELECTIONS: usize = 16;
     const DIGESTS_OF_LIST: usize = 8;

@@ -67,13 +67,13 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// A piece with its length in front, as TPMs send them (TPM2B).
+    /// Reads bytes with a 16-bit length prefix (TPM2B).
     pub fn sized_be(&mut self) -> anyhow::Result<&'a [u8]> {
         let count = self.u16_be()?;
         self.take(usize::from(count))
     }
 
-    /// A piece with its length in front, as firmware logs it.
+    /// Reads bytes with a 32-bit length prefix, as in the event log.
     pub fn sized_le(&mut self) -> anyhow::Result<&'a [u8]> {
         let count = self.u32_le()?;
         self.take(usize::try_from(count)?)

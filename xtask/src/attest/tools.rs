@@ -17,10 +17,10 @@ pub const CHECK_QUOTE: &str = "tpm2_checkquote";
 pub const EVENT_LOG: &str = "tpm2_eventlog";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Registers by bank and number, as far as a log touches them.
+/// The PCRs that a log extends, by bank and index.
 pub type ReplayedPcrs = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
 
-/// An error when something is not installed.
+/// Fails if a required tool is missing.
 pub fn require() -> anyhow::Result<()> {
     for program in [CHECK_QUOTE, EVENT_LOG, crate::qemu::tpm::PROGRAM] {
         find(program)?;
@@ -37,7 +37,7 @@ fn find(program: &str) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Does the key's signature hold for the message, is the message about this nonce and these registers?
+/// Verifies the quote's signature, nonce and PCRs.
 pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(find(CHECK_QUOTE)?);
     command
@@ -53,7 +53,7 @@ pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<CommandOutput>
     process::output(&mut command, Deadline::after(TIMEOUT))
 }
 
-/// The registers that come out of the log, of every bank.
+/// Computes the PCRs of every bank from the log.
 pub fn replay(files: &Files) -> anyhow::Result<ReplayedPcrs> {
     let mut command = Command::new(find(EVENT_LOG)?);
     command.arg(files.log());
@@ -64,7 +64,7 @@ pub fn replay(files: &Files) -> anyhow::Result<ReplayedPcrs> {
     parse_registers(&output.stdout).with_context(|| format!("what {EVENT_LOG} says"))
 }
 
-/// The part behind `pcrs:`, which is the last.
+/// Parses the final `pcrs:` section.
 fn parse_registers(text: &str) -> anyhow::Result<ReplayedPcrs> {
     let mut lines = text.lines().skip_while(|line| *line != "pcrs:").skip(1);
     let mut computed = ReplayedPcrs::new();
@@ -78,7 +78,7 @@ fn parse_registers(text: &str) -> anyhow::Result<ReplayedPcrs> {
             bank = Bank::of_name(key);
             continue;
         }
-        // Banks that are not known here are passed over.
+        // Skip unknown banks.
         let Some(bank) = bank else { continue };
         let value = value.strip_prefix("0x").and_then(parse_hex);
         let value = value.with_context(|| format!("no register: {line}"))?;

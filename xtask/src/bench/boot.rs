@@ -70,8 +70,8 @@ fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> Shape {
         .device(&["-initrd", &initramfs.to_string_lossy()])
 }
 
-/// The rate of the guest's clock, as RayOS measures it. Linux is told, since on a busy host without a PM timer
-/// (microvm) it often fails to find out and then stands still.
+/// The guest's TSC frequency, as measured by RayOS. It is passed to Linux, whose own calibration often fails and hangs
+/// on a busy host without a PM timer (microvm).
 fn measure_clock_khz() -> anyhow::Result<u64> {
     let shape = shape(Platform::Q35).setting("shell=framed-json");
     let read = || -> Option<u64> {

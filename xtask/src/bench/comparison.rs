@@ -10,7 +10,7 @@ use super::quantity::{RatioTarget, Unit};
 use super::statistics::Samples;
 use crate::table::Table;
 
-/// How many runs of a contender may fail before the benchmark is given up.
+/// Failed runs allowed per contender before the benchmark is aborted.
 const FAILURES_MAX: u32 = 3;
 
 /// One measurement.
@@ -30,31 +30,31 @@ impl Sample {
     }
 }
 
-/// Who takes part.
+/// A system being measured.
 pub struct Contender {
     pub name: String,
     pub measure: Box<dyn FnMut() -> anyhow::Result<Sample>>,
 }
 
-/// Contenders that do the same under the same conditions. The first is ours, the second is what it is compared with.
+/// Our system and a peer, doing the same work under the same conditions.
 pub struct Comparison {
     pub conditions: String,
     pub ours: Contender,
     pub peer: Contender,
     pub unit: Unit,
-    /// The ratio that is promised, ours to the peer's.
+    /// Target ratio of our result to the peer's.
     pub promise: RatioTarget,
 }
 
 pub struct Bench {
     pub name: &'static str,
-    /// What exactly is measured, and what the reader must know to judge it.
+    /// Notes on the method, printed with the results.
     pub notes: Vec<String>,
     pub comparisons: Vec<Comparison>,
 }
 
 impl Bench {
-    /// Runs everyone this often. Contenders take turns, so that a busy moment of the host hits all alike.
+    /// Runs each contender `runs` times, interleaved so that host load affects all equally.
     pub fn run(mut self, runs: u32) -> anyhow::Result<Results> {
         let mut collected: Vec<[Collected; 2]> = self
             .comparisons
@@ -238,7 +238,7 @@ impl Results {
         let mut seen: Vec<&str> = Vec::new();
         for outcome in &self.outcomes {
             for measured in [&outcome.ours, &outcome.peer] {
-                // A guest that is measured in several ways was started once.
+                // Several comparisons may share one guest; print its command line once.
                 if !seen.contains(&measured.command_line.as_str()) {
                     seen.push(&measured.command_line);
                     text.push_str(&format!(
@@ -263,7 +263,7 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    /// A contender that takes these times in turn and notes each turn.
+    /// A contender that cycles through the given times and records each run.
     fn contender(name: &str, milliseconds: &[u64], turns: &Rc<RefCell<Vec<String>>>) -> Contender {
         let milliseconds = milliseconds.to_vec();
         let mut index = 0;

@@ -16,13 +16,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a quiet Linux with one console is told, which trusts the processor's random numbers and its clock. Fair to it:
-/// it copies with `rep movsb` where the processor says that this is fast, which QEMU's does though its emulation takes a
-/// byte at a time.
+/// Linux command line: quiet, one console, trusting the CPU's random numbers and clock. For fairness, `erms` and `fsrm`
+/// are cleared: QEMU advertises a fast `rep movsb` but emulates it byte by byte.
 const LINUX_SETTINGS: &str =
     "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable clearcpuid=erms,fsrm";
 
-/// The connection to a guest's serial line, which holds its machine.
+/// The guest's serial connection, which owns the machine.
 enum Console {
     RayOs(Session),
     Linux(Terminal),
@@ -38,7 +37,7 @@ impl Guest {
         Self::boot_kernel(shape, &kernel::ensure(Build::Release)?)
     }
 
-    /// The same with another build.
+    /// Like `boot_rayos`, with the given kernel.
     pub fn boot_kernel(shape: Shape, kernel: &Path) -> anyhow::Result<Guest> {
         let shape = shape.setting("shell=framed-json");
         let payload = Payload::prepare(&shape, kernel)?;
@@ -54,7 +53,7 @@ impl Guest {
         })
     }
 
-    /// Until its first process says `marker`.
+    /// Boots Linux and waits until init prints `marker`.
     pub fn boot_linux(
         shape: Shape,
         kernel: &Path,
@@ -98,7 +97,7 @@ impl Guest {
         matches!(self.console, Console::RayOs(_))
     }
 
-    /// The document that RayOS answers a command with.
+    /// Runs a RayOS command and returns its JSON response.
     pub fn run_rayos(&mut self, line: &str, timeout: Duration) -> anyhow::Result<Value> {
         let Console::RayOs(session) = &mut self.console else {
             bail!("the guest is no RayOS");
@@ -113,7 +112,7 @@ impl Guest {
         }
     }
 
-    /// What Linux's first process says before `end` once it was told this line.
+    /// Sends a line to Linux's init and returns the output before `end`.
     pub fn run_linux(
         &mut self,
         line: &str,
@@ -129,7 +128,7 @@ impl Guest {
             .map_err(|failure| anyhow!("{failure}"))
     }
 
-    /// Gives RayOS's blank disk its partitions.
+    /// Partitions RayOS's blank disk.
     pub fn lay_out(&mut self) -> anyhow::Result<()> {
         match &mut self.console {
             Console::RayOs(session) => cluster::lay_out(session),
@@ -152,7 +151,7 @@ pub fn table<'a>(document: &'a Value, title: &str) -> Option<&'a Value> {
     blocks.iter().find(|block| block["title"] == title)
 }
 
-/// The cell of a table under `column`, in the row that has `key` under its own column.
+/// The cell under `column` in the row matching `key`, a (column, value) pair.
 pub fn cell<'a>(table: &'a Value, key: (&str, &str), column: &str) -> Option<&'a Value> {
     let index = |name: &str| {
         let columns = table["columns"].as_array()?;

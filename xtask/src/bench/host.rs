@@ -10,7 +10,7 @@ use crate::deadline::Deadline;
 use crate::process;
 use crate::qemu;
 
-/// What belongs beside every figure.
+/// Host details reported with every result.
 #[derive(Clone, Debug)]
 pub struct Host {
     processor: Option<String>,

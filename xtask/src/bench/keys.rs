@@ -1,7 +1,7 @@
 //! `bench keys`: how soon the shell answers a key while jobs keep the other core busy.
 //!
-//! The kernel says how long keys have waited for their answers (`optimize profile`). The jobs keep a core of this host
-//! busy, too; without them, a loop here does, so that both kernels have as much of the host to themselves.
+//! The kernel reports key latency (`optimize profile`). The jobs also occupy a host core, so the run without jobs spins
+//! on one to keep the host load equal.
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Write};
@@ -20,9 +20,9 @@ use crate::qemu::devices::{Device, Role};
 use crate::qemu::{Boot, Shape};
 use crate::session::{PROMPT, Terminal};
 
-/// They are in no prompt and no control sequence, so that each answer is known by its sign.
+/// Characters that occur in no prompt or control sequence, so each echo is unambiguous.
 const KEYS_TYPED: &str = "%&+,.:=@_~";
-/// As many as the kernel remembers.
+/// The number of samples that the kernel retains.
 const KEYS: usize = 1000;
 const JOBS_SECONDS: u64 = 50;
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -104,7 +104,7 @@ impl Consoles {
         })
     }
 
-    /// Each as soon as the one before is answered.
+    /// Types each key as soon as the previous one is echoed.
     fn type_keys(&mut self) -> anyhow::Result<()> {
         let failed = |failure| anyhow!("{failure}");
         for key in KEYS_TYPED.chars().cycle().take(KEYS) {
@@ -155,13 +155,13 @@ fn while_a_core_is_busy<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// What is not read now would be taken for the next answer.
+/// The prompt must be consumed too, or it would be read as part of the next response.
 fn ends_with_a_prompt(output: &str, end: &str) -> bool {
     let rest = output.rfind(end).map(|at| &output[at..]);
     rest.is_some_and(|rest| rest.contains(PROMPT))
 }
 
-/// Seconds, in the document that is somewhere in this text.
+/// Extracts the latency in seconds from the JSON document in the text.
 fn answer(output: &str, column: &str) -> Option<f64> {
     let document = output.get(output.find("{\"command\"")?..=output.rfind('}')?)?;
     let document: Value = serde_json::from_str(document).ok()?;

@@ -24,12 +24,12 @@ use crate::{linux, process, qemu};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const MIB: u64 = 32;
-/// The guest brings a shell to this port of the host.
+/// Host port to which the guest connects its shell.
 const PORT: u16 = 2000;
 const SETTINGS: &str =
     "console=ttyS0 quiet clearcpuid=erms,fsrm address=10.77.0.3/24 shell_to=10.77.0.1";
 
-/// Starts the guest for one line, and ends it for the next.
+/// Input lines alternately start and kill the guest.
 const KVM_INIT: &str = "#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /sbin /usr/sbin
 /bin/busybox --install -s
@@ -133,7 +133,7 @@ impl Host {
             Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, "monitor waits")?
         };
         machine.pause()?;
-        // Only a stream can be given a timeout, which holds for accepting, too, and for what is accepted.
+        // Only `TcpStream` has timeout setters; the timeouts also apply to `accept` and to accepted sockets.
         let socket = TcpStream::from(OwnedFd::from(
             namespace.within(|| TcpListener::bind((HOST, PORT)))??,
         ));

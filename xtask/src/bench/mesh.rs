@@ -1,4 +1,4 @@
-//! `bench mesh`: the way to a web server through the load balancer and the mesh, beside HAProxy and nginx.
+//! `bench mesh`: compares the load balancer and the mesh with HAProxy and nginx as web proxies.
 
 use std::cell::RefCell;
 use std::fs;
@@ -42,7 +42,7 @@ const CONNECTION_RATE: &[Metric] = &[Metric {
     of: |report| report.per_second,
 }];
 
-/// The server that they lead to, on the host's side.
+/// Configuration of the backend server on the host.
 const BACKEND_CONF: &str = "worker_processes 1;
 error_log stderr crit;
 pid nginx.pid;
@@ -99,7 +99,7 @@ const SERVERS: &str = "/usr/sbin/haproxy -D -f /haproxy.cfg
 echo 'services run'
 /bin/busybox sleep 1000000";
 
-/// The ports at which the guests are asked.
+/// A load, and the port that serves it on each guest.
 #[derive(Clone, Copy)]
 struct Scenario {
     rayos: u16,
@@ -122,7 +122,7 @@ struct Proxy {
     _image: Option<Image>,
 }
 
-/// The server behind it.
+/// The proxy's backend server.
 struct Backend {
     server: Child,
     _files: Scratch,

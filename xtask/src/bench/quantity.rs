@@ -9,14 +9,14 @@ pub enum Unit {
     Time,
     Bytes,
     BytesPerSecond,
-    /// So many of these a second.
+    /// The named items per second.
     PerSecond(&'static str),
-    /// Instructions for one of these.
+    /// Instructions per named item.
     InstructionsPer(&'static str),
 }
 
 impl Unit {
-    /// For people.
+    /// Formats a value for display.
     pub fn format(self, value: f64) -> String {
         match self {
             Unit::Time if value < 0.01 => format!("{:.0}us", value * 1e6),
@@ -28,7 +28,7 @@ impl Unit {
         }
     }
 
-    /// Behind the keys of a document.
+    /// Unit suffix for JSON keys.
     pub fn key_suffix(self) -> &'static str {
         match self {
             Unit::Time => "_us",
@@ -46,17 +46,17 @@ impl Unit {
                 value
             }
         };
-        // No measured value is anywhere near the end of the numbers; a cast ends there instead of wrapping.
+        // Measured values are far below `u64::MAX`, and the cast saturates.
         Value::from(whole.round() as u64)
     }
 }
 
-/// What the ratio of ours to the peer's is to be.
+/// Target for the ratio of our result to the peer's.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum RatioTarget {
-    /// Of times.
+    /// For times.
     AtMost(f64),
-    /// Of rates.
+    /// For rates.
     AtLeast(f64),
     /// The ratio is shown for information.
     Nothing,
@@ -72,7 +72,7 @@ impl RatioTarget {
         format!("{text} ({})", if is_met { "kept" } else { "broken" })
     }
 
-    /// The key and the number of a document.
+    /// The JSON key and value.
     pub fn as_json(self) -> Option<(&'static str, f64)> {
         match self {
             RatioTarget::AtMost(bound) => Some(("ratio_max", bound)),

@@ -1,4 +1,4 @@
-//! Several values of the same runs: a load says how many it did a second, and how long they took.
+//! Derives several metrics, such as throughput and latency, from the same runs.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use anyhow::Context;
 use super::comparison::{Comparison, Contender, Sample};
 use super::quantity::{RatioTarget, Unit};
 
-/// What one run of a load measures.
+/// The results of one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Report {
     pub per_second: f64,
@@ -17,7 +17,7 @@ pub struct Report {
     pub p99: f64,
 }
 
-/// What is measured with loads of one kind.
+/// A system that can be measured under loads of type `L`.
 pub trait SystemUnderTest<L> {
     fn measure(&mut self, load: &L) -> anyhow::Result<Report>;
     fn command_line(&self) -> String;
@@ -25,7 +25,7 @@ pub trait SystemUnderTest<L> {
 
 pub type NamedSystem<L> = (String, Rc<RefCell<dyn SystemUnderTest<L>>>);
 
-/// One value of a report.
+/// One metric of a report.
 pub struct Metric {
     pub name: &'static str,
     pub unit: Unit,
@@ -33,7 +33,7 @@ pub struct Metric {
     pub of: fn(&Report) -> f64,
 }
 
-/// As many a second, and as soon.
+/// Throughput and latency at least as good as the peer's.
 pub const NO_WORSE: &[Metric] = &[
     Metric {
         name: "rate",
@@ -55,7 +55,7 @@ pub const NO_WORSE: &[Metric] = &[
     },
 ];
 
-/// Compares several values of the same runs: the first comparison makes them, the others look at what it measured.
+/// Compares several metrics of the same runs: the first comparison measures, and the others reuse its report.
 pub fn compare<L: Copy + 'static>(
     conditions: &str,
     load: L,

@@ -5,7 +5,7 @@
 pub struct Samples(Vec<f64>);
 
 impl Samples {
-    /// `None` without a sample, because nothing was measured then.
+    /// Returns `None` if `samples` is empty.
     pub fn new(mut samples: Vec<f64>) -> Option<Self> {
         samples.sort_unstable_by(f64::total_cmp);
         (!samples.is_empty()).then_some(Samples(samples))
@@ -23,7 +23,7 @@ impl Samples {
         self.0[self.0.len() - 1]
     }
 
-    /// The distance between the quarters: half of all samples lie within it.
+    /// The interquartile range.
     pub fn quartile_range(&self) -> f64 {
         self.quantile(3, 4) - self.quantile(1, 4)
     }

@@ -1,7 +1,7 @@
-//! `bench work`: instructions that loads cost, one kernel beside another.
+//! `bench work`: compares the instruction counts of two kernels under load.
 //!
-//! QEMU counts them (`-icount`): a nanosecond of the guest is an instruction. So a busy host changes nothing but the
-//! time that this takes, and small differences show.
+//! With QEMU's `-icount`, one guest nanosecond is one instruction. Host load therefore does not affect the results, and
+//! small differences show.
 
 use std::cell::RefCell;
 use std::net::Ipv4Addr;
@@ -27,13 +27,13 @@ use crate::shape_options::COUNT_INSTRUCTIONS;
 use crate::workspace;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// 256 MiB that are used, and both ends.
+/// 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
-/// The store's quota follows from it.
+/// Determines the store's quota.
 const STORE_DISK_MIB: usize = 1024;
 const IDLE_FOR: Duration = Duration::from_secs(5);
 const NO_MORE: RatioTarget = RatioTarget::AtMost(1.03);
-/// An idle second is so few instructions that some timers more or less change the ratio.
+/// An idle second takes so few instructions that a few extra timers change the ratio.
 const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ struct Load {
     conditions: &'static str,
     unit: &'static str,
     promise: RatioTarget,
-    /// Does some of it, and says how many.
+    /// Runs the load and returns the number of units done.
     run: fn(&mut Machine) -> anyhow::Result<f64>,
 }
 
@@ -60,7 +60,7 @@ const LOADS: &[Load] = &[
         unit: "second",
         promise: HARDLY_MORE,
         run: |_| {
-            // What is measured is the time itself.
+            // Idling is the load being measured.
             std::thread::sleep(IDLE_FOR);
             Ok(IDLE_FOR.as_secs_f64())
         },
@@ -223,7 +223,7 @@ impl Machine {
         })
     }
 
-    /// Since boot, of all cores, without their idle threads.
+    /// Instructions since boot on all cores, excluding idle threads.
     fn instructions(&mut self) -> anyhow::Result<f64> {
         let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;
         let sum = table(&document, "cores").and_then(|table| {

@@ -1,4 +1,4 @@
-//! The console of a cluster: lines for the shells of its nodes, and acts on the world between them.
+//! The cluster console: runs shell lines on nodes and injects faults.
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ LINE            run LINE at this node
 #[derive(Debug)]
 pub struct Console {
     pub cluster: Cluster,
-    /// The node whose shell takes lines.
+    /// The node that receives shell lines.
     pub at: u8,
 }
 
-/// What came of a line.
+/// The result of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Succeeded,
@@ -38,7 +38,7 @@ pub enum Verdict {
     Quit,
 }
 
-/// What `!` and `@` ask for.
+/// A directive starting with `!` or `@`.
 #[derive(Clone, Debug, PartialEq)]
 enum Directive<'a> {
     At(u8),
@@ -61,7 +61,7 @@ impl Console {
         Console { cluster, at: 1 }
     }
 
-    /// Does what a line says and shows what comes of it.
+    /// Executes a line and shows its output.
     pub fn perform(&mut self, line: &str, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -135,7 +135,7 @@ impl Console {
     }
 }
 
-/// `None` for a line that is a node's to read.
+/// Returns `None` for a line meant for a node's shell.
 fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
     if let Some(span) = line.strip_prefix('@') {
         return Ok(Some(Directive::Wait(parse_span(span.trim())?)));

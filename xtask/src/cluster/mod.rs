@@ -74,7 +74,7 @@ pub struct Options {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::provide(&[Purpose::Run])?;
-    // Read before anything boots: a file that is not there is known at once.
+    // Open the script before booting, so that a missing file fails at once.
     let input: Box<dyn BufRead> = match &options.script {
         Some(path) => {
             let file = std::fs::File::open(path)
@@ -114,7 +114,7 @@ impl Options {
     }
 }
 
-/// Reads lines until they end. Where nobody sits, each is shown, and one that fails is the result's.
+/// Executes lines until the input ends. If not interactive, lines are echoed and any failure fails the run.
 fn run_console(
     mut console: Console,
     input: impl BufRead,
@@ -122,7 +122,7 @@ fn run_console(
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::Success;
     let mut show = |text: &str| {
-        // A reader that went away has heard what it wanted.
+        // A closed stdout is not an error.
         let _ = io::stdout()
             .write_all(text.as_bytes())
             .and_then(|()| io::stdout().flush());

@@ -15,7 +15,7 @@ use crate::qemu::{Boot, Shape, TpmInterface, persistent_disk};
 use crate::session::{Answer, Session};
 use crate::workspace::Scratch;
 
-/// Ports of the first node at the host's loopback and where they lead; later nodes have the next ones.
+/// (host, guest) port pairs of the first node; later nodes use the following host ports.
 const PORTS: [(u16, u16); 5] = [
     (8081, 80),
     (6379, 6379),
@@ -29,23 +29,23 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const DISK_BYTES: u64 = 4 << 30;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a cluster is made of.
+/// The configuration of a cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub nodes: u8,
-    /// Every machine, but for its network and its disk.
+    /// Template for every machine, without network and disk.
     pub machine: Shape,
     /// Settings that only one node has.
     pub own_settings: Vec<(u8, String)>,
-    /// A node that is not told the cluster key.
+    /// A node that does not get the cluster key.
     pub keyless_node: Option<u8>,
     pub faults: NetworkFaults,
     pub seed: u64,
     /// Each machine has a TPM of its own.
     pub has_tpm: bool,
-    /// Where the disks stay when the cluster is gone; without one they go with it.
+    /// Directory for persistent disks; `None` for temporary ones.
     pub disks: Option<PathBuf>,
-    /// Forwards the host ports of `PORTS` instead of free ones, which clusters side by side do not compete for.
+    /// Forwards the fixed host ports of `PORTS` instead of free ones, which concurrent clusters need.
     pub has_usual_ports: bool,
 }
 
@@ -70,7 +70,7 @@ impl Plan {
         self
     }
 
-    /// A machine that is off, with its place at the switch and its disk.
+    /// Creates a powered-off node with its switch port and disk.
     pub fn node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
         // Each node has a directory, so that it finds its own disk again.
         let disk = persistent_disk::take(&disks.join(format!("node{node}")))?;
@@ -104,7 +104,7 @@ impl Plan {
     }
 }
 
-/// Makes the disk of a node, also where somebody has taken it away to see what happens.
+/// Creates a node's disk image if it is missing, even if it was deleted on purpose.
 fn make(image: &Path) -> anyhow::Result<()> {
     let mut options = File::options();
     let file = options.create(true).truncate(false).write(true).open(image);
@@ -121,10 +121,10 @@ pub struct Node {
     forwards: Vec<Forward>,
 }
 
-/// Nodes are counted from 1. All of it ends with its handle.
+/// A running cluster, stopped on drop. Nodes are numbered from 1.
 #[derive(Debug)]
 pub struct Cluster {
-    // The machines end before the switch, and the disks last.
+    // Drop order: machines, switch, disks.
     nodes: Vec<Node>,
     switch: Switch,
     has_usual_ports: bool,
@@ -132,7 +132,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Boots all nodes and waits until each takes a line.
+    /// Boots all nodes and waits until their shells are ready.
     pub fn boot(plan: &Plan) -> anyhow::Result<Cluster> {
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let switch = Switch::new(
@@ -154,7 +154,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts nodes that are off, all at once, and waits until each takes a line.
+    /// Starts powered-off nodes concurrently and waits until their shells are ready.
     pub fn start(&mut self, nodes: &[u8]) -> anyhow::Result<()> {
         for number in nodes {
             let node = self.node(*number)?;
@@ -210,7 +210,7 @@ impl Cluster {
         session.with_context(|| format!("node {number} is off"))
     }
 
-    /// The port of the host's loopback that leads to this port of a node: one of `PORTS`.
+    /// The host loopback port forwarded to `guest_port`, which must be in `PORTS`.
     pub fn port(&self, number: u8, guest_port: u16) -> Option<u16> {
         let node = &self.nodes[self.index(number).ok()?];
         let mut forwards = node.forwards.iter();
@@ -218,7 +218,7 @@ impl Cluster {
         Some(forward.host_port)
     }
 
-    /// Opens a free port of the host's loopback that leads to any port of a node, as long as the node runs.
+    /// Forwards a free host loopback port to any port of a node, for as long as the node runs.
     pub fn forward(&mut self, number: u8, guest_port: u16) -> anyhow::Result<u16> {
         let node = self.node(number)?;
         let machine = node.session.as_mut().and_then(Session::machine);
@@ -236,7 +236,7 @@ impl Cluster {
         1..=self.nodes.len() as u8
     }
 
-    /// The place of a node at the switch.
+    /// The index of a node's switch port.
     pub fn index(&self, number: u8) -> anyhow::Result<usize> {
         let count = self.nodes.len();
         let index = usize::from(number).checked_sub(1);
@@ -244,7 +244,7 @@ impl Cluster {
         index.with_context(|| format!("there is no node {number}; nodes are 1 to {count}"))
     }
 
-    /// Nothing passes from one node to another any more; the way back is another cut.
+    /// Blocks traffic from `from` to `to`, in that direction only.
     pub fn cut(&self, from: u8, to: u8) -> anyhow::Result<()> {
         self.switch.cut(self.index(from)?, self.index(to)?);
         Ok(())
@@ -257,7 +257,7 @@ impl Cluster {
 }
 
 impl Node {
-    /// Has its machine powered itself off, or failed?
+    /// Whether the machine has powered off or failed.
     fn has_ended(&mut self) -> bool {
         let machine = self.session.as_mut().and_then(Session::machine);
         machine.is_some_and(|machine| {
@@ -286,7 +286,7 @@ impl Node {
     }
 }
 
-/// Gives a new disk its partitions, by the code that the kernel wants typed.
+/// Partitions a blank disk, entering the kernel's confirmation code.
 pub fn lay_out(session: &mut Session) -> anyhow::Result<()> {
     const COMMAND: &str = "storage format disk0";
     let output = session.run(COMMAND)?.output;

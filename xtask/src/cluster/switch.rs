@@ -1,7 +1,7 @@
-//! An Ethernet switch between machines that loses, doubles, delays, reorders and cuts.
+//! An Ethernet switch that can drop, duplicate, delay and reorder frames, and cut links.
 //!
-//! Each machine's QEMU hands its frames to a unix socket, a frame a datagram. One thread carries them all. A machine
-//! that takes no frames delays only its own.
+//! Each QEMU sends its frames to a Unix socket, one per datagram, and a single thread forwards them. A stalled machine
+//! delays only its own frames.
 
 use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
 use std::os::unix::net::UnixDatagram;
@@ -17,14 +17,14 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::qemu::devices::Backend;
 
 const FRAME_BYTES_MAX: usize = 1 << 16;
-/// Frames on their way to one machine; more are lost, as in any switch.
+/// Frames queued per machine; further frames are dropped.
 const QUEUE_MAX: usize = 4096;
-/// How long the thread sleeps at most before it looks whether it is to end.
+/// Longest sleep between checks for shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
-/// When a machine that took no more is asked again.
+/// Retry delay when a machine's socket is full.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// What happens to every frame on its way to each machine.
+/// Faults applied to each frame, per destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct NetworkFaults {
     pub lost_percent: f64,
@@ -54,14 +54,14 @@ pub struct Switch {
 #[derive(Debug, Default)]
 struct State {
     faults: NetworkFaults,
-    /// From whom to whom nothing passes.
+    /// Blocked (source, destination) pairs.
     cuts: BTreeSet<(usize, usize)>,
     counters: Counters,
     is_over: bool,
 }
 
 impl Switch {
-    /// One with so many ports, whose sockets lie in `directory`.
+    /// Creates a switch with `count` ports, whose sockets are in `directory`.
     pub fn new(
         directory: &Path,
         count: usize,
@@ -89,7 +89,7 @@ impl Switch {
         })
     }
 
-    /// What the network device of a machine is connected to.
+    /// The backend for a machine's network device.
     pub fn backend(&self, index: usize) -> Backend {
         Backend::Datagrams {
             local: machine_socket(&self.directory, index),
@@ -105,12 +105,12 @@ impl Switch {
         self.lock().faults
     }
 
-    /// Nothing passes from one machine to another any more; the way back is another cut.
+    /// Blocks traffic from `from` to `to`, in that direction only.
     pub fn cut(&self, from: usize, to: usize) {
         self.lock().cuts.insert((from, to));
     }
 
-    /// Mends all cuts.
+    /// Restores all cut links.
     pub fn heal(&self) {
         self.lock().cuts.clear();
     }
@@ -131,7 +131,7 @@ impl Switch {
 impl Drop for Switch {
     fn drop(&mut self) {
         self.lock().is_over = true;
-        // A thread that panicked has said so.
+        // A panic in the thread has already been printed.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -152,13 +152,13 @@ fn switch_socket(directory: &Path, index: usize) -> PathBuf {
 struct Port {
     socket: UnixDatagram,
     machine: PathBuf,
-    /// Frames on their way to the machine; the first due is the greatest.
+    /// Delayed frames, with the earliest on top.
     held: BinaryHeap<Held>,
-    /// Due, and not taken yet.
+    /// Frames that are due but not yet sent.
     due: VecDeque<Vec<u8>>,
 }
 
-/// A frame on its way.
+/// A delayed frame.
 #[derive(Debug, PartialEq, Eq)]
 struct Held {
     due: Instant,
@@ -191,7 +191,7 @@ impl Port {
         })
     }
 
-    /// Hands over what is due, and says when there is more to do.
+    /// Sends the frames that are due and returns the next deadline.
     fn deliver(&mut self, now: Instant, refused: &mut u64) -> Option<Instant> {
         while self.held.peek().is_some_and(|held| held.due <= now) {
             self.due.extend(self.held.pop().map(|held| held.frame));
@@ -212,7 +212,7 @@ impl Port {
 struct Forwarder {
     state: Arc<Mutex<State>>,
     ports: Vec<Port>,
-    /// Where a hardware address was last heard.
+    /// The port on which each MAC address was last seen.
     mac_table: HashMap<[u8; 6], usize>,
     prng: Rng,
     count: u64,
@@ -223,7 +223,7 @@ impl Forwarder {
         let mut buffer = vec![0; FRAME_BYTES_MAX];
         while !lock(&self.state).is_over {
             for from in 0..self.ports.len() {
-                // In turn: a machine that floods the switch does not silence the others.
+                // Round robin, so that a flooding machine does not starve the others.
                 for _ in 0..64 {
                     let Ok(length) = self.ports[from].socket.recv(&mut buffer) else {
                         break;
@@ -242,7 +242,7 @@ impl Forwarder {
         }
     }
 
-    /// Until a frame comes, or for so long.
+    /// Sleeps until a frame arrives or `span` elapses.
     fn sleep(&self, span: Duration) {
         let span = Timespec {
             tv_sec: 0,
@@ -252,7 +252,7 @@ impl Forwarder {
             .ports
             .iter()
             .map(|port| PollFd::new(&port.socket, PollFlags::IN));
-        // An interrupted sleep is a short one.
+        // Waking early is harmless.
         let _ = poll(&mut sockets.collect::<Vec<_>>(), Some(&span));
     }
 

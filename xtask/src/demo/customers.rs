@@ -1,4 +1,4 @@
-//! Clients that ask all services of the shop, and `wrk` if it is installed.
+//! Generates load on all services of the shop, with `wrk` too if it is installed.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -33,7 +33,7 @@ impl fmt::Display for Tally {
 
 impl Tally {
     fn add_wrk(&mut self, wrk: Child) -> anyhow::Result<()> {
-        // Interrupted, it prints its summary.
+        // wrk prints its summary on SIGINT.
         Command::new("sh")
             .args(["-c", &format!("kill -INT {}", wrk.id())])
             .status()?;

@@ -83,7 +83,7 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Waits until a node leads.
+    /// Boots the cluster and waits for a leader.
     pub fn boot(settings: &str) -> anyhow::Result<Self> {
         let mut plan = Plan::new(3);
         plan.has_usual_ports = true;
@@ -259,7 +259,7 @@ impl Demo {
         Ok(answer.output)
     }
 
-    /// The rows of the table with which an answer begins, by the names of its columns.
+    /// Runs a command and returns the rows of its first table, keyed by column name.
     pub fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
         let answer: Value = serde_json::from_str(&self.ask(&format!("{command} | json"))?)?;
         let items = |value: &Value| value.as_array().cloned().unwrap_or_default();

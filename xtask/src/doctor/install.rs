@@ -20,7 +20,7 @@ const QEMU_UTILITIES: &str = "qemu-utils";
 /// Puts a question to the user; an error means no.
 pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
 
-/// What has to be done, in this order.
+/// Installation steps, in order.
 #[derive(Debug, Default)]
 pub struct Plan {
     rustup: Vec<(Vec<String>, Vec<&'static str>)>,
@@ -30,7 +30,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Sorts the remedies; an error when one of them is beyond a program.
+    /// Groups the remedies; fails if one needs manual action.
     pub fn new(missing: &[&Finding], system: &System) -> anyhow::Result<Plan> {
         let mut plan = Plan::default();
         for finding in missing {

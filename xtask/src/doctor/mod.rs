@@ -67,7 +67,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     .into())
 }
 
-/// Ends with what is missing and the command that installs it, when something is.
+/// Fails if tools are missing, listing them with their install commands.
 pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     let findings = needs::probe_all(purposes);
     let missing = missing(&findings);
@@ -112,8 +112,8 @@ fn confirm(question: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs what is missing and looks again. What comes may have needs of its own (another compiler wants another
-/// clippy), so this goes on as long as it helps.
+/// Installs missing tools and probes again, repeating while that makes progress: a new tool may need others (another
+/// compiler needs another clippy).
 fn install(
     purposes: &[Purpose],
     mut findings: Vec<Finding>,

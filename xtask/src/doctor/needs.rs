@@ -8,7 +8,7 @@ use crate::process;
 use crate::qemu;
 use crate::toolchain::{self, CoreOrigin, Search};
 
-/// What somebody wants to do.
+/// An activity that requires tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Purpose {
     Build,
@@ -53,18 +53,18 @@ impl Purpose {
     }
 }
 
-/// One thing that is needed.
+/// A required tool.
 pub struct Need {
     pub name: &'static str,
     pub purposes: &'static [Purpose],
     pub serves: &'static str,
-    /// The version that is here; a path or `present` where there is no version to ask for.
+    /// Returns the installed version, or a path or `present` if there is no version to query.
     probe: fn() -> Option<String>,
     remedy: fn(&System) -> Remedy,
 }
 
 impl Need {
-    /// Whether the machine is incomplete without it. A debugger is for people, not for what the project promises.
+    /// Whether the tool is mandatory; debugging tools are optional.
     pub fn is_required(&self) -> bool {
         self.purposes != [Purpose::Debugging]
     }
@@ -88,7 +88,7 @@ pub struct Finding {
     pub version: Option<String>,
 }
 
-/// Looks for everything that serves one of these purposes, all at once.
+/// Probes all tools needed for these purposes, in parallel.
 pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
     let wanted = |need: &&Need| {
         need.purposes
@@ -110,7 +110,7 @@ pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
     })
 }
 
-/// A program that only has to be there.
+/// A program that is checked for presence only.
 macro_rules! program {
     ($name:literal from $package:literal, $purpose:ident: $serves:literal) => {
         Need {

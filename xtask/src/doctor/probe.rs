@@ -9,7 +9,7 @@ use crate::toolchain::{self, Search};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The version in what a program says of itself: the first number after `before` in the first line.
+/// A program's version: the first number after `before` in its first line of output.
 pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
     let program = process::find_program(program)?;
     first_line_after(Command::new(program).arg(argument), before)
@@ -28,7 +28,7 @@ pub fn bare_metal_clippy() -> Option<String> {
     let Search::Found(toolchain) = toolchain::search() else {
         return None;
     };
-    // Behind the arguments for a build, clippy is asked for its version all the same.
+    // `--version` also works after the build arguments.
     first_line_after(toolchain.clippy()?.arg("--version"), "clippy ")
 }
 

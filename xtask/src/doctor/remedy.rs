@@ -27,12 +27,12 @@ const DEBIAN_BOOT_LOADER: &[&str] = &[
     "llvm-22",
 ];
 
-/// How something is obtained.
+/// A way to install a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Packages of the distribution.
     Packages(Vec<&'static str>),
-    /// A command of rustup; where it cannot work (no network), these packages.
+    /// A rustup command, with packages as a fallback (e.g. without a network).
     Rustup {
         arguments: Vec<String>,
         or_packages: Vec<&'static str>,
@@ -41,14 +41,14 @@ pub enum Remedy {
     Crate(&'static str),
     /// Downloaded by xtask itself into the target directory.
     LinuxKernel,
-    /// What a person has to do.
+    /// Manual instructions.
     Advice(&'static str),
 }
 
-/// What decides how things are installed here.
+/// Host properties that determine how tools are installed.
 #[derive(Clone, Debug)]
 pub struct System {
-    /// Whether this is Debian 12, whose package names are known to the version.
+    /// Whether this is Debian 12, whose versioned package names are known.
     is_debian_12: bool,
     has_apt: bool,
     has_rustup: bool,
@@ -99,7 +99,7 @@ impl System {
         self.privilege
     }
 
-    /// The words before a command that needs root.
+    /// The prefix for commands that need root.
     pub fn prefix(&self) -> &'static str {
         if self.privilege == Privilege::Root {
             ""

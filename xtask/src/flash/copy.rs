@@ -13,14 +13,14 @@ use crate::outcome::Unusable;
 const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
 
-/// What is going on, for a line of progress.
+/// The current phase, for the progress line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Writing,
     Comparing,
 }
 
-/// A buffer on a page boundary, as reads past the page cache want it.
+/// A page-aligned buffer, as direct I/O requires.
 struct Chunk {
     bytes: Vec<u8>,
     begin: usize,
@@ -38,7 +38,7 @@ impl Chunk {
     }
 }
 
-/// Writes the image to the device's begin; returns when the device has it.
+/// Writes the image to the start of the device and syncs it.
 pub fn write(
     image: &Path,
     device: &Path,
@@ -62,7 +62,7 @@ pub fn write(
         target
             .write_all(&chunk.whole()[..count])
             .with_context(failed)?;
-        // Else the kernel takes megabytes at once and the progress tells of its memory, not of the device.
+        // Sync each chunk, so that progress reflects the device rather than the page cache.
         target.sync_data().with_context(failed)?;
         written += count as u64;
         progress(Step::Writing, written);
@@ -145,7 +145,7 @@ fn open_uncached(device: &Path) -> io::Result<File> {
         .custom_flags(flags(OFlags::DIRECT))
         .open(device)
     {
-        // Not every driver and file system reads directly; then what is cached is dropped instead.
+        // If direct I/O is unsupported, drop the cached pages instead.
         Err(error) if error.kind() == ErrorKind::InvalidInput => {
             let file = File::open(device)?;
             rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
@@ -156,7 +156,7 @@ fn open_uncached(device: &Path) -> io::Result<File> {
 }
 
 fn flags(flags: OFlags) -> i32 {
-    // The flags of Linux fit; the type of the standard library is the C compiler's `int`.
+    // Linux's open flags fit in the C `int` that std uses.
     flags.bits() as i32
 }
 

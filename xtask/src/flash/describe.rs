@@ -12,7 +12,7 @@ use crate::outcome::Unusable;
 /// Sizes in `/sys` are in units of this, whatever the device's sectors are.
 const SYS_UNIT_BYTES: u64 = 512;
 
-/// What the node at `path` is; an error when it is no block device.
+/// Describes the block device at `path`; fails for anything else.
 pub fn describe(path: &Path) -> anyhow::Result<Device> {
     let Ok(path) = path.canonicalize() else {
         return Err(Unusable::from(Rejection::NotFound {

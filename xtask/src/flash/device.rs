@@ -8,16 +8,16 @@ use crate::outcome::Unusable;
 /// A device as the system describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// The node itself, behind every symbolic link.
+    /// The device node, with symbolic links resolved.
     pub path: PathBuf,
     pub kind: Kind,
-    /// Vendor and model as the device says them, or the file behind a loop device.
+    /// Reported vendor and model, or the backing file of a loop device.
     pub model: Option<String>,
     pub size_bytes: u64,
     pub sector_bytes: u64,
     pub is_removable: bool,
     pub is_read_only: bool,
-    /// What uses the device or a partition of it.
+    /// Current uses of the device and its partitions.
     pub uses: Vec<Use>,
 }
 

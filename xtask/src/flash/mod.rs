@@ -42,7 +42,7 @@ enum Firmware {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    // A device that is refused whatever the image is need not wait for one.
+    // Reject an unsuitable device before building the image.
     check(&options.device, 0, options.allow_loop)?;
     let config = image::config::with_command_line(&options.cmdline);
     let images = image::build(
@@ -64,7 +64,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Asks, writes and compares. `answers` is the person, `screen` what the person sees.
+/// Asks for confirmation, then writes and verifies the image. `answers` and `screen` are the user's input and output.
 pub fn flash(
     image: &Path,
     device: &Path,
@@ -86,7 +86,7 @@ pub fn flash(
             } else {
                 "comparing"
             };
-            // A terminal that is gone does not stop a half-written stick from becoming whole.
+            // Keep writing even if the terminal is gone.
             let _ = write!(screen, "\r{word} {percent:3} %   ");
             let _ = screen.flush();
         }
@@ -103,7 +103,7 @@ pub fn flash(
     Ok(())
 }
 
-/// The device, when nothing speaks against overwriting it.
+/// Returns the device if it may be overwritten.
 fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Result<Device> {
     let device = describe::describe(path)?;
     match device.rejection(needed_bytes, loop_is_allowed) {
@@ -112,7 +112,7 @@ fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Resul
     }
 }
 
-/// Shows the device and has its name typed, so that nothing is overwritten by a slip.
+/// Shows the device and asks the user to type its name, to prevent accidents.
 fn confirm(
     device: &Device,
     answers: &mut dyn BufRead,

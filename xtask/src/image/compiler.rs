@@ -96,7 +96,7 @@ fn host_directory(sysroot: &Path) -> PathBuf {
 }
 
 impl Compiler {
-    /// Cargo, in an environment in which nothing leads to another compiler or another target directory.
+    /// A cargo command, without environment variables that select another compiler or target directory.
     pub fn cargo(&self) -> Command {
         let mut command = Command::new(&self.cargo);
         for (name, _) in std::env::vars_os() {
@@ -154,7 +154,7 @@ fn debian_llvm(libraries: &Path) -> Option<PathBuf> {
         .map(|(_, bin)| bin)
 }
 
-/// Makes the sysroot of links and, in front of it, a `rustc` that names it; the path of the latter.
+/// Creates the sysroot of links and a `rustc` wrapper that uses it; returns the wrapper's path.
 fn make_sysroot(llvm: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     let sysroot = directory.join("sysroot");
     let host = host_directory(&sysroot);

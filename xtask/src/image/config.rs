@@ -1,6 +1,6 @@
 //! The default text of `rayos.cfg`.
 
-/// What a fresh image says: every key as a comment, none set.
+/// The configuration of a new image, with every key commented out.
 pub const DEFAULT: &str = "\
 # RayOS configuration: one key=value a line; a line that begins with # is a comment.
 # An unknown key or a bad value is shown at boot and by the command `status`, and stops nothing.

@@ -40,7 +40,7 @@ pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     fs::read(&copy).context("the extracted file is missing")
 }
 
-/// The first entry of the partition table, whose place the header in the second sector names.
+/// Byte offset of the first partition, found through the GPT header in the second sector.
 fn partition_start(image: &Path) -> anyhow::Result<u64> {
     use std::os::unix::fs::FileExt;
     let file =

@@ -1,10 +1,9 @@
 //! Patches the source of the boot loader, so that it loads `rayos.cfg`.
 //!
-//! `bootloader` hands one file besides the kernel to the kernel. It wants that file to be called `ramdisk`, its BIOS
-//! stage finds it only by a long name in lower case, and an empty one stops the boot. A person's editor writes whatever
-//! entry its system likes: in Windows and in Linux, saving `rayos.cfg` may leave only the short name `RAYOS.CFG`. So the
-//! two stages that look for the file are told its real name, compare names as FAT means them, and take an empty file
-//! for none.
+//! `bootloader` passes one extra file to the kernel. It must be named `ramdisk`, the BIOS stage finds it only by a
+//! lower-case long name, and an empty file stops the boot. On Windows and Linux, however, saving `rayos.cfg` may leave
+//! only the short name `RAYOS.CFG`. Both stages are therefore patched to use the real name, compare names by FAT's
+//! rules, and treat an empty file as absent.
 //!
 //! The UEFI stage also has the firmware measure the kernel's file before it is used, and hands the firmware's log over.
 //! On an installed disk, both load the kernel of an update if there is one.
@@ -30,7 +29,7 @@ const STAGES: &[(&str, &str)] = &[
     ("bootloader-x86_64-uefi", "uefi"),
 ];
 
-/// One change: the text that stands exactly once in the file, and what replaces it.
+/// Replaces text that occurs exactly once in a file.
 struct Edit {
     file: &'static str,
     before: &'static str,
@@ -65,7 +64,7 @@ const EDITS: &[Edit] = &[
 "#,
         after: "                core::str::from_utf8(slice).map(|text| text.trim_end_matches(' ')).map_err(|_| ())\n",
     },
-    // Case does not matter in FAT names; a volume label is no file; a part of a longer name is not the name.
+    // Ignore case, skip volume labels, and do not match part of a longer name.
     Edit {
         file: "bios/stage-2/src/fat.rs",
         before: r"            RawDirectoryEntry::Normal(entry) => entry
@@ -92,7 +91,7 @@ const EDITS: &[Edit] = &[
         before: r#"load_file_from_boot_method(image, st, "ramdisk\0", boot_mode)"#,
         after: r#"load_file_from_boot_method(image, st, "rayos.cfg\0", boot_mode)"#,
     },
-    // No pages can be allocated for nothing.
+    // Allocating zero pages fails.
     Edit {
         file: "uefi/src/main.rs",
         before: "    let file_size = usize::try_from(file_info.file_size()).unwrap();\n",
@@ -125,7 +124,7 @@ const EDITS: &[Edit] = &[
         before: "    Some(Kernel::parse(kernel_slice))\n",
         after: "    hand_over::measure_kernel(st, kernel_slice);\n    Some(Kernel::parse(kernel_slice))\n",
     },
-    // Late, so that little is missing in the log; nothing can be asked for once the boot services have ended.
+    // Read the log as late as possible, but before boot services end.
     Edit {
         file: "uefi/src/main.rs",
         before: "    log::trace!(\"exiting boot services\");\n",
@@ -133,7 +132,7 @@ const EDITS: &[Edit] = &[
     },
 ];
 
-/// Puts the changed sources into `directory`; answers where `bootloader` itself is in it.
+/// Writes the patched sources to `directory` and returns the path of `bootloader`.
 pub fn prepare(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf> {
     let original = fetch(compiler, &directory.join("fetch"))?;
     let registry = original
@@ -147,7 +146,7 @@ pub fn prepare(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf>
     for (package, subdirectory) in STAGES {
         let stage = copy.join(subdirectory);
         copy_directory(&registry.join(format!("{package}-{VERSION}")), &stage)?;
-        // Without this, cargo takes the stage for a lost member of the checkout's workspace.
+        // Otherwise cargo treats the stage as an unlisted member of our workspace.
         let manifest = stage.join("Cargo.toml");
         let text = read(&manifest)? + "\n[workspace]\n";
         fs::write(&manifest, text)
@@ -170,7 +169,7 @@ fn added_modules() -> impl Iterator<Item = (&'static str, String)> {
     slots::modules().into_iter().chain([hand_over])
 }
 
-/// What decides about the loader's code, for stamps.
+/// All inputs that determine the loader's code, for build stamps.
 pub fn identity() -> String {
     let edits: String = EDITS
         .iter()
@@ -192,7 +191,7 @@ impl Edit {
     }
 }
 
-/// Has cargo fetch the packages; answers where it unpacked `bootloader`, beside which the stages lie.
+/// Fetches the packages with cargo and returns the path of `bootloader`; the stages are next to it.
 fn fetch(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf> {
     let mut manifest = String::from(
         "[package]\nname = \"fetch\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n[dependencies]\n",

@@ -71,13 +71,13 @@ pub struct Images {
     pub uefi: PathBuf,
 }
 
-/// Builds what takes minutes, so that images are made in no time afterwards.
+/// Builds the image builder in advance, which takes minutes.
 pub fn prepare() -> anyhow::Result<()> {
     builder::ensure().map(|_| ())
 }
 
-/// The images for a machine that is booted with these settings. Each configuration has a directory of its own, so
-/// that tests side by side do not make the same file from different texts in turns.
+/// The images for booting with these settings. Each configuration has its own directory, so that concurrent tests do
+/// not overwrite each other's images.
 pub fn for_boot(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
     let config = config::with_command_line(settings);
     let mut hasher = DefaultHasher::new();
@@ -101,7 +101,7 @@ pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> anyhow::Result
     )
 }
 
-/// Makes the images in `out_dir`, or finds them there made from the same kernel and configuration.
+/// Builds the images in `out_dir`, unless they are up to date.
 pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Images> {
     let builder = builder::ensure()?;
     let images = Images {
@@ -114,7 +114,7 @@ pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Imag
         return Ok(images);
     }
 
-    // Made elsewhere and moved into place whole: whoever boots an image meanwhile has the old one or the new one.
+    // Build elsewhere and rename, so that a concurrent boot sees either the old image or the new one.
     let staging = StagingDir::beside(out_dir)?;
     let fresh = Images {
         bios: staging.0.join("bios"),
@@ -129,8 +129,8 @@ pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Imag
     Ok(images)
 }
 
-/// The loader reads the whole file through the firmware, and keeps it in memory while the kernel starts; what only a
-/// debugger wants stays in the kernel's own file.
+/// Strips the kernel, because the loader reads the whole file through the firmware and holds it in memory during boot.
+/// The original retains its debug information.
 fn strip(builder: &Builder, kernel: &Path, to: &Path) -> anyhow::Result<()> {
     let mut objcopy = Command::new(&builder.objcopy);
     step(
@@ -178,7 +178,7 @@ fn inputs(kernel: &Path, config: &str, builder: &Builder) -> anyhow::Result<u64>
     Ok(hasher.finish())
 }
 
-/// Equal text: the images were made from these inputs, and nobody wrote to them since.
+/// Stamp text that changes when the inputs or the image files do.
 fn describe(inputs: u64, images: &Images) -> String {
     let mut text = format!("{inputs:016x}\n");
     for image in [&images.bios, &images.uefi] {
@@ -195,7 +195,7 @@ fn describe(inputs: u64, images: &Images) -> String {
     text
 }
 
-/// A directory on the same file system as another, gone after use.
+/// A temporary directory on the same file system as the output.
 struct StagingDir(PathBuf);
 
 impl StagingDir {
@@ -210,7 +210,7 @@ impl StagingDir {
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        // Left behind, it is a hidden directory in the target directory, which `cargo clean` removes.
+        // `cargo clean` removes any leftovers.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

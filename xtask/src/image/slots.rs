@@ -1,8 +1,8 @@
 //! Modules for both stages of the boot loader, which load an updated kernel.
 //!
-//! They are text here because they are no code of this program. The kernel's side is `resilience/update/state.rs`.
+//! They are strings because they are compiled into the loader, not xtask. The kernel's side is `update/state.rs`.
 
-/// Each module is this, and then its stage's own part.
+/// Code shared by both stages; each appends its own part.
 const CHOICE: &str = r#"
 const HEADER_AT: u64 = 1;
 const STATE_AT: u64 = 2047;

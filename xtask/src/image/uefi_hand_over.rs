@@ -1,7 +1,7 @@
 //! A module for the boot loader's UEFI stage, which measures the kernel and gets the event log.
 //!
-//! It is text here because it is no code of this program: the stage calls firmware by its own rules. What it hands over
-//! is read by `boot/hand_over.rs` in the kernel.
+//! It is a string because it is compiled into the loader, not xtask. The kernel reads the result in
+//! `boot/hand_over.rs`.
 
 pub const FILE: &str = "uefi/src/hand_over.rs";
 

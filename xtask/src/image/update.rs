@@ -1,6 +1,6 @@
 //! `update`: signs the kernel as an update for installed nodes.
 //!
-//! The kernel reads the file in `resilience/update/package.rs`.
+//! The kernel reads the file in `update/package.rs`.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

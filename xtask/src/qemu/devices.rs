@@ -11,22 +11,22 @@ use super::shape::{Arguments, Platform, with_file};
 /// The hardware address of the usual network device: QEMU's prefix, "RO", and a number.
 pub const HARDWARE_ADDRESS: &str = "52:54:00:52:4f:01";
 
-/// What a network device is connected to.
+/// The host side of a network device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backend {
     /// QEMU's own network: DHCP, DNS, and nothing that needs root.
     User,
     /// A tap that is there already. Frames carry virtio's header, so checksums and segments can be left to the host.
     Tap(String),
-    /// A tap with so many pairs of queues.
+    /// A tap with the given number of queue pairs.
     QueuedTap(String, u16),
-    /// A unix socket on which somebody listens, as a stream of frames.
+    /// A listening Unix socket that carries a stream of frames.
     Stream(PathBuf),
     /// Two unix sockets, a frame a datagram: `local` is QEMU's, `remote` the other side's.
     Datagrams { local: PathBuf, remote: PathBuf },
 }
 
-/// What a device is for, with what only that kind has.
+/// The kind of a device, with its specific settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     Display,
@@ -34,7 +34,7 @@ pub enum Role {
         backend: Backend,
         hardware_address: String,
     },
-    /// A raw image, written for good.
+    /// A raw image; writes are persistent.
     Disk(PathBuf),
     Keyboard,
     /// A second serial line, behind a unix socket in the machine's scratch directory.
@@ -42,7 +42,7 @@ pub enum Role {
     Entropy,
 }
 
-/// One virtio device, or the hardware in its place.
+/// A virtio device, or the emulated hardware replacing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
     /// QEMU's `id`, by which it is unplugged: `net0`.
@@ -90,12 +90,12 @@ impl Device {
         self.with(&format!("{name}={}", if is_offered { "on" } else { "off" }))
     }
 
-    /// The name of what stands behind the device and stays when it is unplugged.
+    /// The name of the backend, which survives unplugging.
     pub fn backend_name(&self) -> String {
         format!("{}-backend", self.name)
     }
 
-    /// Where it is plugged in.
+    /// The bus that the device is attached to.
     fn bus(&self, platform: Platform) -> String {
         match platform {
             Platform::Q35 => format!("{}-port", self.name),
@@ -122,7 +122,7 @@ impl Device {
         }
     }
 
-    /// Everything `-device` takes, as keys and values.
+    /// All `-device` properties.
     fn all_properties(&self, platform: Platform) -> Vec<(String, String)> {
         let backend = self.backend_name();
         let own: Vec<(&str, String)> = match &self.role {
@@ -131,7 +131,7 @@ impl Device {
             } => vec![
                 ("netdev", backend),
                 ("mac", hardware_address.clone()),
-                // Nobody boots from the network, and loading the code for it costs time at every start.
+                // Network boot is unused, and loading its ROM slows every start.
                 ("romfile", String::new()),
             ],
             Role::Disk(_) if self.model.is_some() => {
@@ -158,7 +158,7 @@ impl Device {
             .collect()
     }
 
-    /// What `device_add` takes to plug the device in again.
+    /// `device_add` arguments for re-plugging the device.
     pub fn plug_arguments(&self, platform: Platform) -> Value {
         let mut arguments = Map::new();
         arguments.insert("driver".to_string(), self.driver().into());
@@ -175,7 +175,7 @@ impl Device {
         Value::Object(arguments)
     }
 
-    /// What `device_add` takes behind it, when the device has a part of its own on its bus.
+    /// `device_add` arguments for the child device, if there is one.
     pub fn plug_part_arguments(&self) -> Option<Value> {
         (self.role == Role::Console).then(|| {
             serde_json::json!({
@@ -187,7 +187,7 @@ impl Device {
         })
     }
 
-    /// The arguments for the device, what is behind it, and where it is plugged in. `number` counts the devices.
+    /// Arguments for the device, its backend and its port. `number` is the device's index.
     pub fn arguments(&self, platform: Platform, number: usize, scratch: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         self.add_backend(scratch, &mut arguments);
@@ -275,7 +275,7 @@ impl Backend {
     }
 }
 
-/// The devices that a machine has when nobody says otherwise.
+/// The default set of devices.
 pub fn defaults(backend: Option<Backend>, hardware_address: &str, disk: &Path) -> Vec<Device> {
     let network = backend.map(|backend| Device::network("net0", backend, hardware_address));
     let others = [

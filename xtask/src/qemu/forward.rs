@@ -1,7 +1,7 @@
 //! Forwards host ports to a machine on QEMU's user network.
 //!
-//! They are asked for when QEMU runs already: it says whether a port was free, so no other program can take one between
-//! looking and using it.
+//! Forwards are added while QEMU runs. It reports whether a port was free, so there is no race between checking and
+//! binding.
 
 use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
@@ -14,7 +14,7 @@ use super::devices::{Backend, Role};
 use super::shape::Shape;
 use crate::deadline::Deadline;
 
-/// The usual ports of the host and where they lead: the dashboard, without and with TLS.
+/// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
 
 /// The ports of a machine that take UDP, too.
@@ -23,7 +23,7 @@ const HTTP3_PORTS: [u16; 2] = [443, 8443];
 /// How many free ports are tried when the usual one is taken.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A port of the loopback address and the machine's port behind it.
+/// A host loopback port forwarded to a guest port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forward {
     pub host_port: u16,
@@ -53,7 +53,7 @@ pub fn open(
         .collect()
 }
 
-/// Opens this port of the host, or a free one where it is taken, that leads to one of the machine.
+/// Forwards `host_port`, or a free port if it is taken, to `guest_port`.
 pub fn open_near(
     machine: &mut Machine,
     shape: &Shape,
@@ -65,7 +65,7 @@ pub fn open_near(
     open_one(machine, &backend, host_port, guest_port, deadline)
 }
 
-/// Opens a free port that leads to this one of the machine.
+/// Forwards a free host port to `guest_port`.
 pub fn open_free(
     machine: &mut Machine,
     shape: &Shape,
@@ -75,7 +75,7 @@ pub fn open_free(
     open_near(machine, shape, (free_port()?, guest_port), deadline)
 }
 
-/// What stands behind the device on QEMU's own network.
+/// The backend name of the device on QEMU's user network.
 pub fn user_network(shape: &Shape) -> Option<String> {
     let mut devices = shape.virtio.iter();
     let network = devices.find(|device| {
@@ -105,7 +105,7 @@ fn open_one(
             json!({ "command-line": line }),
             deadline,
         )?;
-        // The old monitor answers with text, and with none when all went well.
+        // The human monitor returns empty text on success.
         anyhow::Ok(output.as_str().is_some_and(|text| text.trim().is_empty()))
     };
     for _ in 0..ATTEMPTS_MAX {

@@ -1,4 +1,4 @@
-//! A running QEMU process, which ends with its handle.
+//! A running QEMU process, killed on drop.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +23,7 @@ use crate::process;
 use crate::workspace::Scratch;
 
 const QUIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After QEMU ended, what it wrote before is already in the socket.
+/// Short, because QEMU's output is already in the socket once it has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The values that a kernel writes to `isa-debug-exit`; QEMU then exits with `value << 1 | 1`.
@@ -35,11 +35,11 @@ const DEBUG_EXIT_FAILURE: i32 = 0x11;
 pub enum Exit {
     Success,
     Failed,
-    /// Neither the machine's power-off nor an exit that a kernel asks for; with what QEMU said.
+    /// Neither a power-off nor an exit requested by the kernel; includes QEMU's messages.
     Unknown(String),
 }
 
-/// How a machine ended, as far as QEMU told.
+/// How a machine stopped, as reported by QEMU.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
     pub exit: Exit,
@@ -57,7 +57,7 @@ pub struct Machine {
     started: Instant,
     ending: Option<Ending>,
     tpm: Option<Swtpm>,
-    /// Given back when the machine is gone.
+    /// File locks, released on drop.
     _held: Vec<Arc<File>>,
 }
 
@@ -73,7 +73,7 @@ impl Machine {
             doctor::require(&[Purpose::Run])?;
             bail!(Unusable(format!("{PROGRAM} is not on PATH")));
         };
-        // It goes with this function when anything behind it fails.
+        // Dropped, and so stopped, if a later step fails.
         let tpm = match &shape.tpm {
             Some(device) => Some((device, Swtpm::for_machine(device)?)),
             None => None,
@@ -149,7 +149,7 @@ impl Machine {
         })
     }
 
-    /// The serial line, for whoever asks first.
+    /// Takes the serial line; `None` after the first call.
     pub fn take_serial(&mut self) -> Option<UnixStream> {
         self.serial.take()
     }
@@ -168,7 +168,7 @@ impl Machine {
         self.scratch.path()
     }
 
-    /// The machine's TPM, to take it away.
+    /// The machine's TPM, e.g. for killing it.
     pub fn tpm(&mut self) -> Option<&mut Swtpm> {
         self.tpm.as_mut()
     }
@@ -197,7 +197,7 @@ impl Machine {
         Ok(self.ending.clone())
     }
 
-    /// Ends QEMU: asks, waits a little, kills.
+    /// Asks QEMU to quit, and kills it after a short wait.
     pub fn quit(&mut self) {
         let deadline = Deadline::after(QUIT_TIMEOUT);
         if self.ending.is_none() {

@@ -1,4 +1,4 @@
-//! What a machine boots from: the kernel itself, a boot image, the UEFI firmware.
+//! Boot media: the kernel itself, a boot image, and the UEFI firmware.
 
 use std::ffi::OsString;
 use std::fs;
@@ -30,13 +30,13 @@ pub fn firmware() -> Option<(&'static Path, &'static Path)> {
         .find(|(code, variables)| code.exists() && variables.exists())
 }
 
-/// What a shape boots.
+/// The boot source of a machine.
 #[derive(Clone, Debug)]
 pub enum Payload {
     Kernel(PathBuf),
     /// A whole disk with boot loader, kernel and settings.
     Image(PathBuf),
-    /// What the firmware finds on the disks of the shape.
+    /// The system installed on the machine's disks.
     Installed,
 }
 
@@ -54,7 +54,7 @@ impl Payload {
         }
     }
 
-    /// The arguments that boot it. What the firmware writes lands in `scratch`.
+    /// QEMU arguments that boot this payload. Firmware variables are stored in `scratch`.
     pub fn arguments(&self, shape: &Shape, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
         let mut arguments = match self {
             Payload::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),

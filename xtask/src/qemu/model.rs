@@ -47,7 +47,7 @@ impl Model {
         }
     }
 
-    /// Does the installed QEMU have it? `igb` came with version 8.
+    /// Whether the installed QEMU supports this model; `igb` needs version 8.
     pub fn is_emulated(self) -> bool {
         let mut qemu = Command::new(super::PROGRAM);
         let output = process::output(
@@ -73,7 +73,7 @@ impl Model {
         }
     }
 
-    /// What is wrong with the variables.
+    /// An error message if either environment variable is invalid.
     pub fn problem() -> Option<String> {
         Self::chosen(DISK_VARIABLE, &Self::DISKS)
             .and(Self::chosen(CARD_VARIABLE, &Self::CARDS))

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// Enough to try a disk; a sparse file takes none of it before it is written.
+/// Enough for experiments; the file is sparse.
 const IMAGE_BYTES: u64 = 64 << 20;
 /// More machines at once than anybody runs on one host.
 const IMAGES_MAX: u32 = 64;
 
-/// An image that belongs to whoever holds the lock.
+/// A disk image, reserved by a lock.
 #[derive(Clone, Debug)]
 pub struct PersistentDisk {
     pub image: PathBuf,
-    /// Locked until the last copy is gone. A file of its own: QEMU locks the image itself in its own way.
+    /// Held until the last clone is dropped. A separate file, because QEMU locks the image itself.
     pub lock: Arc<File>,
 }
 
@@ -33,7 +33,7 @@ pub fn take(directory: &Path) -> anyhow::Result<PersistentDisk> {
     Ok(PersistentDisk { image, lock })
 }
 
-/// The first number that nobody holds in this directory, and the lock that holds it.
+/// Locks the first free number in this directory.
 pub(super) fn take_number(
     directory: &Path,
     name: &str,

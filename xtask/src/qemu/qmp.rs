@@ -11,11 +11,11 @@ use super::devices::Device;
 use super::shape::Platform;
 use crate::deadline::Deadline;
 
-/// A connection whose greeting is done.
+/// A QMP connection after the handshake.
 #[derive(Debug)]
 pub struct Qmp {
     stream: UnixStream,
-    /// Bytes that came behind the last whole line.
+    /// Bytes received after the last complete line.
     pending: Vec<u8>,
     events: Vec<Value>,
 }
@@ -67,7 +67,7 @@ impl Qmp {
         }
     }
 
-    /// Ends QEMU. A connection that breaks instead of answering is the wish fulfilled.
+    /// Quits QEMU. A closed connection counts as success.
     pub fn quit(&mut self, deadline: Deadline) {
         let _ = self.execute("quit", json!({}), deadline);
     }
@@ -99,7 +99,7 @@ impl Qmp {
             .try_for_each(|key| self.send_keys(&[key], deadline))
     }
 
-    /// Pulls a device out and waits until the machine has let it go.
+    /// Hot-unplugs a device and waits until the guest releases it.
     pub fn unplug(&mut self, name: &str, deadline: Deadline) -> anyhow::Result<()> {
         self.forget_events("DEVICE_DELETED");
         self.execute("device_del", json!({ "id": name }), deadline)?;
@@ -108,7 +108,7 @@ impl Qmp {
         Ok(())
     }
 
-    /// Plugs a device in, again or for the first time; what is behind it must be there.
+    /// Hot-plugs a device, whose backend must exist.
     pub fn plug(
         &mut self,
         device: &Device,
@@ -128,7 +128,7 @@ impl Qmp {
         self.execute("set_link", arguments, deadline).map(|_| ())
     }
 
-    /// Lets the machine stand still, its clock included.
+    /// Pauses the machine, including its clock.
     pub fn pause(&mut self, deadline: Deadline) -> anyhow::Result<()> {
         self.execute("stop", json!({}), deadline).map(|_| ())
     }
@@ -137,7 +137,7 @@ impl Qmp {
         self.execute("cont", json!({}), deadline).map(|_| ())
     }
 
-    /// Waits for an event of this name whose data are meant, among those that came already and those to come.
+    /// Waits for a past or future event with this name whose data satisfy `predicate`.
     pub fn wait_for_event(
         &mut self,
         name: &str,
@@ -163,7 +163,7 @@ impl Qmp {
         self.events.retain(|event| event["event"] != name);
     }
 
-    /// What the machine does: `running`, `paused`, `shutdown` ...
+    /// The run state: `running`, `paused`, `shutdown` ...
     pub fn status(&mut self, deadline: Deadline) -> anyhow::Result<String> {
         let answer = self.execute("query-status", json!({}), deadline)?;
         Ok(answer["status"].as_str().unwrap_or("unknown").to_string())
@@ -208,7 +208,7 @@ impl Qmp {
     }
 }
 
-/// A time-out is left to the deadline to judge; an interrupted call changed nothing.
+/// Timeouts are retried until the deadline; an interrupted call had no effect.
 fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),

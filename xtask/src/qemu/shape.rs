@@ -9,7 +9,7 @@ use super::devices::{Device, Role};
 use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::Build;
 
-/// The firmware and the boot loader have the kernel in memory once more.
+/// UEFI needs extra memory for the firmware's and boot loader's copy of the kernel.
 pub const UEFI_MIN_MIB: u32 = 80;
 
 /// The board.
@@ -40,7 +40,7 @@ pub enum Medium {
     UsbStorage,
 }
 
-/// What there is to look at.
+/// The machine's graphics output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Display {
     /// No graphics card at all.
@@ -51,7 +51,7 @@ pub enum Display {
     Window,
 }
 
-/// Everything that makes one machine different from another.
+/// The configuration of a machine.
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub build: Build,
@@ -90,7 +90,7 @@ impl Shape {
             platform: Platform::Q35,
             boot,
             medium: Medium::Ide,
-            // The BIOS stage of the boot loader asks the card for a mode and does not go on without an answer.
+            // The boot loader's BIOS stage hangs without a card to query for a video mode.
             display: if boot == Boot::Pvh {
                 Display::Absent
             } else {
@@ -254,7 +254,7 @@ impl Shape {
             Display::Absent => arguments.add(["-display", "none"]),
             Display::Card => arguments.add(["-vga", "std", "-display", "none"]),
             Display::Window => {
-                // Only the firmware's part of the start needs the old card where there is a virtual one.
+                // With a virtio display, only the firmware needs the VGA card.
                 if self.boot != Boot::Pvh || !self.has_virtual_display() {
                     arguments.add(["-vga", "std"]);
                 }
@@ -277,7 +277,7 @@ impl Shape {
     pub fn virtio_arguments(&self, scratch: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         if self.platform == Platform::Q35 && !self.virtio.is_empty() {
-            // Plugging goes through the ports themselves and not through firmware code that the kernel would have to run.
+            // Use native PCIe hotplug, since ACPI hotplug would require the kernel to run firmware code.
             let setting = "ICH9-LPC.acpi-pci-hotplug-with-bridge-support=off";
             arguments.add(["-global", setting]);
         }
@@ -371,8 +371,8 @@ pub(super) fn with_file(options: &str, key: &str, path: &Path) -> OsString {
 
 /// Whether KVM really runs guests here.
 ///
-/// `/dev/kvm` can be there and even make a machine on a host whose processor has no help for guests; a guest then
-/// crashes or crawls. So the processor is asked first.
+/// `/dev/kvm` may exist, and even create a VM, without hardware virtualisation; guests then crash or crawl. So the CPU
+/// flags are checked first.
 pub fn can_use_kvm() -> bool {
     let has_virtualisation = fs::read_to_string("/proc/cpuinfo").is_ok_and(|text| {
         text.lines()

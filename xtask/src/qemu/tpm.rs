@@ -17,9 +17,9 @@ use crate::workspace::Scratch;
 
 pub const PROGRAM: &str = "swtpm";
 
-/// What it takes to open two sockets.
+/// Time allowed for swtpm to open its sockets.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// At which swtpm writes down the bytes of commands and answers.
+/// The level at which swtpm logs the bytes of commands and responses.
 const LOG_LEVEL: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -47,7 +47,7 @@ pub struct TpmDevice {
     pub interface: TpmInterface,
     /// The directory with seeds and NV storage: the same directory is the same TPM.
     pub state: PathBuf,
-    /// Where every command and answer is written down, for tests.
+    /// Log of all commands and responses, for tests.
     pub log_file: Option<PathBuf>,
 }
 
@@ -66,23 +66,23 @@ impl TpmDevice {
     }
 }
 
-/// A running swtpm. It ends when the handle does.
+/// A running swtpm, killed on drop.
 #[derive(Debug)]
 pub struct Swtpm {
     child: Child,
     control: PathBuf,
     commands: Option<PathBuf>,
-    /// With the sockets, which go when the process is gone.
+    /// Holds the sockets.
     _scratch: Scratch,
 }
 
 impl Swtpm {
-    /// One that waits for a QEMU.
+    /// Starts a TPM for QEMU to connect to.
     pub fn for_machine(device: &TpmDevice) -> anyhow::Result<Swtpm> {
         Swtpm::start(&device.state, device.log_file.as_deref(), false)
     }
 
-    /// One that takes commands of tools from a socket, as after a reset of its own.
+    /// Starts an initialised TPM that accepts commands from tools on a socket.
     pub fn for_tools(state: &Path, log_file: Option<&Path>) -> anyhow::Result<Swtpm> {
         Swtpm::start(state, log_file, true)
     }
@@ -96,7 +96,7 @@ impl Swtpm {
         fs::create_dir_all(state).with_context(|| format!("cannot create {}", state.display()))?;
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let commands = scratch.path().join("tpm");
-        // The tools' library expects the second socket at this place beside the first.
+        // The tools' library derives this path from that of the command socket.
         let control = scratch.path().join("tpm.ctrl");
         let ready = scratch.path().join("ready");
         let stderr =
@@ -136,7 +136,7 @@ impl Swtpm {
         Ok(swtpm)
     }
 
-    /// It writes its number when its sockets listen. A connection that only looks would be taken for QEMU's.
+    /// Waits for the PID file, which swtpm writes once it listens. A probe connection would be mistaken for QEMU's.
     fn wait_until_ready(&mut self, ready: &Path, deadline: Deadline) -> anyhow::Result<()> {
         loop {
             if fs::metadata(ready).is_ok_and(|data| data.len() > 0) {
@@ -167,7 +167,7 @@ impl Swtpm {
         self.commands.as_deref()
     }
 
-    /// What `TPM2TOOLS_TCTI` says so that tools reach it.
+    /// The value of `TPM2TOOLS_TCTI` for this TPM.
     pub fn tools_address(&self) -> Option<String> {
         let path = self.commands.as_ref()?;
         Some(format!("swtpm:path={}", path.display()))

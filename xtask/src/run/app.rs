@@ -20,15 +20,15 @@ use crate::shape_options::ShapeOptions;
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at a disk that is not ready.
+/// Poll interval while the disk is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DISK_BYTES: u64 = 64 << 20;
-/// How compiled programs begin.
+/// Magic number of compiled programs.
 const NATIVE: &[u8] = b"\x7fELF";
-/// Of the image and its container.
+/// Name of the image and its container.
 const NAME: &str = "app";
 
-/// Runs a program until it ends. It takes connections at these ports, which lead to it from this host, too.
+/// Runs a program to completion, forwarding `ports` to it from this host.
 pub fn run(
     options: &ShapeOptions,
     program: &Path,
@@ -37,7 +37,7 @@ pub fn run(
 ) -> anyhow::Result<Outcome> {
     let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
     let command = command_line(ports, arguments)?;
-    // Each run begins with an empty disk, unless there is one that is to be kept.
+    // Use a blank disk unless the user gave one.
     let mut options = options.clone();
     let blank = match &options.disk {
         Some(_) => None,
@@ -65,12 +65,12 @@ pub fn run(
         &mut session,
         &format!("containers pull http://10.0.2.2:{port}/ {NAME}"),
     )?;
-    // A disk that was kept may have that of an earlier run.
+    // A persistent disk may still have the container from an earlier run.
     session.run(&format!("containers stop {NAME}"))?;
     session.run(&format!("containers remove {NAME}"))?;
     ask(&mut session, &command)?;
     session.follow(&format!("containers logs -f {NAME}"), &mut |chunk| {
-        // A reader that went away has seen what it wanted; the program goes on.
+        // Keep running if stdout is closed.
         let mut stdout = std::io::stdout().lock();
         let _ = stdout.write_all(chunk).and_then(|()| stdout.flush());
     })?;
@@ -88,7 +88,7 @@ pub fn run(
     }
 }
 
-/// What the shell is told to run.
+/// The shell command that runs the program.
 fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
     let mut line = format!("containers run {NAME}");
     for port in ports {

@@ -2,7 +2,7 @@
 
 const CTRL_A: u8 = 0x01;
 
-/// What a typed byte asks for.
+/// The action for a typed byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// A byte for the kernel.

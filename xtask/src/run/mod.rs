@@ -147,7 +147,7 @@ fn with_guest(mut options: ShapeOptions, directory: &Path) -> anyhow::Result<Sha
     Ok(shape)
 }
 
-/// Says what is behind the machine.
+/// Prints QEMU's command line, and the paths of consoles and disks.
 pub fn explain(machine: &Machine, shape: &Shape) {
     eprintln!("+ {}", machine.command_line());
     for device in &shape.virtio {

@@ -23,26 +23,26 @@ use crate::outcome::Outcome;
 use crate::qemu::{Exit, Machine};
 use crate::session::PROMPT;
 
-/// A kernel without a prompt still gets what is typed, after this.
+/// After this long without a prompt, input is sent anyway.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest that a command works before its line is given up, and with it waiting for prompts.
+/// If a command runs longer than this, the proxy stops waiting for prompts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// After the end of the input: how long the kernel may be silent, and how long it may go on talking.
+/// Limits after the end of input: on the kernel's silence, and on the total time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 const CAN: u8 = 0x18;
 const CTRL_C: u8 = 0x03;
 
-/// What the bytes that pass mean for how the run goes on and ends.
+/// Proxy state, derived from the bytes passing in both directions.
 struct Traffic {
     keys: Option<Keys>,
     /// Typed and not yet taken by the serial line.
     to_kernel: Vec<u8>,
-    /// The last bytes of the kernel, in which the prompt is looked for.
+    /// The kernel's latest output, searched for the prompt.
     tail: Vec<u8>,
     waits_for_prompts: bool,
-    /// Nothing is sent before a prompt is seen, or this is over.
+    /// Input is held until a prompt appears or this deadline expires.
     prompt: Option<Deadline>,
     is_line_begun: bool,
     has_input_ended: bool,
@@ -73,7 +73,7 @@ impl Traffic {
                 .map_or(Key::Send(*byte), |keys| keys.push(*byte))
             {
                 Key::Send(byte) => {
-                    // It is meant for what runs, which may never show a prompt.
+                    // Ctrl-C is for the running command, which may never return to a prompt.
                     self.prompt.take_if(|_| byte == CTRL_C);
                     self.to_kernel.push(byte);
                     self.is_line_begun = byte != b'\n' && byte != b'\r';
@@ -84,7 +84,7 @@ impl Traffic {
         }
     }
 
-    /// Says what a terminal answers when it is asked where its far corner is.
+    /// Queues the terminal size as a cursor position report.
     fn on_size(&mut self, columns: u16, rows: u16) {
         let answer = format!("\x1b[{rows};{columns}R");
         self.to_kernel.extend_from_slice(answer.as_bytes());
@@ -105,7 +105,7 @@ impl Traffic {
             return;
         };
         if panics {
-            // It boots again and shows one, or never will.
+            // The kernel either reboots and shows a prompt, or never shows one.
             *prompt = Deadline::after(PROMPT_TIMEOUT);
         }
         self.tail.extend_from_slice(bytes);
@@ -133,7 +133,7 @@ impl Traffic {
         self.waits_for_prompts && self.keys.is_none()
     }
 
-    /// What may be sent now: from a script one line, from a person everything.
+    /// The bytes that may be sent now: one line of a script, or all interactive input.
     fn sendable(&self) -> &[u8] {
         if self.is_prompt_awaited() {
             return &[];
@@ -156,7 +156,7 @@ impl Traffic {
     }
 }
 
-/// The two ends of the time after the input ended.
+/// Deadlines that apply after the end of input.
 struct Shutdown {
     silence: Deadline,
     total: Deadline,
@@ -180,7 +180,7 @@ pub fn join_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::Re
     let stdin = io::stdin();
     let raw_mode = RawMode::enter(&stdin)?;
     let mut traffic = Traffic::new(raw_mode.is_some(), waits_for_prompt);
-    // A program's protocol has no place for sizes.
+    // The framed protocol cannot carry terminal sizes.
     let resized = match &raw_mode {
         Some(_) if waits_for_prompt => Some(resizes()?),
         _ => None,
@@ -218,7 +218,7 @@ pub fn join_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::Re
     }
 }
 
-/// Why the carrying ended.
+/// The reason why the relay stopped.
 enum End {
     /// The serial line closed: the machine ended.
     Machine,
@@ -307,7 +307,7 @@ fn relay(
             match serial.write(traffic.sendable()) {
                 Ok(count) => traffic.on_sent(count),
                 Err(error) if is_retryable(&error) => {}
-                // What the kernel said last is still to be read; the end shows there.
+                // The read side detects the end, after the kernel's remaining output.
                 Err(_) => traffic.to_kernel.clear(),
             }
         }

@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use crate::outcome::Unusable;
 
-/// Of the host, and of the machine.
+/// Host port and guest port.
 pub const PORTS: (u16, u16) = (2222, 22);
 const USUAL_FILES: [&str; 3] = ["id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub"];
 

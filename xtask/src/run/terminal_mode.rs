@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Stdin, Write};
 use anyhow::Context;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Every key comes at once and as it is, Ctrl-C included, as long as this lives.
+/// Keeps the terminal in raw mode until dropped, so all keys pass through, including Ctrl-C.
 pub struct RawMode<'a> {
     stdin: &'a Stdin,
     before: Termios,
@@ -28,7 +28,7 @@ impl<'a> RawMode<'a> {
 
 impl Drop for RawMode<'_> {
     fn drop(&mut self) {
-        // Both fail only when the terminal is gone. The kernel's shell asks for marks around what is pasted.
+        // Turn off bracketed paste, which the kernel's shell enables. These calls fail only if the terminal is gone.
         let _ = std::io::stdout().write_all(b"\x1b[?2004l");
         let _ = std::io::stdout().flush();
         let _ = tcsetattr(self.stdin, OptionalActions::Now, &self.before);

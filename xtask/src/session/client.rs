@@ -14,10 +14,10 @@ use crate::qemu::{Boot, Ending, Machine, Shape};
 const DIRECT_BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than anybody waits.
+/// Effectively no timeout.
 const FOR_EVER: Duration = Duration::from_secs(1 << 32);
 
-/// What the shell said to one line.
+/// The shell's response to one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub output: String,
@@ -25,14 +25,14 @@ pub struct Answer {
     pub ok: bool,
 }
 
-/// A kernel that takes lines. Its machine ends with it.
+/// A connection to a kernel's framed shell. Dropping it stops the machine.
 #[derive(Debug)]
 pub struct Session {
     line: Line,
     decoder: Decoder,
     events: VecDeque<Event>,
     is_ready: bool,
-    /// What ended the conversation; said again to whoever asks on.
+    /// The failure that ended the session; later calls return it again.
     failure: Option<Failure>,
 }
 
@@ -49,7 +49,7 @@ impl Session {
 
     pub fn boot_within(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
         let mut session = Session::start(shape, timeout)?;
-        // Not since this call: building the kernel may have taken minutes.
+        // Count from the machine's start, since building the kernel may have taken minutes.
         let elapsed = session
             .machine()
             .map_or(Duration::ZERO, |machine| machine.started().elapsed());
@@ -68,7 +68,7 @@ impl Session {
         Line::boot(&shape, timeout).map(Session::over)
     }
 
-    /// A conversation over a line whose other end may not be ready yet.
+    /// Creates a session over a line whose peer may not be ready yet.
     pub fn over(line: Line) -> Session {
         Session {
             line,
@@ -93,14 +93,14 @@ impl Session {
         self.run_with(line, timeout, &mut |_| ())
     }
 
-    /// Runs a line that may take as long as it likes, and hands over its output as it comes.
+    /// Runs a line without a timeout, streaming its output.
     pub fn follow(&mut self, line: &str, show: &mut dyn FnMut(&[u8])) -> Result<bool, Failure> {
         let answer = self.run_with(line, FOR_EVER, &mut |decoder| show(&decoder.take_output()))?;
         show(answer.output.as_bytes());
         Ok(answer.ok)
     }
 
-    /// `hear` is called whenever something has come.
+    /// Calls `on_data` whenever bytes arrive.
     fn run_with(
         &mut self,
         line: &str,
@@ -143,12 +143,12 @@ impl Session {
         }
     }
 
-    /// What the kernel said outside answers so far.
+    /// The kernel's output so far, excluding responses.
     pub fn boot_log(&self) -> String {
         self.decoder.log()
     }
 
-    /// The file with every byte that came.
+    /// The log file of all received bytes.
     pub fn serial_log(&self) -> &Path {
         self.line.log_path()
     }
@@ -171,7 +171,7 @@ impl Session {
         Ok(())
     }
 
-    /// The next event that is not the end of the conversation; the end comes back as a failure, again and again.
+    /// The next event. Once the session has ended, always returns its failure.
     fn next_event(
         &mut self,
         deadline: Deadline,
@@ -227,8 +227,8 @@ impl Session {
         }
     }
 
-    /// Remembers what ended the conversation. After a time-out the kernel's late answer would be taken for the next
-    /// one's, so a time-out ends it too.
+    /// Records the failure that ends the session. A timeout ends it too, because a late response would be mistaken for
+    /// the next one.
     fn end(&mut self, failure: Failure) -> Failure {
         self.failure.get_or_insert(failure).clone()
     }

@@ -8,11 +8,11 @@ use crate::qemu::{Ending, Exit};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The caller asked for something that cannot be, or something that is needed is missing.
+    /// The request is invalid, or a prerequisite is missing.
     Unusable(String),
     /// The kernel does not build or QEMU does not start.
     NotStarted(String),
-    /// The kernel panicked. A report that is not complete ended with the machine or with the caller's patience.
+    /// The kernel panicked. The report is incomplete if the machine stopped or the wait timed out.
     Panicked { report: String, is_complete: bool },
     /// The machine powered off, reset, or was lost.
     Ended(Ending),
@@ -37,7 +37,7 @@ impl Failure {
         }
     }
 
-    /// What an error on the way to a running machine means.
+    /// Classifies an error from building or starting a machine.
     pub fn of_start(error: &anyhow::Error) -> Failure {
         let reason = format!("{error:#}");
         if error.is::<Unusable>() {

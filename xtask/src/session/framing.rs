@@ -9,7 +9,7 @@ const ETX: u8 = 0x03;
 const EOT: u8 = 0x04;
 const CAN: u8 = 0x18;
 
-/// What the bytes so far mean.
+/// A decoded protocol event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The kernel waits for a line.
@@ -96,7 +96,7 @@ impl Decoder {
         None
     }
 
-    /// What has come of an answer so far; its event has only the rest.
+    /// Takes the partial output of the current response; its event will contain only the rest.
     pub fn take_output(&mut self) -> Vec<u8> {
         match &mut self.state {
             State::Output(output) | State::Verdict(output) => std::mem::take(output),

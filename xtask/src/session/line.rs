@@ -19,7 +19,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// A write waits only for a peer that does not read; it is tried in slices so that a deadline is kept.
 const WRITE_SLICE_MAX: Duration = Duration::from_millis(200);
 
-/// What a read brought.
+/// The result of a read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
     Bytes(Vec<u8>),
@@ -38,9 +38,9 @@ pub struct Line {
 }
 
 impl Line {
-    /// Builds what has to be built, starts the machine and holds its serial line. The time begins after the build.
+    /// Builds what is needed, starts the machine and takes its serial line. The timeout excludes the build.
     pub fn boot(shape: &Shape, timeout: Duration) -> Result<Line, Failure> {
-        // Before anything is built for it.
+        // Fail before building anything.
         if let Some(problem) = shape.problem() {
             return Err(Failure::Unusable(problem));
         }
@@ -106,7 +106,7 @@ impl Line {
         }
     }
 
-    /// Sends all of it. A peer that is gone is no failure here: the next `receive` says so, after what it last said.
+    /// Sends all bytes. A closed peer is reported by `receive` instead, after its remaining output.
     pub fn send(&mut self, mut bytes: &[u8], deadline: Deadline) -> Result<(), Failure> {
         while !bytes.is_empty() {
             bytes = &bytes[self.send_some(bytes, deadline)?..];
@@ -114,7 +114,7 @@ impl Line {
         Ok(())
     }
 
-    /// Sends what the peer takes now and says how much that was; 0 after a while without room.
+    /// Returns the number of bytes sent; 0 if the peer accepted none within a short time.
     pub fn send_some(&mut self, bytes: &[u8], deadline: Deadline) -> Result<usize, Failure> {
         let Some(left) = deadline.remaining() else {
             return Err(Failure::TimedOut {

@@ -8,16 +8,16 @@ use super::line::{Line, Received};
 use crate::deadline::Deadline;
 use crate::qemu::{Ending, Machine, Shape};
 
-/// What the interactive shell says when it takes a line.
+/// The interactive shell's prompt.
 pub const PROMPT: &str = "rayos> ";
 
-/// What was said while something is typed is there already.
+/// Short, because it only drains output that has already arrived.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct Terminal {
     line: Line,
-    /// What came and was not yet waited for.
+    /// Received bytes not yet consumed by `expect`.
     unread: Vec<u8>,
 }
 
@@ -34,8 +34,7 @@ impl Terminal {
         }
     }
 
-    /// Types these bytes. What the kernel says meanwhile is read, as a terminal does: while nobody reads its answers,
-    /// it takes no more commands.
+    /// Types these bytes, reading output meanwhile, because the kernel accepts no commands while its output is blocked.
     pub fn send(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<(), Failure> {
         let deadline = Deadline::after(timeout);
         while !bytes.is_empty() {
@@ -78,7 +77,7 @@ impl Terminal {
         }
     }
 
-    /// Waits until the machine has ended, passing over what it still says.
+    /// Waits until the machine stops, buffering any further output.
     pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
         let deadline = Deadline::after(timeout);
         loop {
@@ -95,7 +94,7 @@ impl Terminal {
         }
     }
 
-    /// What came and was not yet waited for, as text.
+    /// The output not yet consumed by `expect`.
     pub fn unread(&self) -> String {
         String::from_utf8_lossy(&self.unread).into_owned()
     }

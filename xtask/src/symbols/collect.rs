@@ -14,7 +14,7 @@ const NAME_CHARACTERS_MAX: usize = 160;
 
 type Slice<'data> = gimli::EndianSlice<'data, gimli::RunTimeEndian>;
 
-/// What is known about the code of an executable.
+/// The functions and source files of an executable.
 pub struct Program {
     /// Sorted by address, without overlaps.
     pub functions: Vec<Function>,
@@ -27,7 +27,7 @@ pub struct Function {
     pub address: u64,
     pub size_bytes: u64,
     pub name: String,
-    /// Sorted by address; the first stands at the function's own address, and neighbours differ.
+    /// Sorted by address, starting at the function's; adjacent rows have different lines.
     pub rows: Vec<Row>,
 }
 
@@ -74,7 +74,7 @@ pub fn collect(object: &object::File<'_>) -> anyhow::Result<Program> {
     })
 }
 
-/// Every named piece of code, one name an address.
+/// All code symbols, one per address.
 fn functions(object: &object::File<'_>) -> Vec<Function> {
     let mut code_ends = HashMap::new();
     for section in object.sections() {
@@ -106,7 +106,7 @@ fn functions(object: &object::File<'_>) -> Vec<Function> {
     without_overlaps(by_address)
 }
 
-/// Gives labels the room up to the next name, and drops those inside a function that has a size.
+/// Extends labels to the next symbol, and drops those inside a sized function.
 fn without_overlaps(by_address: BTreeMap<u64, (u64, &str, u64)>) -> Vec<Function> {
     let mut functions = Vec::<Function>::new();
     let mut addresses = by_address
@@ -136,7 +136,7 @@ fn without_overlaps(by_address: BTreeMap<u64, (u64, &str, u64)>) -> Vec<Function
     functions
 }
 
-/// The name as it stands in the source, without the compiler's hash.
+/// The demangled name, without the hash.
 fn readable(symbol: &str) -> String {
     let name = format!("{:#}", rustc_demangle::demangle(symbol));
     match name.char_indices().nth(NAME_CHARACTERS_MAX) {
@@ -193,7 +193,7 @@ fn best_line(
     Ok(best.map(|(_, line)| line))
 }
 
-/// Whose source a file is; what comes first is what a backtrace had rather show.
+/// The origin of a source file, in order of preference for backtraces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Project,

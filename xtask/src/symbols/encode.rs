@@ -89,7 +89,7 @@ fn push_record(
     Ok(())
 }
 
-/// Strings behind one another, each once.
+/// A deduplicated string table.
 #[derive(Default)]
 struct Strings {
     bytes: Vec<u8>,

@@ -82,7 +82,7 @@ fn verify_certificate(document: &NotaryDocument, ledger: Option<&str>) -> Result
     ))
 }
 
-/// Such an entry ends with the key, the message and the signature.
+/// Extracts a TPM quote from an entry, which ends with the key, the message and the signature.
 fn write_quote(text: &[u8], directory: &Path) -> anyhow::Result<()> {
     let text = String::from_utf8_lossy(text);
     let mut parts = text.rsplit(' ').map(parse_hex);

@@ -25,7 +25,7 @@ pub enum ActiveConstraint {
 /// The constraints of one right.
 pub type ConstraintHandles = Vec<Handle, KINDS>;
 
-/// What an operation needs of a constraint.
+/// The properties of an operation that constraints are checked against.
 #[derive(Clone, Copy)]
 pub struct ResourceDemand {
     pub is_net: bool,
@@ -64,7 +64,7 @@ impl ActiveConstraints {
         }
     }
 
-    /// Does the constraint allow the operation now?
+    /// Checks whether the constraint allows the operation now.
     pub fn check(
         &self,
         now: Instant,
@@ -87,7 +87,7 @@ impl ActiveConstraints {
         }
     }
 
-    /// Uses up what `check` allowed; true if a slot must be given back when the operation ends.
+    /// Charges an operation that `check` allowed. Returns true if a slot must be released when it ends.
     pub fn charge(&mut self, now: Instant, handle: Handle, demand: ResourceDemand) -> bool {
         match self.0.get_mut(handle) {
             Some(ActiveConstraint::Bandwidth(bucket)) => {
@@ -103,14 +103,14 @@ impl ActiveConstraints {
         }
     }
 
-    /// Returns the bandwidth of an operation that was not carried out.
+    /// Refunds the bandwidth of an operation that was not carried out.
     pub fn refund_bytes(&mut self, handle: Handle, bytes: u64) {
         if let Some(ActiveConstraint::Bandwidth(bucket)) = self.0.get_mut(handle) {
             bucket.refund(bytes);
         }
     }
 
-    /// Returns the concurrency slot of an operation; does nothing if the constraint is gone.
+    /// Releases the concurrency slot of an operation; does nothing if the constraint was removed.
     pub fn release_slot(&mut self, handle: Handle) {
         if let Some(ActiveConstraint::Concurrency { used, .. }) = self.0.get_mut(handle) {
             crate::invariant!(*used > 0, "a place was given back that nobody took");

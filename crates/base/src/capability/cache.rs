@@ -30,15 +30,15 @@ impl CapabilityCache {
         }
     }
 
-    /// Does the subject hold all of these without constraints?
+    /// Whether the subject holds all of `needed` without constraints.
     #[inline]
     pub fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
         word & needed.bits() as u64 == needed.bits() as u64
     }
 
-    /// Is a full check worthwhile? No if the subject does not hold the capability at all, so
-    /// that a flood of denied operations costs no search.
+    /// Whether a full check could succeed. False if the subject does not hold the capability at all, so that a flood of
+    /// denied operations causes no searches.
     pub fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
         let either = CapabilitySet::from_bits((word | word >> CONSTRAINED_SHIFT) as u16);

@@ -1,4 +1,4 @@
-//! The full check: may a subject do this now, and by which right?
+//! The full capability check, which finds the right that allows an operation.
 
 use super::active_constraint::ResourceDemand;
 use super::denial::CapabilityDenial;
@@ -15,14 +15,14 @@ use crate::time::Instant;
 pub struct CapabilityRequest {
     pub subject: Subject,
     pub capability: Capability,
-    /// The remote port; `None` for packets without ports. 0, which no range contains, for a
-    /// frame that is too short to have its port.
+    /// The remote port; `None` for packets without ports. A frame truncated before its port gets 0, which no range
+    /// contains.
     pub port: Option<u16>,
     pub bytes: u64,
 }
 
 impl CapabilityRequest {
-    /// An operation without port and data.
+    /// An operation with no port and no data.
     pub const fn of(subject: Subject, capability: Capability) -> Self {
         Self {
             subject,
@@ -41,7 +41,7 @@ impl CapabilityRequest {
     }
 }
 
-/// What allows an operation.
+/// The reason why an operation is allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessBasis {
     Standing,
@@ -49,7 +49,7 @@ pub enum AccessBasis {
     Right(u64),
 }
 
-/// The operation is allowed.
+/// The result of a successful check.
 #[derive(PartialEq, Eq, Debug)]
 pub struct CapabilityPermit {
     /// `None` if the fast check allowed it.
@@ -67,9 +67,9 @@ pub struct ConcurrencyTicket {
 }
 
 impl Grants {
-    /// The fast check: does the subject hold all of these without constraints?
+    /// The fast check: whether the subject holds all of `needed` without constraints.
     ///
-    /// Always false for ADMIN. When it is false, `ask` gives the full answer.
+    /// Always false for ADMIN. If false, `check` gives the definitive result.
     #[inline]
     pub fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
         self.cache.allows(subject, needed)
@@ -93,7 +93,7 @@ impl Grants {
         counts.get(capability.index()).copied().unwrap_or_default()
     }
 
-    /// The full check. An allowed operation uses up its constraints.
+    /// The full check. An allowed operation is charged against its constraints.
     pub fn check(
         &mut self,
         now: Instant,
@@ -120,7 +120,7 @@ impl Grants {
         })
     }
 
-    /// Which right allows it, or why none does. Uses up and counts nothing.
+    /// Returns the right that allows the operation, or why none does. Has no side effects.
     pub fn explain(
         &self,
         now: Instant,
@@ -164,7 +164,7 @@ impl Grants {
         held.intersection(self.mandatory(subject))
     }
 
-    /// Ends an operation.
+    /// Releases the concurrency slots of a finished operation.
     pub fn release(&mut self, ticket: ConcurrencyTicket) {
         for slot in &ticket.slots {
             self.conditions.release_slot(*slot);

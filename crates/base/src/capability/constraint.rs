@@ -38,7 +38,7 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// At most one of each kind.
+/// The constraints of a right, at most one of each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Constraints {
     /// Allowed remote ports. Applies only to NET.
@@ -84,7 +84,7 @@ impl Constraints {
         }
     }
 
-    /// Is any of them looser than the source's?
+    /// Whether any constraint is looser than the source's.
     pub fn is_looser_than(&self, source: &Self) -> bool {
         fn exceeds<T: PartialOrd>(own: Option<T>, source: Option<T>) -> bool {
             own.zip(source).is_some_and(|(own, source)| own > source)

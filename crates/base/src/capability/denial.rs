@@ -1,4 +1,4 @@
-//! Why a check failed.
+//! Reasons why a capability check fails.
 
 use crate::time::Instant;
 use core::fmt;
@@ -19,7 +19,7 @@ pub enum CapabilityDenial {
 }
 
 impl CapabilityDenial {
-    /// Of two reasons the one that is nearer to success.
+    /// Returns the denial that came closer to success.
     pub fn nearer(self, other: Self) -> Self {
         match (self, other) {
             (Self::Bandwidth { ready_at: own }, Self::Bandwidth { ready_at: others }) => {

@@ -1,4 +1,4 @@
-//! Why a change of rights was refused.
+//! Errors from changing rights.
 
 use core::fmt;
 

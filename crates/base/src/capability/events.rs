@@ -14,7 +14,7 @@ use crate::time::{Duration, Instant};
 use alloc::collections::VecDeque;
 
 const MERGE_WITHIN: Duration = Duration::from_secs(1);
-/// A check passes or fails.
+/// The number of check results: pass and fail.
 const RESULTS: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,10 +56,10 @@ pub struct CapabilityEvent {
     /// The holder of the right, or the subject of the check.
     pub subject: Subject,
     pub capabilities: CapabilitySet,
-    /// The number of the grant or delegation (of merged checks, the latest one's); `None` for
-    /// standing capabilities and failed checks.
+    /// The number of the grant or delegation (the latest, for merged checks); `None` for standing capabilities and
+    /// failed checks.
     pub right: Option<u64>,
-    /// Who did it; `None` for expiry and checks.
+    /// The subject that made the change; `None` for expiry and checks.
     pub by: Option<Subject>,
     /// The number of merged checks.
     pub count: u64,

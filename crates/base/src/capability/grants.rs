@@ -33,7 +33,7 @@ const CACHED: usize = 8;
 pub struct Grants {
     pub(super) cache: Box<CapabilityCache>,
     standing: [CapabilitySet; SUBJECTS_MAX],
-    /// What the security policy allows each subject at most.
+    /// The upper bound that the security policy sets for each subject.
     mandatory: [CapabilitySet; SUBJECTS_MAX],
     pub(super) rights: Rights,
     pub(super) conditions: ActiveConstraints,
@@ -179,7 +179,7 @@ impl Grants {
         Ok(())
     }
 
-    /// Sets the most that the security policy allows the subject.
+    /// Sets the security policy's upper bound for the subject.
     pub fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
         let before = core::mem::replace(&mut self.mandatory[subject.index()], allowed);
         if before != allowed {
@@ -312,7 +312,7 @@ impl Grants {
         }
     }
 
-    /// Creates the right of a valid order.
+    /// Creates the right for a validated request.
     fn create(
         &mut self,
         now: Instant,
@@ -399,8 +399,7 @@ impl Grants {
         }
     }
 
-    /// May `by` end the right? Its holder, its grantor, the holder of its source and
-    /// administrators may.
+    /// Whether `by` may revoke the right. Its holder, its grantor, the holder of its source and administrators may.
     fn may_revoke(&self, by: Subject, right: &Right) -> bool {
         let source = right.source.and_then(|source| self.rights.find(source));
         by == right.to
@@ -435,7 +434,7 @@ const fn holds_all_at_boot(subject: Subject) -> bool {
     }
 }
 
-/// Can the subject run commands that change something? `ssh` does not count, for its last key can be removed.
+/// Whether the subject can run commands that change state. `ssh` is excluded because its last key can be removed.
 const fn is_admin_interface(subject: Subject) -> bool {
     matches!(subject, Subject::Console(_) | Subject::Api)
 }

@@ -1,4 +1,4 @@
-//! Capabilities, sets of them, and `Grants`, which knows who holds what.
+//! Capabilities, capability sets, and `Grants`, which tracks their holders.
 //!
 //! This is in L0 because the device handlers in L2 check capabilities at every operation.
 

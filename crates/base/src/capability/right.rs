@@ -15,7 +15,7 @@ use crate::time::Instant;
 
 #[derive(Clone, Debug)]
 pub struct Right {
-    /// Counts grants and delegations since boot.
+    /// The sequence number among all grants and delegations since boot.
     pub number: u64,
     pub to: Subject,
     pub capabilities: CapabilitySet,
@@ -25,11 +25,11 @@ pub struct Right {
     pub version: u64,
     /// The right it was delegated from; `None` for a grant.
     pub source: Option<u64>,
-    /// The number of delegations between it and the grant.
+    /// The number of delegations between this right and the grant.
     pub hops: usize,
-    /// Its own constraints.
+    /// The constraints set on this right itself.
     pub constraints: Constraints,
-    /// The effective constraints: of each kind the tightest in the chain.
+    /// The effective constraints: the tightest of each kind in the chain.
     pub effective: Constraints,
     pub(super) conditions: ConstraintHandles,
 }
@@ -57,7 +57,7 @@ fn position(rights: &[Right], number: u64) -> Option<usize> {
 }
 
 impl Rights {
-    /// Is there room for a grant (`None`) or a delegation? Counts a refusal.
+    /// Checks the capacity for a grant (`None`) or a delegation; a failure is counted.
     pub fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
         match source {
             None => self.grants.check_capacity(),
@@ -65,7 +65,7 @@ impl Rights {
         }
     }
 
-    /// The caller has checked that there is room, and the number is the largest so far.
+    /// Appends a right. The caller has checked the capacity, and the number is the largest so far.
     pub fn push(&mut self, right: Right) {
         let pushed = match right.source {
             None => self.grants.push(right),

@@ -19,7 +19,7 @@ impl<K: Ord, V, const N: usize> Map<K, V, N> {
         self.entries.binary_search_by(|(other, _)| other.cmp(key))
     }
 
-    /// Sets the value of `key` and gives back the one it had.
+    /// Sets the value of `key` and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Result<Option<V>, Full> {
         match self.position(&key) {
             Ok(index) => Ok(Some(core::mem::replace(&mut self.entries[index].1, value))),

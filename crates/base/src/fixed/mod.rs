@@ -20,7 +20,7 @@ pub use vec::Vec;
 
 use core::fmt;
 
-/// Refused because the container holds as much as it ever will.
+/// The error returned when a container is at capacity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Full;
 

@@ -37,7 +37,7 @@ impl<T, const N: usize> Outbox<T, N> {
         self.items.is_empty()
     }
 
-    /// How much was asked that did not fit.
+    /// The number of items rejected because the outbox was full.
     pub const fn refused(&self) -> u64 {
         self.refused
     }

@@ -4,7 +4,7 @@ use super::Full;
 use crate::metric::Usage;
 use alloc::vec::Vec;
 
-/// Names one occupancy of one slot.
+/// A slot index with a generation, valid until the item is removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Handle {
     slot: u32,
@@ -12,13 +12,13 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Names nothing in any pool: for places that wait for their first handle.
+    /// A placeholder that is invalid in every pool.
     pub const INVALID: Self = Self {
         slot: u32::MAX,
         generation: u32::MAX,
     };
 
-    /// For tables that are sized at the start and so cannot be a `Pool`.
+    /// Creates a handle for a table that is sized at run time and so cannot be a `Pool`.
     pub const fn new(slot: u32, generation: u32) -> Self {
         Self { slot, generation }
     }
@@ -36,11 +36,11 @@ impl Handle {
 struct Slot<T> {
     generation: u32,
     item: Option<T>,
-    /// The free slot to use after this one, if this one is free.
+    /// The next slot in the free list, if this one is free.
     next_free: u32,
 }
 
-/// Takes all the memory that it will ever use, from the heap.
+/// A slab that allocates its full capacity from the heap up front.
 #[derive(Debug)]
 pub struct Pool<T, const N: usize> {
     slots: Vec<Slot<T>>,
@@ -51,7 +51,7 @@ pub struct Pool<T, const N: usize> {
 }
 
 impl<T, const N: usize> Pool<T, N> {
-    /// Is there room for `count` more? Counts a refusal.
+    /// Checks that `count` more items fit; a failure is counted.
     pub const fn check_capacity(&mut self, count: usize) -> Result<(), Full> {
         if self.used + count > N {
             self.refused += 1;
@@ -101,7 +101,7 @@ impl<T, const N: usize> Pool<T, N> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        // Freed slots are taken before new ones, so those behind the high-water mark were never used.
+        // Freed slots are reused first, so those above the high-water mark were never used.
         let slots = self.slots.iter().take(self.high_water);
         slots.enumerate().filter_map(|(index, slot)| {
             let handle = Handle {
@@ -116,7 +116,7 @@ impl<T, const N: usize> Pool<T, N> {
         self.used
     }
 
-    /// `name` is the name of `N` in `limits.rs`.
+    /// `name` is the name of `N` in `crates/base/src/limits/mod.rs`.
     pub const fn usage(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.used as u64)

@@ -1,4 +1,4 @@
-//! A FIFO queue with at most `N` items, which knows how long it has been.
+//! A FIFO queue of at most `N` items that tracks its high-water mark.
 
 use super::Full;
 use crate::metric::Usage;
@@ -71,7 +71,7 @@ impl<T, const N: usize> Queue<T, N> {
         self.items.clear();
     }
 
-    /// `name` is the name of `N` in `limits.rs`.
+    /// `name` is the name of `N` in `crates/base/src/limits/mod.rs`.
     pub fn occupancy(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.len() as u64)
@@ -80,7 +80,7 @@ impl<T, const N: usize> Queue<T, N> {
 }
 
 impl<const N: usize> Queue<u8, N> {
-    /// The oldest bytes that lie together; `skip` them once they are used.
+    /// The oldest contiguous run of bytes; call `skip` after consuming them.
     pub fn oldest(&self) -> &[u8] {
         let (first, second) = self.items.as_slices();
         if first.is_empty() { second } else { first }
@@ -95,7 +95,7 @@ impl<const N: usize> Queue<u8, N> {
         }
     }
 
-    /// Adds as many of the bytes as fit and says how many.
+    /// Appends as many bytes as fit and returns their number.
     pub fn push_some(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.space());
         self.items.extend(bytes[..count].iter().copied());

@@ -23,7 +23,7 @@ impl<T, const N: usize> Ring<T, N> {
         crate::invariant!(pushed.is_ok(), "a ring without capacity");
     }
 
-    /// Puts `item` in the place of the newest; an empty ring gets its first.
+    /// Replaces the newest item, or pushes `item` if the ring is empty.
     pub fn replace_newest(&mut self, item: T) {
         match self.items.back_mut() {
             Some(newest) => *newest = item,
@@ -52,7 +52,7 @@ impl<T, const N: usize> Ring<T, N> {
         self.items.is_empty()
     }
 
-    /// How many items were pushed out by newer ones.
+    /// The number of items evicted by newer ones.
     pub const fn dropped(&self) -> u64 {
         self.dropped
     }

@@ -1,11 +1,11 @@
-//! A list of at most `N` items that counts for `limits` how full it gets.
+//! A list of at most `N` items that tracks its usage for `limits`.
 
 use super::Full;
 use crate::metric::Usage;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 
-/// Takes all the memory that it will ever use, from the heap.
+/// A bounded list that allocates its full capacity from the heap up front.
 #[derive(Debug)]
 pub struct Table<T, const N: usize> {
     items: Vec<T>,
@@ -14,7 +14,7 @@ pub struct Table<T, const N: usize> {
 }
 
 impl<T, const N: usize> Table<T, N> {
-    /// Is there room for one more? Counts a refusal.
+    /// Checks that one more item fits; a failure is counted.
     pub fn check_capacity(&mut self) -> Result<(), Full> {
         if self.is_full() {
             self.refused += 1;
@@ -30,7 +30,7 @@ impl<T, const N: usize> Table<T, N> {
         Ok(())
     }
 
-    /// Adds an item; in a full table, the one with the smallest key makes room.
+    /// Adds an item; a full table first evicts the item with the smallest key.
     pub fn push_evicting<K: Ord>(&mut self, item: T, key: impl Fn(&T) -> K) {
         let smallest = self.iter().enumerate().min_by_key(|(_, item)| key(item));
         if let Some((index, _)) = smallest.filter(|_| self.is_full()) {
@@ -40,7 +40,7 @@ impl<T, const N: usize> Table<T, N> {
         crate::invariant!(pushed.is_ok(), "a table without capacity");
     }
 
-    /// Takes the item at `index` out and closes the gap.
+    /// Removes the item at `index`, preserving order.
     pub fn remove(&mut self, index: usize) -> Option<T> {
         (index < self.len()).then(|| self.items.remove(index))
     }
@@ -57,12 +57,12 @@ impl<T, const N: usize> Table<T, N> {
         self.len() >= N
     }
 
-    /// `name` is the name of `N` in `limits.rs`.
+    /// `name` is the name of `N` in `crates/base/src/limits/mod.rs`.
     pub fn usage(&self, name: &'static str) -> Usage {
         self.occupancy(name).refused(self.refused)
     }
 
-    /// The same for a table that refuses nothing, or whose refusals are counted elsewhere.
+    /// Like `usage`, for a table that never rejects items or whose rejections are counted elsewhere.
     pub fn occupancy(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.len() as u64)

@@ -1,4 +1,4 @@
-//! Text of at most `N` bytes; longer text is cut at a character.
+//! Text of at most `N` bytes, truncated at a character boundary.
 
 use super::Full;
 use core::fmt;
@@ -18,17 +18,17 @@ impl<const N: usize> Text<N> {
         }
     }
 
-    /// As much of `text` as fits; `is_cut` says whether that was all.
+    /// Copies as much of `text` as fits; see `is_truncated`.
     pub fn truncated(text: &str) -> Self {
         let mut result = Self::new();
         result.push_truncated(text);
         result
     }
 
-    /// What the format yields, cut to the capacity.
+    /// Formats `arguments`, truncating to the capacity.
     pub fn format(arguments: fmt::Arguments<'_>) -> Self {
         let mut result = Self::new();
-        // Writing to a `Text` cuts and never fails.
+        // Writing to a `Text` truncates and never fails.
         let _ = fmt::write(&mut result, arguments);
         result
     }
@@ -48,22 +48,22 @@ impl<const N: usize> Text<N> {
         }
     }
 
-    /// Puts all of `text` before the byte `at`, or nothing; `at` must be the edge of a character.
+    /// Inserts all of `text` at byte `at`, or nothing. `at` must be a character boundary.
     pub fn insert_str(&mut self, at: usize, text: &str) -> Result<(), Full> {
         self.inner.insert_str(at, text).map_err(|_| Full)
     }
 
-    /// Takes the bytes of `range` out; its ends must be edges of characters.
+    /// Removes the bytes in `range`, whose ends must be character boundaries.
     pub fn remove_range(&mut self, range: Range<usize>) {
         drop(self.inner.drain(range));
     }
 
-    /// Takes the last character off.
+    /// Removes the last character.
     pub fn pop(&mut self) -> Option<char> {
         self.inner.pop()
     }
 
-    /// Replaces the whole text, cut to the capacity.
+    /// Replaces the whole text, truncating to the capacity.
     pub fn set_truncated(&mut self, text: &str) {
         self.clear();
         self.push_truncated(text);

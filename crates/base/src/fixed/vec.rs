@@ -15,7 +15,7 @@ impl<T, const N: usize> Vec<T, N> {
         self.0.push(item).map_err(|_| Full)
     }
 
-    /// Puts `item` before position `index`; `Full` when there is no room.
+    /// Inserts `item` before position `index`.
     pub fn insert(&mut self, index: usize, item: T) -> Result<(), Full> {
         self.0
             .insert(index.min(self.0.len()), item)
@@ -26,7 +26,7 @@ impl<T, const N: usize> Vec<T, N> {
         self.0.pop()
     }
 
-    /// Takes the item at `index` out and closes the gap.
+    /// Removes the item at `index`, preserving order.
     pub fn remove(&mut self, index: usize) -> Option<T> {
         (index < self.0.len()).then(|| self.0.remove(index))
     }

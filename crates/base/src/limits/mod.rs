@@ -1,8 +1,7 @@
 //! Capacities of the kernel, each with its reason.
 //!
-//! Subsystems may have theirs in their own folders, by the same macro. A full table is a
-//! value (`base::fixed::Full`), never a panic; `limits` prints all of them beside what is in
-//! use.
+//! Subsystems may define their own limits with the same macro. A full table returns an error (`base::fixed::Full`) and
+//! never panics. The `limits` command prints all capacities with their usage.
 
 /// One row of the table that the shell prints.
 #[derive(Clone, Copy)]
@@ -16,19 +15,19 @@ pub struct Limit {
 macro_rules! limits {
     ($( $(#[doc = $reason:literal])+ $name:ident = $value:expr; )+) => {
         $( $(#[doc = $reason])+ pub const $name: usize = $value; )+
-        /// Those of this file.
+        /// The limits defined in this file.
         pub const OWN: &[$crate::limits::Limit] = &[
             $( $crate::limits::Limit { name: stringify!($name), value: $name, reason: concat!($($reason),+) }, )+
         ];
     };
 }
 
-// Behind the macro, which it uses.
+// Declared after the macro, which it uses.
 mod storage;
 
 pub use storage::*;
 
-/// All of them, in the order in which the shell prints them.
+/// All limits of this module, in the order in which the shell prints them.
 pub const LIMITS: &[Limit] = &{
     let mut all = [OWN[0]; OWN.len() + storage::OWN.len()];
     let mut index = 0;
@@ -487,7 +486,7 @@ const _: () = assert!(PROMPT_MAX >= 2 * SEARCH_MAX);
 const _: () = assert!(LINE_TOKENS_MAX >= 2 * WORDS_MAX && LINE_TOKENS_MAX <= LINE_MAX / 2);
 const _: () = assert!(HTTP_HEADER_BYTES_MAX >= 2 * HTTP_REQUEST_LINE_MAX);
 const _: () = assert!(HTTP_REQUEST_LINE_MAX >= LINE_MAX && HTTP_BODY_BYTES_MAX >= LINE_MAX);
-// An error is answered in one piece: the command and the sentence, most of it escaped.
+// An error response must fit in one write: the command and the message, mostly escaped.
 const _: () = assert!(API_ANSWER_BYTES / 2 >= 3 * (LINE_MAX + REPORT_ERROR_MAX));
 const _: () = assert!(THREADS_MAX >= 2 * CORES_MAX);
 const _: () = assert!(LARGE_STACK_BYTES >= STACK_BYTES);

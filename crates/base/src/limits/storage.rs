@@ -1,4 +1,4 @@
-//! Capacities of the storage floor, each with its reason.
+//! Capacities of the storage subsystem, each with its reason.
 
 use super::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
 
@@ -99,8 +99,8 @@ const _: () = assert!(LOG_RECORD_BYTES_MAX + 512 <= LOG_BATCH_BYTES);
 const _: () =
     assert!(LOG_BATCH_BYTES.is_multiple_of(512) && LOG_SMALL_BATCH_BYTES.is_multiple_of(512));
 const _: () = assert!(IO_PIECES_MAX + 2 <= VIRTIO_QUEUE_ENTRIES_MAX);
-// What is written at once, and four copies of the table's sectors that one change looks at.
+// One write's data, plus four copies of the FAT sectors that one change examines.
 const _: () = assert!(FILE_WORK_BYTES / 512 + 4 * 18 <= FILE_CHANGED_SECTORS_MAX);
-// And those sectors are at hand at the same time, with some of other works.
+// The cache must hold all those sectors at once, plus some for other operations.
 const _: () = assert!(FILE_LINES_MAX * FILE_LINE_BYTES / 512 >= 4 * 18);
 const _: () = assert!(FILE_CHANGED_SECTORS_MAX < u8::MAX as usize);

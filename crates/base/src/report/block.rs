@@ -1,4 +1,4 @@
-//! A block of a report: where its cells lie, and how a face reads them.
+//! The blocks of a report: their layout, and a view for rendering.
 
 use super::Report;
 use super::value::Value;
@@ -10,7 +10,7 @@ pub enum BlockKind {
     Table,
     /// Lines; one column.
     Text,
-    /// A table that only programs see.
+    /// A table shown only in machine-readable output.
     Data,
 }
 
@@ -24,14 +24,14 @@ impl BlockKind {
     }
 }
 
-/// A piece of the report's text.
+/// A range of the report's text.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub start: u32,
     pub length: u32,
 }
 
-/// A value as it is kept.
+/// The stored form of a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cell {
     Unknown,
@@ -44,7 +44,7 @@ pub(super) enum Cell {
     },
     Text(Span),
     Name(&'static str),
-    /// One of the lines that are written later.
+    /// An index into the report's lazy lines.
     Line(u32),
 }
 
@@ -53,12 +53,12 @@ pub(super) struct Block {
     pub kind: BlockKind,
     pub title: &'static str,
     pub columns: &'static [&'static str],
-    /// Its rows are `rows[first_row..first_row + row_count]` of the report.
+    /// The block's rows are `rows[first_row..first_row + row_count]` of the report.
     pub first_row: usize,
     pub row_count: usize,
 }
 
-/// A block to be read.
+/// A read-only view of a block.
 #[derive(Clone, Copy)]
 pub struct BlockView<'a> {
     pub(super) report: &'a Report,
@@ -91,7 +91,7 @@ impl<'a> BlockView<'a> {
         self.report.resolve(self.report.cells[first_cell + column])
     }
 
-    /// The key that names what stands in this cell: its unit is the key's suffix.
+    /// The field or column name of this cell; its suffix gives the unit.
     pub fn key(&self, row: usize, column: usize) -> &'static str {
         if self.block.kind != BlockKind::Fields {
             return self.block.columns.get(column).copied().unwrap_or_default();

@@ -6,7 +6,7 @@ use core::fmt;
 /// Bytes in one row of a dump.
 const ROW_BYTES: usize = 16;
 
-/// A number of bytes as a sentence names it.
+/// Displays as "1 byte" or "N bytes".
 pub struct ByteCount(pub u64);
 
 impl fmt::Display for ByteCount {

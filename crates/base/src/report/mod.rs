@@ -1,8 +1,8 @@
-//! A command's answer, in memory that is taken once: blocks of values.
+//! The output of a command: blocks of values in preallocated memory.
 //!
 //! Limits: `REPORT_BLOCKS_MAX`, `REPORT_CELLS_MAX`, `REPORT_TEXT_BYTES`.
-//! Invariants: a row is in the report whole or not at all; what was left out sets
-//! `is_cut`. Nothing is allocated after `new`.
+//! Invariants: a row is added completely or not at all; any omission sets `is_truncated`. Nothing is allocated after
+//! `new`.
 
 mod block;
 mod bytes;
@@ -41,24 +41,24 @@ macro_rules! columns {
 const FIELD_COLUMNS: &[&str] = &["key", "value"];
 const TEXT_COLUMNS: &[&str] = &["line"];
 
-/// What one command answers, success or error; faces render it.
+/// The output or error of one command, which a front end renders.
 pub struct Report {
     command: Text<LINE_MAX>,
     error: Option<Text<REPORT_ERROR_MAX>>,
     blocks: Vec<Block>,
-    /// Where each row's first cell lies; sorting and filtering move these only.
+    /// The index of each row's first cell; sorting and filtering move only these.
     rows: Vec<u32>,
     cells: Vec<Cell>,
     text: String,
-    /// What is written only when it is sent.
+    /// Lines that are formatted only when they are sent.
     lazy_lines: Option<Box<dyn LazyLines>>,
     is_truncated: bool,
-    /// Drops rows that the command's filters would drop in the end.
+    /// Applies the command's filters early, to free space.
     filter: Option<fn(&mut Report)>,
     usage: ReportUsage,
 }
 
-/// How much of a report's memory was ever used, and how often it was not enough.
+/// High-water marks and overflow counts of a report's memory.
 #[derive(Clone, Copy, Default)]
 struct ReportUsage {
     blocks_high_water: usize,
@@ -70,7 +70,7 @@ struct ReportUsage {
 }
 
 impl Report {
-    /// Takes all the memory that the report will ever use, on the heap.
+    /// Allocates the report's full capacity on the heap.
     pub fn new() -> Self {
         Self {
             blocks: Vec::with_capacity(REPORT_BLOCKS_MAX),
@@ -81,7 +81,7 @@ impl Report {
         }
     }
 
-    /// One without memory, to stand in for another.
+    /// An empty report that allocates nothing.
     pub const fn placeholder() -> Self {
         Self {
             command: Text::new(),
@@ -104,20 +104,20 @@ impl Report {
         }
     }
 
-    /// Lets rows be filtered already when the report is full, so that filters see all rows
-    /// and not only those that fit. They are found in `command`.
+    /// Sets a function that filters rows whenever the report is full, so that filters see all rows and not only those
+    /// that fit. The function reads the filters from `command`.
     pub const fn set_filter(&mut self, filter: fn(&mut Self)) {
         self.filter = Some(filter);
     }
 
-    /// Empties the report for the answer to `command`.
+    /// Resets the report for the output of `command`.
     pub fn begin(&mut self, command: &str) {
         self.command.clear();
         self.command.push_truncated(command);
         self.clear();
     }
 
-    /// Drops the answer and keeps the command.
+    /// Clears the output and keeps the command.
     pub fn clear(&mut self) {
         self.error = None;
         self.blocks.clear();
@@ -128,7 +128,7 @@ impl Report {
         self.is_truncated = false;
     }
 
-    /// Turns the answer into an error; what was said before is dropped.
+    /// Replaces any output with an error.
     pub fn fail(&mut self, reason: fmt::Arguments<'_>) {
         self.clear();
         self.error = Some(Text::format(reason));
@@ -142,7 +142,7 @@ impl Report {
         self.error.as_deref()
     }
 
-    /// Did something not fit?
+    /// Whether any output did not fit.
     pub const fn is_truncated(&self) -> bool {
         self.is_truncated
     }
@@ -169,7 +169,7 @@ impl Report {
         }
     }
 
-    /// A table that only programs see; it comes last. People get the same in another form.
+    /// A table shown only in machine-readable output; it comes last. Users see the same data in another form.
     pub fn data(&mut self, title: &'static str, columns: &'static [&'static str]) -> Table<'_> {
         let is_open = self.open(BlockKind::Data, title, columns);
         Table {
@@ -178,8 +178,7 @@ impl Report {
         }
     }
 
-    /// The newest block again if it is this table, else a new one: for answers that come
-    /// piece by piece.
+    /// Continues the last block if it is this table, or else starts a new one. For incremental output.
     pub fn continue_table(
         &mut self,
         title: &'static str,
@@ -194,7 +193,7 @@ impl Report {
         }
     }
 
-    /// The same for lines.
+    /// Like `continue_table`, for lines.
     pub fn continue_text(&mut self, title: &'static str) -> Lines<'_> {
         match self.is_newest(BlockKind::Text, title, TEXT_COLUMNS) {
             true => Lines {
@@ -220,7 +219,7 @@ impl Report {
         }
     }
 
-    /// A block of lines that are written when they are sent; an answer has one at most.
+    /// A block of lines that are formatted when they are sent; at most one per report.
     pub fn lazy_text(&mut self, lines: Box<dyn LazyLines>) {
         if self.open(BlockKind::Text, "", TEXT_COLUMNS) {
             for index in 0..lines.count() {
@@ -250,7 +249,7 @@ impl Report {
         self.blocks.len()
     }
 
-    /// How full its memory is, over all the answers that it has held.
+    /// Memory usage across all commands that have used this report.
     pub fn usages(&self) -> [Usage; 3] {
         let usage = &self.usage;
         [
@@ -292,7 +291,7 @@ impl Report {
         true
     }
 
-    /// Adds one row to the newest block, or nothing of it.
+    /// Adds a complete row to the last block, or marks the report as truncated.
     fn add_row(&mut self, name: Option<&'static str>, values: &[Value<'_>]) {
         let refused = (self.usage.cells_refused, self.usage.text_refused);
         if !self.add_row_or_roll_back(name, values) {
@@ -317,14 +316,14 @@ impl Report {
         is_added
     }
 
-    /// Has the filters drop rows, unless that was of little use before.
+    /// Runs the filter and compacts, unless the report is already truncated. Returns whether enough space is free.
     fn try_reclaim(&mut self) -> bool {
         let Some(filter) = self.filter.filter(|_| !self.is_truncated) else {
             return false;
         };
         filter(self);
         self.compact();
-        // Each time costs a look at every row, so the next must not come at once.
+        // Each pass scans all rows, so it must free enough to delay the next one.
         self.cells.len() <= REPORT_CELLS_MAX / 8 * 7 && self.text.len() <= REPORT_TEXT_BYTES / 8 * 7
     }
 
@@ -341,7 +340,7 @@ impl Report {
             let cell = self.store(value)?;
             self.push_cell(cell)?;
         }
-        // Every row has a cell, and there are as many places for rows as for cells.
+        // `rows` cannot overflow: every row has a cell, and both have the same capacity.
         self.rows.push(first_cell);
         if let Some(block) = self.blocks.last_mut() {
             block.row_count += 1;
@@ -440,7 +439,7 @@ impl Fields<'_> {
         self.value(key, count)
     }
 
-    /// All counts of a struct that `counters!` has made.
+    /// Adds all counters of a struct defined with `counters!`.
     pub fn counters(&mut self, counters: &dyn Counters) -> &mut Self {
         counters.visit_fields(&mut |key, value| {
             if let Measured::Counter(count) = value {
@@ -466,7 +465,7 @@ pub struct Table<'a> {
 }
 
 impl Table<'_> {
-    /// Adds a row; it has one value a column.
+    /// Adds a row with one value per column.
     pub fn row(&mut self, values: &[Value<'_>]) -> &mut Self {
         if self.is_open {
             let columns = self

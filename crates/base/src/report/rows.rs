@@ -1,4 +1,4 @@
-//! Leaves out and reorders the rows of a report: what filters are made of.
+//! Filtering and sorting of the rows of a report.
 
 use super::Report;
 use super::block::{BlockView, Cell};
@@ -23,7 +23,7 @@ impl Report {
                 block: &self.blocks[index],
             };
             if keep(&block, row) {
-                // `kept` is at most `row`, so no row that is still to be asked about moves.
+                // `retained` is at most `row`, so no unvisited row moves.
                 self.rows.swap(first + retained, first + row);
                 retained += 1;
             }
@@ -31,7 +31,7 @@ impl Report {
         self.blocks[index].row_count = retained;
     }
 
-    /// Orders the rows of block `index` by one column; equals keep their order.
+    /// Sorts the rows of block `index` by one column; the sort is stable.
     pub fn sort_rows(&mut self, index: usize, column: usize, is_descending: bool) {
         let Some(block) = self.blocks.get(index).copied() else {
             return;
@@ -57,7 +57,7 @@ impl Report {
         }
     }
 
-    /// Moves what rows still use together, in the order in which they came.
+    /// Compacts the cells and text of the remaining rows, restoring their insertion order.
     pub(super) fn compact(&mut self) {
         let mut bytes = core::mem::take(&mut self.text).into_bytes();
         let (mut rows, mut cells, mut text) = (0, 0, 0);
@@ -85,7 +85,7 @@ impl Report {
         bytes.truncate(text);
         self.rows.truncate(rows);
         self.cells.truncate(cells);
-        // Whole texts were moved, so it is one still.
+        // Only whole strings were moved, so the text is still valid UTF-8.
         self.text = String::from_utf8(bytes).unwrap_or_default();
     }
 

@@ -1,4 +1,4 @@
-//! What a report promises about rows, fullness and order.
+//! Tests of a report's rows, limits and ordering.
 
 use super::*;
 use std::format;
@@ -148,7 +148,7 @@ fn an_error_replaces_earlier_output() {
     assert_eq!((report.block_count(), report.command()), (0, "mem staus"));
 }
 
-/// Keeps rows whose number ends in 7, as a filter behind a bar would.
+/// Keeps rows whose number ends in 7, like a filter in a shell pipeline.
 fn keep_sevens(report: &mut Report) {
     for index in 0..report.block_count() {
         report.retain_rows(

@@ -1,18 +1,18 @@
-//! One value of a report: exact, and honest about what is not known.
+//! A value in a report: exact, or explicitly unknown.
 
 use crate::time::{Duration, Instant};
 use core::cmp::Ordering;
 use core::fmt;
 
-/// What a handler says and what a face shows.
+/// A value that a command handler produces and a front end displays.
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
-    /// Nobody measured it in this boot; never shown as 0.
+    /// Not measured in this boot; never shown as 0.
     Unknown,
     Bool(bool),
     Count(u64),
     Signed(i64),
-    /// An exact share; over 0 it is unknown.
+    /// An exact fraction; unknown if `to` is 0.
     Ratio {
         of: u64,
         to: u64,
@@ -20,18 +20,18 @@ pub enum Value<'a> {
     Text(&'a str),
     /// Text that is written straight into the report's memory.
     Format(fmt::Arguments<'a>),
-    /// A line that is written when it is sent.
+    /// A line that is formatted when it is sent.
     Line(Line<'a>),
 }
 
-/// Lines of which there may be more than a report has memory for.
+/// Lines formatted on demand, for output that may exceed a report's memory.
 pub trait LazyLines {
     fn count(&self) -> usize;
-    /// Writes a line without its end; it may be asked for several times.
+    /// Writes a line without its terminator. May be called repeatedly for the same line.
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 }
 
-/// One of them.
+/// One line of a `LazyLines`.
 #[derive(Clone, Copy)]
 pub struct Line<'a> {
     pub lines: &'a dyn LazyLines,
@@ -49,9 +49,9 @@ impl Value<'_> {
         matches!(self, Self::Count(_) | Self::Signed(_) | Self::Ratio { .. })
     }
 
-    /// A total order: numbers by size, then no and yes, then text, the unknown last.
+    /// A total order: numbers by value, then booleans, then text, then unknown values.
     ///
-    /// `Format` is not compared: a report that was filled holds none.
+    /// `Format` is not compared: a report stores it as `Text`.
     pub fn total_cmp(&self, other: &Self) -> Ordering {
         match (self.fraction(), other.fraction()) {
             (Some(left), Some(right)) => compare_fractions(left, right),
@@ -63,7 +63,7 @@ impl Value<'_> {
         }
     }
 
-    /// How a number compares with numerator over denominator; `None` for all else.
+    /// Compares a number with `numerator / denominator`; `None` for other values.
     pub fn compare(&self, numerator: i128, denominator: u64) -> Option<Ordering> {
         let limit = i128::from(u64::MAX);
         let other = (numerator.clamp(-limit, limit), denominator.max(1));
@@ -95,7 +95,7 @@ impl Value<'_> {
 fn compare_fractions(left: (i128, u64), right: (i128, u64)) -> Ordering {
     let ((left, left_denominator), (right, right_denominator)) = (left, right);
     match (u128::try_from(left), u128::try_from(right)) {
-        // Figures of 64 bits: their products fit 128.
+        // The factors have 64 bits, so their products fit in 128.
         (Ok(left), Ok(right)) => {
             (left * u128::from(right_denominator)).cmp(&(right * u128::from(left_denominator)))
         }

@@ -1,22 +1,22 @@
-//! Which trace a request belongs to, as W3C's `traceparent` says it.
+//! Trace contexts and the W3C `traceparent` header.
 
 use crate::fixed::Text;
 use core::fmt;
 
-/// Never 0.
+/// A trace ID; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TraceId([u8; 16]);
 
-/// Never 0.
+/// A span ID; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpanId([u8; 8]);
 
-/// What the next span of a trace has to know.
+/// The context that is propagated to child spans.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceContext {
     pub trace: TraceId,
     pub span: SpanId,
-    /// Are the spans of this trace recorded?
+    /// Whether the spans of this trace are recorded.
     pub is_sampled: bool,
 }
 
@@ -28,7 +28,7 @@ impl TraceId {
         (bytes != [0; 16]).then_some(Self(bytes))
     }
 
-    /// Reads all 32 digits.
+    /// Parses exactly 32 hex digits.
     pub fn parse(text: &str) -> Option<Self> {
         (text.len() == 32)
             .then(|| digits(text.as_bytes()))?
@@ -55,11 +55,11 @@ impl SpanId {
 }
 
 impl TraceContext {
-    /// Reads `traceparent`; one that cannot be read counts as none (Trace Context, 3.2.2).
+    /// Parses `traceparent`; an invalid header is treated as absent (Trace Context, 3.2.2).
     pub fn parse(header: &[u8]) -> Option<Self> {
         let (known, rest) = header.split_at_checked(BYTES)?;
         let [version] = digits(&known[..2])?;
-        // Later versions may add something behind a dash.
+        // Later versions may append fields after a dash.
         let is_valid = match version {
             0 => rest.is_empty(),
             0xff => false,
@@ -83,7 +83,7 @@ impl TraceContext {
     }
 }
 
-/// Capital letters are not allowed there.
+/// Decodes hex digits; the specification allows only lower case.
 fn digits<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

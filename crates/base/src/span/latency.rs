@@ -1,11 +1,11 @@
-//! How long spans of one name take, and which of them are slow.
+//! Latency per span name, and detection of slow spans.
 
 use crate::histogram::Histogram;
 use crate::time::Duration;
 
-/// So many decide what is slow, and after as many again it is decided anew.
+/// Number of samples between updates of the slow threshold.
 const SAMPLES: u64 = 128;
-/// Slower than so many of a thousand.
+/// The quantile above which a span is slow.
 const SLOW_PER_MILLE: u64 = 990;
 
 pub struct SpanLatency {
@@ -25,7 +25,7 @@ impl SpanLatency {
         }
     }
 
-    /// Is it slow, compared with those before it?
+    /// Records a duration; returns whether it is slow compared with earlier ones.
     pub fn add(&mut self, duration: Duration) -> bool {
         let is_slow = self
             .slow_threshold
@@ -38,7 +38,7 @@ impl SpanLatency {
         is_slow
     }
 
-    /// What takes longer is slow; `None` as long as too few are known.
+    /// The duration above which a span is slow; `None` until there are enough samples.
     pub const fn slow_threshold(&self) -> Option<Duration> {
         self.slow_threshold
     }

@@ -1,6 +1,6 @@
-//! Spans: what was done for a request, from when to when, on which trace.
+//! Distributed tracing: spans record the work done for a request.
 //!
-//! A trace has one id on all nodes. Its spans form a tree: each names the one that caused it.
+//! A trace has the same ID on all nodes. Its spans form a tree, in which each names its parent.
 
 mod context;
 mod latency;
@@ -42,11 +42,11 @@ limits! {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpanKind {
-    /// Works for a request that came from elsewhere.
+    /// Handles an incoming request.
     Server,
-    /// Waits for the answer of somebody else.
+    /// Waits for the response to an outgoing request.
     Client,
-    /// Neither.
+    /// An operation within this node.
     Internal,
 }
 
@@ -62,14 +62,14 @@ impl SpanKind {
     }
 }
 
-/// Why a span is kept.
+/// The reason why a span is retained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetentionReason {
-    /// Its trace was chosen when it began, with all of its spans.
+    /// The whole trace was sampled when it began.
     Sampled,
-    /// It failed, alone of its trace.
+    /// The span failed; the rest of its trace is not recorded.
     Failed,
-    /// It took longer than most of its name, alone of its trace.
+    /// The span was slower than most with its name; the rest of its trace is not recorded.
     Slow,
 }
 
@@ -101,20 +101,20 @@ impl From<&str> for AttributeValue {
     }
 }
 
-/// Something that happened at one moment of a span.
+/// A timestamped event within a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SpanEvent {
     pub at: Instant,
     pub name: &'static str,
 }
 
-/// One that has ended.
+/// A recorded span.
 #[derive(Clone, Debug)]
 pub struct Span {
     pub context: TraceContext,
-    /// The span that caused it, here or elsewhere.
+    /// The parent span, on this node or another.
     pub parent: Option<SpanId>,
-    /// A span that it follows from without being a part of it.
+    /// A follows-from link to a span that is not the parent.
     pub follows: Option<(TraceId, SpanId)>,
     pub name: &'static str,
     pub kind: SpanKind,
@@ -124,7 +124,7 @@ pub struct Span {
     pub events: Vec<SpanEvent, SPAN_EVENTS_MAX>,
     pub error: Option<Text<SPAN_ERROR_BYTES>>,
     pub retention: RetentionReason,
-    /// The first one of its trace on this node.
+    /// Whether this is the first span of its trace on this node.
     pub is_request: bool,
 }
 

@@ -1,6 +1,7 @@
-//! The memory of spans, each of which stays in one place all its life.
+//! Storage for spans; each stays in one slot for its whole life.
 //!
-//! A span has more than half a kilobyte, and uses little of it. So it is never copied, and only what it uses is written.
+//! A span is over half a kilobyte, most of it unused. It is therefore never copied, and only the used fields are
+//! written.
 
 use super::{OpenSpan, RetentionReason, SPANS_KEPT_MAX, SPANS_MAX, Span};
 use crate::metric::Usage;
@@ -9,7 +10,7 @@ use alloc::vec::Vec;
 
 const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
 
-/// Of a span that is not recorded.
+/// The slot of a span that is not recorded.
 pub const NO_SLOT: u32 = u32::MAX;
 
 pub struct SpanPool {
@@ -23,7 +24,7 @@ pub struct SpanPool {
 }
 
 impl Default for SpanPool {
-    /// Takes all the memory that it will ever use.
+    /// Allocates the full capacity up front.
     fn default() -> Self {
         Self {
             spans: Vec::with_capacity(SLOTS),
@@ -37,7 +38,7 @@ impl Default for SpanPool {
 }
 
 impl SpanPool {
-    /// Says where the span goes on.
+    /// Stores a live span and returns its slot, or `NO_SLOT` if the pool is full.
     pub fn begin(&mut self, open: &OpenSpan) -> u32 {
         if self.is_full() {
             self.refused += 1;
@@ -65,19 +66,19 @@ impl SpanPool {
         self.live == SPANS_MAX
     }
 
-    /// The span, if it still goes on.
+    /// Returns the span if it is still live.
     pub fn get_mut(&mut self, open: &OpenSpan) -> Option<&mut Span> {
         let (span, is_live) = self.spans.get_mut(open.slot as usize)?;
         (*is_live && span.context.span == open.context.span).then_some(span)
     }
 
-    /// Ends it and makes it the newest one that has.
+    /// Ends a span and appends it to the ended spans.
     pub fn end(&mut self, open: &OpenSpan) -> Option<&mut Span> {
         self.get_mut(open)?;
         Some(self.end_at(open.slot))
     }
 
-    /// The same for one of which nobody knows any more who has it.
+    /// Ends the first live span that matches; for spans whose handle was lost.
     pub fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
         let mut spans = self.spans.iter();
         let slot = spans.position(|(span, is_live)| *is_live && predicate(span))?;
@@ -90,7 +91,7 @@ impl SpanPool {
         self.push_ended(slot)
     }
 
-    /// One that nobody knew while it went on.
+    /// Adds an ended span that was not recorded while it was live.
     pub fn add(&mut self, open: &OpenSpan, retention: RetentionReason) -> &mut Span {
         let slot = self.allocate(open, retention);
         self.push_ended(slot)

@@ -1,7 +1,7 @@
-//! The recorder: spans that go on, and the latest that have ended.
+//! The span recorder: live spans and the most recently ended ones.
 //!
-//! Whoever begins a span keeps an `Open` and gives it back at the end. All that a request outside of the sample costs is
-//! in there, so it takes no place in the pool.
+//! Beginning a span returns an `OpenSpan`, which the caller passes back to end it. The handle holds all state of an
+//! unsampled request, which therefore needs no slot in the pool.
 //! Invariant: beginning and ending a span allocates nothing.
 
 use super::latency::SpanLatency;
@@ -21,13 +21,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// When the pool is full, spans that have gone on for longer count as forgotten.
+/// When the pool is full, live spans older than this are considered lost.
 const LOST_AFTER: Duration = Duration::from_secs(60);
-/// Forgotten spans are looked for so often, and so many ended at a time.
+/// The minimum interval between scans for lost spans.
 const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const LOST_PER_SCAN: usize = 32;
 
-/// A span that has begun, in the hands of whoever ends it.
+/// The handle of a live span, used to end it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenSpan {
     pub(super) context: TraceContext,
@@ -35,14 +35,14 @@ pub struct OpenSpan {
     name: &'static str,
     kind: SpanKind,
     start: Instant,
-    /// Where it is recorded.
+    /// The span's slot in the pool, or `NO_SLOT`.
     pub(super) slot: u32,
-    /// The first of its trace here, which is kept if it fails or is slow.
+    /// Whether this is the first span of its trace on this node, which is retained if it fails or is slow.
     is_request: bool,
 }
 
 impl OpenSpan {
-    /// For whatever is done for it.
+    /// The context to pass to child spans.
     pub const fn context(&self) -> TraceContext {
         self.context
     }
@@ -73,23 +73,23 @@ counters! {
 
 pub struct SpanRecorder {
     pool: SpanPool,
-    /// Of traces that came from elsewhere, for whom they reach next.
+    /// The `tracestate` of incoming traces, to be propagated downstream.
     states: VecDeque<(TraceId, Text<TRACE_STATE_BYTES>)>,
-    /// Of all that have ended since boot.
+    /// Number of ended spans recorded since boot.
     written: u64,
     latencies: Vec<SpanLatency>,
-    /// Spans whose names found no place there.
+    /// Spans whose names did not fit in `latencies`.
     untracked: u64,
     pub sampler: TraceSampler,
     counts: Counts,
     prng: Prng,
     next_lost_scan: Instant,
-    /// What log records are about that are written now.
+    /// The context to which new log records are attributed.
     current: Option<TraceContext>,
 }
 
 impl SpanRecorder {
-    /// Takes all the memory that it will ever use.
+    /// Allocates the full capacity up front.
     pub fn new(seed: u64) -> Self {
         Self {
             pool: SpanPool::default(),
@@ -105,13 +105,12 @@ impl SpanRecorder {
         }
     }
 
-    /// The numbers of traces follow from it, which are those of no other node then.
+    /// Reseeds the ID generator, so that trace IDs differ from those of other nodes.
     pub fn seed(&mut self, seed: u64) {
         self.prng = Prng::new(seed);
     }
 
-    /// Begins to work for a request. `from` is the context that came with it: whoever sent that has decided whether
-    /// it is sampled.
+    /// Begins the span of an incoming request. If it carries a context `from`, the sender's sampling decision applies.
     pub fn request(
         &mut self,
         now: Instant,
@@ -139,7 +138,7 @@ impl SpanRecorder {
         self.open(now, name, SpanKind::Server, (context, parent), true)
     }
 
-    /// Begins a part of something that has begun here or on another node.
+    /// Begins a child of a local or remote span.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -185,19 +184,19 @@ impl SpanRecorder {
         value: impl Into<AttributeValue>,
     ) {
         if let Some(span) = self.pool.get_mut(open) {
-            // A few are enough to tell what it was about.
+            // Excess attributes are dropped; a few are enough to identify the operation.
             let _ = span.attributes.push((name, value.into()));
         }
     }
 
     pub fn add_event(&mut self, now: Instant, open: &OpenSpan, name: &'static str) {
         if let Some(span) = self.pool.get_mut(open) {
-            // The first ones tell how it began to go wrong.
+            // Excess events are dropped; the first ones show how a problem began.
             let _ = span.events.push(SpanEvent { at: now, name });
         }
     }
 
-    /// It was caused by that span, too, without being a part of it.
+    /// Adds a follows-from link to `other`.
     pub fn follows_from(&mut self, open: &OpenSpan, other: TraceContext) {
         if let Some(span) = self.pool.get_mut(open) {
             span.follows = Some((other.trace, other.span));
@@ -242,7 +241,7 @@ impl SpanRecorder {
         self.written += 1;
     }
 
-    /// Says whether that is slow for its name.
+    /// Records a duration; returns whether it is slow for this span name.
     fn record_latency(&mut self, name: &'static str, duration: Duration) -> bool {
         if let Some(latency) = self.latencies.iter_mut().find(|it| it.name == name) {
             return latency.add(duration);
@@ -257,7 +256,7 @@ impl SpanRecorder {
         false
     }
 
-    /// Makes room in a full pool.
+    /// Ends lost spans to free slots in a full pool.
     fn maybe_end_lost(&mut self, now: Instant) {
         if !self.pool.is_full() || now < self.next_lost_scan {
             return;
@@ -275,13 +274,13 @@ impl SpanRecorder {
         }
     }
 
-    /// Those that have ended and are still here, oldest first, with the number of the first one.
+    /// The retained ended spans, oldest first, with the sequence number of the first.
     pub fn ended(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
         let ended = self.pool.ended();
         (self.written - ended.len() as u64, ended)
     }
 
-    /// Those that have ended, from that number on.
+    /// The ended spans from sequence number `number` on.
     pub fn ended_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
         let (first, ended) = self.ended();
         (first..)
@@ -289,12 +288,12 @@ impl SpanRecorder {
             .skip(number.saturating_sub(first) as usize)
     }
 
-    /// How many have ended since boot: the number of the next one.
+    /// The number of ended spans recorded since boot, which is the next sequence number.
     pub const fn written(&self) -> u64 {
         self.written
     }
 
-    /// Those that go on; their end is their start.
+    /// The live spans; their `end` equals their `start`.
     pub fn live(&self) -> impl Iterator<Item = &Span> {
         self.pool.live()
     }
@@ -307,7 +306,7 @@ impl SpanRecorder {
         &self.counts
     }
 
-    /// Until the next call, all that is done is done for that: what is begun for others, and log records.
+    /// Sets the context to which outgoing work and log records are attributed until the next call.
     pub const fn set_current(&mut self, context: Option<TraceContext>) {
         self.current = context;
     }
@@ -316,13 +315,13 @@ impl SpanRecorder {
         self.current
     }
 
-    /// To which trace log records belong.
+    /// The trace ID for log records, if the current context is sampled.
     pub fn log_trace(&self) -> Option<TraceId> {
         let sampled = self.current.filter(|context| context.is_sampled);
         sampled.map(|context| context.trace)
     }
 
-    /// Begins something that is done for a part of a trace, or else for nothing that is known.
+    /// Begins a child span of `cause`, or a new trace if there is none.
     pub fn begin_for(
         &mut self,
         now: Instant,
@@ -335,7 +334,7 @@ impl SpanRecorder {
         }
     }
 
-    /// Remembers what came with a trace and has to be passed on.
+    /// Stores the `tracestate` of an incoming trace for propagation.
     pub fn store_state(&mut self, trace: TraceId, state: &[u8]) {
         let state = core::str::from_utf8(state).unwrap_or_default();
         if state.is_empty() || state.len() > TRACE_STATE_BYTES {
@@ -347,7 +346,7 @@ impl SpanRecorder {
         self.states.push_back((trace, Text::truncated(state)));
     }
 
-    /// Header lines for a request to others that is done for that span.
+    /// The trace header lines for an outgoing request in `context`.
     pub fn headers(&self, context: TraceContext) -> String {
         let mut states = self.states.iter().rev();
         match states.find(|(trace, _)| *trace == context.trace) {
@@ -399,7 +398,7 @@ impl OpenSpan {
         }
     }
 
-    /// Makes another span this one.
+    /// Reinitialises `span` in place from this handle.
     pub(super) fn write(&self, retention: RetentionReason, span: &mut Span) {
         span.context = self.context;
         span.parent = self.parent;

@@ -1,13 +1,13 @@
-//! Which requests are traced: a share of them, up to so many in a second.
+//! Trace sampling: a percentage of requests, with a rate limit.
 
 use crate::prng::Prng;
 use crate::time::Instant;
 use crate::token_bucket::TokenBucket;
 
 const PERCENT: u8 = 10;
-/// A trace has about ten spans, so that the latest half a minute of a busy node is kept.
+/// At about ten spans per trace, a busy node retains its last half minute.
 const TRACES_PER_SECOND: u64 = 8;
-/// Somebody who tries something out sees all of it.
+/// Large enough that a manual experiment is traced completely.
 const BURST: u64 = 64;
 
 pub struct TraceSampler {
@@ -33,7 +33,7 @@ impl TraceSampler {
         self.percent = percent.min(100);
     }
 
-    /// Traces that are recorded in a second, once the first ones are.
+    /// The sustained rate of recorded traces, after the initial burst.
     pub const fn traces_per_second(&self) -> u64 {
         self.bucket.rate_per_s()
     }

@@ -1,4 +1,4 @@
-//! What a recorder promises.
+//! Tests of the span recorder.
 
 use super::*;
 use std::vec::Vec;

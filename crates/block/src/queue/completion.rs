@@ -1,4 +1,4 @@
-//! What happens to a request that the disk has answered, refused or lost.
+//! Handles requests that the disk has completed, rejected or lost.
 
 use super::slots::{IoStage, QueuedIo};
 use super::transfer::{BlockTransfer, is_permanent};
@@ -11,8 +11,8 @@ use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 impl BlockQueue {
-    /// The disk would not take it; says whether it may take another one. One that is being
-    /// reset takes none until it is up again; if it does not come up, it goes.
+    /// Handles a rejected transfer; returns whether the disk may accept another. A disk that is being reset accepts
+    /// none until it is up again, and is removed if that fails.
     pub(super) fn on_rejected(
         &mut self,
         now: Instant,
@@ -40,7 +40,7 @@ impl BlockQueue {
         true
     }
 
-    /// What the disk said of a transfer, for one of its requests.
+    /// Applies a transfer's result to one of its requests.
     pub(super) fn on_result(
         &mut self,
         now: Instant,
@@ -53,7 +53,7 @@ impl BlockQueue {
         };
         let is_flush = transfer.operation == DiskOperation::Flush;
         let finished = finished(now, queued, transfer);
-        // Flushes are not its affair; whatever else it gave has left the disk.
+        // The scheduler never sees flushes.
         if !is_flush {
             self.scheduler.on_done(now, &finished);
         }
@@ -85,7 +85,7 @@ impl BlockQueue {
             return;
         }
         if transfer.members > 1 {
-            // It is not said whose sector it was.
+            // The disk does not report which of the merged requests failed.
             queued.tries = 0;
         }
         self.counts.retried += 1;
@@ -104,7 +104,7 @@ impl BlockQueue {
         }
     }
 
-    /// Ends everything that is not with the disk.
+    /// Fails all requests that are not in flight.
     pub(super) fn fail_waiting(&mut self, error: IoError) {
         let mut next = self.stalled.take().map(|transfer| transfer.first);
         while let Some(slot) = next {
@@ -136,7 +136,7 @@ impl BlockQueue {
         }
         self.limits.disarm();
         self.retry_at = None;
-        // Whoever comes with another disk has lost nothing on it.
+        // The next disk starts with no lost writes.
         self.unflushed = WriterSet::NONE;
         self.also_flushing = WriterSet::NONE;
         self.suspect = WriterSet::NONE;

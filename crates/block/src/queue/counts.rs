@@ -67,7 +67,7 @@ impl Counts {
         }
     }
 
-    /// Of all requests.
+    /// The latency of all requests.
     pub fn latency(&self) -> Histogram {
         let transfers = self.read_latency.clone().merged(&self.write_latency);
         transfers.merged(&self.flush_latency)
@@ -76,13 +76,13 @@ impl Counts {
 
 pub struct BlockQueueView<'a> {
     pub counts: &'a Counts,
-    /// With the scheduler.
+    /// Requests in the scheduler.
     pub waiting: usize,
-    /// The same by class of priority: `Priority::CLASSES`.
+    /// `waiting` by priority class, in the order of `IoPriority::CLASSES`.
     pub waiting_by_class: [usize; IoPriority::CLASSES.len()],
-    /// Flushes that wait for the one that is with the disk.
+    /// Flushes that wait for the one in flight.
     pub waiting_to_flush: usize,
-    /// Waiting for bandwidth of their tenants.
+    /// Requests delayed by their tenant's bandwidth limit.
     pub throttled: usize,
     pub in_flight: usize,
     pub depth: usize,

@@ -11,7 +11,7 @@ use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 impl BlockQueue {
-    /// One flush for all that wait for one.
+    /// Sends one flush for all waiting flush requests.
     pub fn maybe_flush(&mut self, now: Instant, disk: &mut dyn Disk) {
         if self.is_flushing {
             return;
@@ -47,7 +47,7 @@ impl BlockQueue {
             return;
         };
         transfer.first = first;
-        // Writes that are answered from now on are not safe by it.
+        // This flush does not cover writes that complete from now on.
         let covered = self.unflushed.take();
         self.also_flushing = covered;
         self.also_flushing.remove(requesters);
@@ -56,7 +56,7 @@ impl BlockQueue {
         }
         self.also_flushing = WriterSet::NONE;
         self.unflushed.add(covered);
-        // The disk takes no more now: they wait as before.
+        // The disk accepts no more for now, so the flushes go back to waiting.
         if let Some(stalled) = self
             .stalled
             .take_if(|each| each.operation == DiskOperation::Flush)
@@ -69,8 +69,8 @@ impl BlockQueue {
         }
     }
 
-    /// What has become of a flush, for those whose writes it covered: of a failure only
-    /// who asked for it hears now, the others with their next one.
+    /// Records the result of a flush. Its requesters see a failure now; the other writers that it covered see one at
+    /// their next flush.
     pub fn on_flushed(&mut self, result: Result<(), DiskError>) {
         self.is_flushing = false;
         let others = self.also_flushing.take();

@@ -11,7 +11,7 @@ use rayos_base::token_bucket::TokenBucket;
 #[derive(Default)]
 pub struct IoThrottle {
     buckets: Sparse<Option<TokenBucket>>,
-    /// Requests of each that are held back: those behind them wait, too.
+    /// The number of throttled requests per tenant; later ones wait too.
     throttled: Sparse<usize>,
     due_at: Option<Instant>,
 }
@@ -19,7 +19,7 @@ pub struct IoThrottle {
 impl IoThrottle {
     /// `None` lifts the limit.
     pub fn set(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
-        // A tenth of a second at once, and one request of the largest size at least.
+        // The burst is a tenth of a second's worth, and at least one request of the largest size.
         let burst = |rate: u64| (rate / 10).max(IO_MERGED_BYTES_MAX as u64);
         self.buckets[tenant.index()] = bytes_per_s.map(|rate| TokenBucket::new(rate, burst(rate)));
         self.due_at = Some(now);
@@ -29,7 +29,7 @@ impl IoThrottle {
         Some(self.buckets[tenant.index()].as_ref()?.rate_per_s())
     }
 
-    /// May a request that has just come pass? If not, it is held back from now on.
+    /// Admits a new request, or counts it as throttled and returns false.
     pub fn try_admit(&mut self, now: Instant, request: &IoRequest) -> bool {
         let index = request.tenant.index();
         if self.throttled[index] == 0 && self.take(now, request).is_ok() {
@@ -44,7 +44,7 @@ impl IoThrottle {
         self.throttled[tenant.index()] > 0
     }
 
-    /// The same for one that is held back.
+    /// Tries again to admit a throttled request.
     pub fn try_admit_throttled(&mut self, now: Instant, request: &IoRequest) -> bool {
         match self.take(now, request) {
             Ok(()) => self.release(request.tenant),
@@ -56,12 +56,12 @@ impl IoThrottle {
         true
     }
 
-    /// Nothing is held back any more, so nothing is due.
+    /// Cancels the timer once nothing is throttled.
     pub const fn disarm(&mut self) {
         self.due_at = None;
     }
 
-    /// One that was held back is no longer.
+    /// Stops counting one of the tenant's requests as throttled.
     pub fn release(&mut self, tenant: Tenant) {
         self.throttled[tenant.index()] -= 1;
     }
@@ -70,7 +70,7 @@ impl IoThrottle {
         self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
     }
 
-    /// Is it time to look? Whoever still may not pass then arms it again.
+    /// Clears the timer and returns true if it has expired. Requests that stay throttled arm it again.
     pub fn take_due(&mut self, now: Instant) -> bool {
         self.due_at.take_if(|at| *at <= now).is_some()
     }

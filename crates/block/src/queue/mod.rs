@@ -1,15 +1,13 @@
 //! The queue of one disk: picks, merges, sends and retries requests.
 //!
-//! Which request goes next is the scheduler's to say, within two bounds of the queue: a
-//! request that has waited for `WAIT_MAX` goes before all others, and a tenant that has
-//! used up its bandwidth waits before the scheduler sees it. Flushes pass by: one is
-//! with the disk, and all that come meanwhile go together as the next.
+//! The scheduler picks the next request, with two exceptions: a request that has waited for `WAIT_MAX` goes first, and
+//! a tenant that has used up its bandwidth is throttled before the scheduler sees its requests. Flushes bypass the
+//! scheduler: one is in flight, and all that arrive meanwhile are merged into the next.
 //!
-//! Limits: `IO_REQUESTS_MAX` requests, `IO_MERGES_MAX` merged transfers on their way.
-//! Invariants: what was taken is given back once, with its memory, whatever the disk
-//! does; a flush is not said to have worked when the disk was reset since a write of
-//! the same writer was answered, for its cache may be lost, nor when a flush has failed
-//! that was to make that write safe and that another had asked for.
+//! Limits: `IO_REQUESTS_MAX` requests, `IO_MERGES_MAX` merged transfers in flight.
+//! Invariants: every accepted request is returned exactly once with its buffer, whatever the disk does. A flush fails
+//! if an earlier write of the same writer may be lost, because the disk was reset after the write completed or because
+//! another writer's flush that covered it failed.
 
 mod completion;
 mod counts;
@@ -38,46 +36,46 @@ use slots::{IoSlots, IoStage, QueuedIo};
 use transfer::{BlockTransfer, SpareLists};
 use writers::WriterSet;
 
-/// Longer than this nobody waits for others to be served first.
+/// A request that has waited this long goes before all others.
 pub const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often it is looked for requests that have waited too long.
+/// The interval between checks for overdue requests.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Times that a disk may fail a request before its asker hears of it.
+/// Attempts before a disk error is reported to the caller.
 pub const TRIES_MAX: u8 = 3;
-/// When a disk that refused a request without having any is asked again.
+/// The retry delay when a disk rejects a request with none in flight.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 pub struct BlockQueue {
     slots: IoSlots,
     scheduler: Box<dyn IoScheduler>,
-    /// With the disk, by their tags.
+    /// Transfers in flight, indexed by tag.
     transfers: Box<[Option<BlockTransfer>; BLOCK_REQUESTS_MAX]>,
     in_flight: usize,
-    /// Of those, what is no flush, by kind.
+    /// Transfers in flight by `IoKind`, excluding flushes.
     in_flight_by_kind: [usize; IoKind::COUNT],
-    /// How many may be; the disk may take fewer.
+    /// Maximum number of transfers in flight; the disk may accept fewer.
     depth: usize,
-    /// Picked, but the disk took no more.
+    /// A transfer that was picked but that the disk could not accept yet.
     stalled: Option<BlockTransfer>,
     retry_at: Option<Instant>,
-    /// Had the disk room when the scheduler was asked last?
+    /// Whether the disk had spare capacity when the scheduler was last asked.
     has_capacity: bool,
     spare: Box<SpareLists>,
     completed: Box<Queue<SlotIndex, IO_REQUESTS_MAX>>,
     limits: IoThrottle,
-    /// Is a flush with the disk?
+    /// Whether a flush is in flight.
     is_flushing: bool,
-    /// Those with answered writes behind which no flush was sent.
+    /// Writers with completed writes that no submitted flush covers.
     unflushed: WriterSet,
-    /// Whose writes the flush that is with the disk covers, though others asked for it.
+    /// Writers that the flush in flight covers, but that did not request it.
     also_flushing: WriterSet,
-    /// Those whose writes may be lost, and who have not heard of it.
+    /// Writers whose writes may be lost; their next flush fails.
     suspect: WriterSet,
-    /// Would a write that was answered be lost with the disk's cache?
+    /// Whether the disk has a volatile write cache.
     has_write_cache: bool,
-    /// How often the disk had been started when it was looked last.
+    /// The disk's start count at the last check.
     starts: Option<u32>,
-    /// Behind the last sector that was asked for.
+    /// The sector after the last one submitted.
     head: u64,
     overdue_checked_at: Instant,
     counts: Box<Counts>,
@@ -88,7 +86,7 @@ impl BlockQueue {
     pub fn new(scheduler: Box<dyn IoScheduler>) -> Self {
         let mut spare: Box<SpareLists> = Box::default();
         for _ in 0..IO_MERGES_MAX {
-            // As many as there are places.
+            // Cannot fail: the loop runs up to the capacity.
             let _ = spare.push(Box::default());
         }
         Self {
@@ -120,14 +118,14 @@ impl BlockQueue {
         self.slots.space()
     }
 
-    /// Takes a request in; it goes to the disk in the next `step`.
+    /// Queues a request; it goes to the disk in the next `step`.
     pub fn submit(&mut self, now: Instant, request: IoRequest) -> Result<(), (IoError, IoRequest)> {
         let sector = request.sector;
         if sector.checked_add(request.sectors).is_none() {
             let error = DiskError::OutOfRange { sector };
             return Err((IoError::Disk(error), request));
         }
-        // Before its tenant pays for it.
+        // Check before charging the tenant.
         if self.space() == 0 {
             self.counts.refused += 1;
             return Err((IoError::Full, request));
@@ -159,7 +157,7 @@ impl BlockQueue {
         Ok(())
     }
 
-    /// The next request that has ended.
+    /// Returns the next completed request.
     pub fn take_done(&mut self) -> Option<IoDone> {
         let slot = self.completed.pop()?;
         let queued = self.slots.remove(slot)?;
@@ -173,7 +171,7 @@ impl BlockQueue {
         })
     }
 
-    /// Sends what may go. Without a disk everything that waits ends.
+    /// Dispatches requests. Without a disk, all waiting requests fail.
     pub fn step(&mut self, now: Instant, disk: Option<&mut dyn Disk>) {
         let Some(disk) = disk else {
             self.fail_waiting(IoError::Disk(DiskError::Gone));
@@ -204,7 +202,7 @@ impl BlockQueue {
         disk.kick();
     }
 
-    /// The disk has answered.
+    /// Handles a completion from the disk.
     pub fn on_done(&mut self, now: Instant, done: DiskCompletion) {
         let index = usize::try_from(done.request.tag).unwrap_or(usize::MAX);
         let entry = self.transfers.get_mut(index);
@@ -231,7 +229,7 @@ impl BlockQueue {
         }
     }
 
-    /// Another scheduler for all that waits and will come.
+    /// Switches the scheduler, moving all waiting requests to the new one.
     pub fn set_scheduler(&mut self, now: Instant, scheduler: Box<dyn IoScheduler>) {
         let mut old = core::mem::replace(&mut self.scheduler, scheduler);
         while let Some(waiting) = old.drain() {
@@ -249,13 +247,13 @@ impl BlockQueue {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if !self.completed.is_empty() {
-            // The disk would not have it: no answer of a disk tells its owner.
+            // The disk rejected the request, so no completion will wake its owner.
             return Some(now);
         }
         let waits = !self.scheduler.is_empty();
         let overdue_check = waits.then(|| now + OVERDUE_CHECK_INTERVAL);
         let others = [
-            // A full disk is not sent anything, whatever the scheduler would like.
+            // Ignore the scheduler's deadline while the disk is saturated.
             self.scheduler
                 .next_deadline()
                 .filter(|_| waits && self.has_capacity),
@@ -293,7 +291,7 @@ impl BlockQueue {
         }
     }
 
-    /// To the scheduler, and to where neighbours find it.
+    /// Adds a request to the scheduler and the merge index.
     fn schedule(&mut self, now: Instant, slot: SlotIndex) {
         if let Some(queued) = self.slots.get_mut(slot) {
             queued.stage = IoStage::Scheduled;
@@ -304,7 +302,7 @@ impl BlockQueue {
         }
     }
 
-    /// A disk that has begun anew has lost what was in its cache.
+    /// Detects a disk restart, which loses the contents of the write cache.
     fn detect_restart(&mut self, facts: &DiskInfo) {
         self.has_write_cache = facts.has_write_cache;
         let before = self.starts.replace(facts.starts);
@@ -329,7 +327,7 @@ impl BlockQueue {
         }
     }
 
-    /// In the order of their coming, so that nobody is overtaken by a smaller one.
+    /// Releases the tenant's oldest throttled request, so that smaller ones cannot overtake it.
     fn next_throttled(&mut self, now: Instant, tenant: Tenant) -> Option<SlotIndex> {
         let is_candidate = |queued: &QueuedIo| {
             queued.stage == IoStage::Throttled && queued.request.tenant == tenant
@@ -340,7 +338,7 @@ impl BlockQueue {
         may.then_some(slot)
     }
 
-    /// What goes to the disk next, with the neighbours that go along.
+    /// Picks the next request and merges adjacent ones into it.
     fn pick(&mut self, now: Instant, facts: &DiskInfo) -> Option<BlockTransfer> {
         let slot = self.take_overdue(now).or_else(|| {
             let disk = DispatchState {
@@ -361,7 +359,7 @@ impl BlockQueue {
         Some(transfer)
     }
 
-    /// A request that has waited for too long, whatever the scheduler thinks.
+    /// Takes a request that has waited too long, overriding the scheduler.
     fn take_overdue(&mut self, now: Instant) -> Option<SlotIndex> {
         if now.since(self.overdue_checked_at) < OVERDUE_CHECK_INTERVAL {
             return None;
@@ -378,7 +376,7 @@ impl BlockQueue {
         self.scheduler.take(now, oldest).map(|waiting| waiting.slot)
     }
 
-    /// Gives a transfer to the disk; false when it takes no more now.
+    /// Submits a transfer; returns false if the disk accepts no more for now.
     fn send(&mut self, now: Instant, mut transfer: BlockTransfer, disk: &mut dyn Disk) -> bool {
         let free = self.transfers.iter().position(Option::is_none);
         let loaded = free.and_then(|index| {

@@ -12,28 +12,28 @@ use rayos_base::time::Instant;
 pub struct QueuedIo {
     pub request: IoRequest,
     pub arrived: Instant,
-    /// Since when the disk is what it waits for, and not its tenant's bandwidth.
+    /// The time at which the request passed its tenant's throttle.
     pub waits_since: Instant,
-    /// Grows with each that comes.
+    /// Arrival sequence number.
     pub order: u64,
     pub stage: IoStage,
-    /// Times that the disk has failed it.
+    /// Failed attempts.
     pub tries: u8,
-    /// It failed, so nothing is merged with it: what fails next is its own sector.
+    /// Set after a failure, so that the next failure can be attributed to this request.
     pub no_merge: bool,
-    /// Behind it in the transfer that it is part of.
+    /// The next request in the same transfer.
     pub next: Option<SlotIndex>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoStage {
-    /// Its tenant has used up its bandwidth.
+    /// The tenant has used up its bandwidth.
     Throttled,
-    /// A flush; no scheduler knows of it.
+    /// A flush, which bypasses the scheduler.
     AwaitingFlush,
-    /// With the scheduler.
+    /// In the scheduler.
     Scheduled,
-    /// With the disk, or about to be: no scheduler knows of it.
+    /// In flight or about to be; no longer in the scheduler.
     Sent,
     Completed(Result<(), IoError>),
 }
@@ -41,7 +41,7 @@ pub enum IoStage {
 pub struct IoSlots {
     queued: Box<[Option<QueuedIo>]>,
     free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>>,
-    /// Of those that the scheduler has, by their first sectors.
+    /// The merge index: the scheduler's requests, sorted by first sector.
     by_sector: Box<Vec<(u64, SlotIndex), IO_REQUESTS_MAX>>,
 }
 
@@ -51,7 +51,7 @@ impl IoSlots {
         let queued = (0..IO_REQUESTS_MAX).map(|_| None).collect();
         let mut free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>> = Box::default();
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
-            // As many as there are slots.
+            // Cannot fail: the loop runs up to the capacity.
             let _ = free.push(SlotIndex(index));
         }
         Self {
@@ -69,7 +69,7 @@ impl IoSlots {
         IO_REQUESTS_MAX - self.free.len()
     }
 
-    /// Gives the request back when there is no slot for it.
+    /// Returns the request as the error if there is no free slot.
     pub fn insert(&mut self, queued: QueuedIo) -> Result<SlotIndex, IoRequest> {
         let Some(slot) = self.free.pop() else {
             return Err(queued.request);
@@ -97,18 +97,18 @@ impl IoSlots {
         let slots = self.queued.iter().enumerate();
         let queued =
             slots.filter_map(|(index, queued)| Some((SlotIndex(index as u16), queued.as_ref()?)));
-        // The lowest ones are taken first, so a few are found soon, and none at once.
+        // Low slots are used first, so stopping at the last used one keeps the scan short.
         queued.take(self.used())
     }
 
-    /// The slots of all that are at this stage.
+    /// The slots of all requests at `stage`.
     pub fn at_stage(&self, stage: IoStage) -> impl Iterator<Item = SlotIndex> {
         self.iter()
             .filter(move |(_, queued)| queued.stage == stage)
             .map(|(slot, _)| slot)
     }
 
-    /// What a scheduler may know of it.
+    /// The scheduler's view of a request.
     pub fn waiting(&self, slot: SlotIndex) -> Option<WaitingIo> {
         let queued = self.get(slot)?;
         let request = &queued.request;
@@ -124,7 +124,7 @@ impl IoSlots {
         })
     }
 
-    /// From now on its neighbours find it.
+    /// Adds a request to the merge index.
     pub fn add_to_index(&mut self, sector: u64, slot: SlotIndex) {
         let at = self
             .by_sector
@@ -139,7 +139,7 @@ impl IoSlots {
         }
     }
 
-    /// A waiting request that begins at this sector and does the same.
+    /// A waiting request with the same operation that starts at `sector`.
     pub fn beginning_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let here = self.by_sector[at..].iter();
@@ -148,7 +148,7 @@ impl IoSlots {
             .find(|slot| self.can_merge(*slot, operation))
     }
 
-    /// A waiting request that ends before this sector and does the same.
+    /// A waiting request with the same operation that ends just before `sector`.
     pub fn ending_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let (_, slot) = *self.by_sector[..at].last()?;

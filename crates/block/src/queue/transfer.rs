@@ -10,10 +10,10 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX, IO_PIECES_MAX};
 use rayos_base::time::Instant;
 
-/// Lists of pieces that no transfer uses.
+/// Unused scatter-gather lists.
 pub type SpareLists = Vec<Box<DiskSegments>, IO_MERGES_MAX>;
 
-/// Requests in the order of their sectors, chained by `Held::next`.
+/// Requests in sector order, linked by `QueuedIo::next`.
 #[derive(Clone, Copy)]
 pub struct BlockTransfer {
     pub first: SlotIndex,
@@ -26,7 +26,7 @@ pub struct BlockTransfer {
 }
 
 impl BlockTransfer {
-    /// Of one request.
+    /// A transfer of one request.
     pub fn of(slots: &IoSlots, slot: SlotIndex) -> Option<Self> {
         let request = &slots.get(slot)?.request;
         Some(Self {
@@ -40,7 +40,7 @@ impl BlockTransfer {
         })
     }
 
-    /// Takes in the neighbours that wait, as many as one transfer carries.
+    /// Merges adjacent waiting requests, up to the limits of one transfer.
     pub fn merge_adjacent(
         &mut self,
         now: Instant,
@@ -90,7 +90,7 @@ impl BlockTransfer {
         }
     }
 
-    /// The requests' memory as the disk wants it. `None` when all lists are in use.
+    /// Moves the requests' buffers into a payload; `None` if no scatter-gather list is free.
     pub fn load(&self, slots: &mut IoSlots, spare: &mut SpareLists) -> Option<DiskPayload> {
         if self.members == 1 {
             let queued = slots.get_mut(self.first)?;
@@ -107,7 +107,7 @@ impl BlockTransfer {
         Some(DiskPayload::Many(segments))
     }
 
-    /// Gives its memory back to each request.
+    /// Returns each buffer to its request.
     pub fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
         match payload {
             DiskPayload::Many(mut segments) => {
@@ -146,8 +146,8 @@ impl BlockTransfer {
     }
 }
 
-/// Is the disk not to be asked again, for it would say the same? Of a transfer of several
-/// requests one may lie beyond the end, and the others not.
+/// Whether a retry would fail in the same way. In a merged transfer, one request may be out of range while the others
+/// are not.
 pub const fn is_permanent(error: DiskError, members: usize) -> bool {
     match error {
         DiskError::OutOfRange { .. } => members == 1,

@@ -1,9 +1,9 @@
-//! Whose writes a flush covers: each owner, and each log by itself.
+//! The writers that a flush covers: each owner, and each log separately.
 
 use crate::{IoOwner, IoTag};
 
-/// A set of them. The logs have one owner, and the highest byte of a tag's number says
-/// which log it is; an error that one of them hears of is none that another has heard.
+/// A set of writers. All logs share one owner, but each must see errors separately; the top byte of the tag number
+/// identifies the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct WriterSet {
     /// A bit for each owner that is not the logs.
@@ -48,7 +48,7 @@ impl WriterSet {
         both == Self::NONE
     }
 
-    /// All of them; none are left.
+    /// Returns the set and leaves it empty.
     pub const fn take(&mut self) -> Self {
         core::mem::replace(self, Self::NONE)
     }

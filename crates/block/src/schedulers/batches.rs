@@ -1,8 +1,7 @@
 //! Reads and writes in batches by position, with a list by expiry.
 //!
-//! What Deadline and MQ-Deadline have in common, after the Linux schedulers of those
-//! names: reads go first, writes are passed over `WRITES_STARVED` times at most, and a
-//! batch begins with the request that has expired if one has.
+//! Shared by Deadline and MQ-Deadline, and modelled on the Linux schedulers of those names: reads go first, writes are
+//! passed over at most `WRITES_STARVED` times, and a batch starts with an expired request if there is one.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -10,10 +9,10 @@ use super::{SlotIndex, WaitingIo};
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 
-/// By when a request is wanted that says nothing itself.
+/// Default deadlines, relative to arrival.
 pub(super) const READ_EXPIRY: Duration = Duration::from_millis(500);
 pub(super) const WRITE_EXPIRY: Duration = Duration::from_secs(5);
-/// Requests that go by place before expiry is looked at again.
+/// Requests dispatched in sector order before expiry is checked again.
 pub(super) const BATCH_REQUESTS: u32 = 16;
 /// Batches of reads while writes wait.
 pub(super) const WRITES_STARVED: u32 = 2;
@@ -25,7 +24,7 @@ pub(super) enum Direction {
 }
 
 impl Direction {
-    /// Whatever changes the disk counts as a write.
+    /// Any operation that changes the disk counts as a write.
     pub const fn of(operation: DiskOperation) -> Self {
         match operation {
             DiskOperation::Read => Self::Read,
@@ -38,9 +37,9 @@ impl Direction {
 pub(super) struct Batches {
     by_sector: SortedSlots,
     by_expiry: SortedSlots,
-    /// Which requests go now, and how many of them went.
+    /// The direction of the current batch and the number of requests dispatched in it.
     batch: Option<(Direction, u32)>,
-    /// Where the next read and the next write is sought.
+    /// The sectors at which the read and write scans continue.
     positions: [u64; 2],
     starved: u32,
 }
@@ -64,7 +63,7 @@ impl Batches {
         self.by_sector.has(direction as u16)
     }
 
-    /// The slot that goes next; the caller removes it. Writes may be out of the question.
+    /// Picks the next slot, which the caller removes. Skips writes unless `may_write`.
     pub fn pick(
         &mut self,
         now: Instant,
@@ -101,7 +100,7 @@ impl Batches {
             .at_or_above(group, self.positions[direction as usize])
     }
 
-    /// What has expired longest, else what lies behind the batch before.
+    /// The request that expired first, otherwise the next one after the previous batch.
     fn first_of_batch(
         &self,
         now: Instant,
@@ -130,7 +129,7 @@ impl Batches {
     }
 }
 
-/// Its group, and by when it is wanted: its own wish counts when it is earlier.
+/// A request's group and expiry time. Its own deadline applies if that is earlier.
 fn keys(waiting: &WaitingIo) -> (u16, Instant) {
     let direction = Direction::of(waiting.operation);
     let after = match direction {

@@ -1,10 +1,9 @@
 //! BFQ: bandwidth shares by weight, with the virtual time of B-WF2Q+.
 //!
-//! Each tenant's requests of each step of priority are one queue with a weight. A queue
-//! is given the disk for a budget of sectors, at most for `TURN`; budget by weight is the
-//! virtual time that its turn takes. Of those whose turn could have begun in an ideally
-//! shared disk the one goes whose turn would end first there (eligible, earliest finish).
-//! Classes go strictly in their order, but for what would starve.
+//! The requests of one tenant at one priority form a flow with a weight. A flow gets the disk for a budget of sectors,
+//! for at most `BUDGET_TIMEOUT`; its turn takes budget / weight of virtual time. Among the flows whose turn would have
+//! started on an ideally shared disk, the one that would finish first is served (eligible, earliest finish). Classes
+//! are served in strict order, except to prevent starvation.
 
 use super::share::{CLASSES, IoFlow, IoFlows};
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
@@ -13,14 +12,13 @@ use rayos_base::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::sparse::Sparse;
 use rayos_base::time::{Duration, Instant};
 
-/// Sectors of a budget: 256 KiB, and up to 8 MiB for who goes through the disk. Longer
-/// turns of others would save no seeks.
+/// Budgets in sectors: 256 KiB, growing to 8 MiB for sequential flows. Longer turns would save other flows no seeks.
 const BUDGET_MIN: u64 = 512;
 const BUDGET_MAX: u64 = 16_384;
-/// Who does not use up a budget in this time goes behind, and pays for what it had.
+/// A flow that has not used its budget by then is requeued and charged for what it used.
 const BUDGET_TIMEOUT: Duration = Duration::from_millis(125);
-/// What one request counts for at most: a discard of a whole disk moves nothing, and its
-/// asker would wait until all others have had as much.
+/// Maximum charge per request. Discarding a whole disk moves no data, and would otherwise stall its flow until all
+/// others had caught up.
 const CHARGE_MAX: u64 = (IO_MERGED_BYTES_MAX / SECTOR_BYTES) as u64;
 /// Virtual time of one sector at weight one.
 const UNIT: u64 = 1 << 12;
@@ -28,16 +26,16 @@ const UNIT: u64 = 1 << 12;
 pub struct Bfq {
     flows: IoFlows,
     entities: Sparse<Entity>,
-    /// Of each class.
+    /// One per class.
     virtual_time: [u64; CLASSES],
     turn: Option<Turn>,
     idle_until: Option<Instant>,
 }
 
-/// What a queue is to the virtual time.
+/// A flow's virtual timestamps and budget.
 #[derive(Clone, Copy)]
 struct Entity {
-    /// Of the turn that it waits for; behind its last one when nothing waits.
+    /// The virtual start and finish of the next turn, or of the last one if the flow is idle.
     start: u64,
     finish: u64,
     budget: u64,
@@ -96,7 +94,7 @@ impl Bfq {
         Some(flow)
     }
 
-    /// It pays for what it had, and gets a budget that fits how it went.
+    /// Charges the flow for the sectors served and adapts its budget.
     fn end_turn(&mut self, has_more: bool) {
         let Some(turn) = self.turn.take() else {
             return;
@@ -122,14 +120,14 @@ impl Bfq {
         }
     }
 
-    /// Something waits, so a turn is waited for; not before `from`.
+    /// Schedules the next turn of a backlogged flow, no earlier than `from`.
     fn activate(&mut self, flow: IoFlow, from: Option<u64>) {
         let entity = &mut self.entities[flow.index()];
         entity.start = entity.finish.max(from.unwrap_or_default());
         entity.finish = entity.start + virtual_span(entity.budget, flow.weight());
     }
 
-    /// Of those that may begin the one that would end first.
+    /// The eligible flow with the earliest virtual finish time.
     fn earliest(&mut self, class: u16) -> Option<IoFlow> {
         let entities = &self.entities;
         let entity = |flow: IoFlow| entities[flow.index()];
@@ -142,7 +140,7 @@ impl Bfq {
         eligible.min_by_key(|flow| entity(*flow).finish)
     }
 
-    /// Sectors that went to the disk, in its turn or along with a neighbour.
+    /// Charges for sectors dispatched, in the flow's own turn or merged with a neighbour.
     fn charge(&mut self, flow: IoFlow, sectors: u64) {
         if let Some(turn) = self.turn.as_mut().filter(|turn| turn.flow == flow) {
             turn.served += sectors;
@@ -212,7 +210,7 @@ mod tests {
     use rayos_base::disk::DiskOperation;
     use rayos_base::tenant::Tenant;
 
-    /// Long enough that one budget more or less is far below what is allowed.
+    /// Runs long enough that one budget is far below the tolerance.
     #[test]
     fn sectors_are_shared_by_weight_whatever_the_size_of_requests() {
         let readers = [
@@ -302,11 +300,11 @@ mod tests {
         assert_eq!(bfq.next(at(8), DISK), None);
         let until = bfq.next_deadline().expect("it says how long");
         assert!(until > at(8) && until <= at(15));
-        // It comes back in time.
+        // The reader's next request arrives in time.
         bfq.add(at(9), next(64));
         assert_eq!(bfq.next(at(9), DISK).map(|it| it.sector), Some(64));
         bfq.on_done(at(9), &done(&next(64)));
-        // And then it does not.
+        // The one after that does not.
         assert_eq!(bfq.next(at(10), DISK), None);
         let late = bfq.next_deadline().expect("it says how long");
         assert_eq!(bfq.next(late, DISK).map(|it| it.sector), Some(50_000));

@@ -1,33 +1,32 @@
 //! CFQ: time slices by weight.
 //!
-//! Each tenant's requests of each step of priority are one queue. Queues of a class take
-//! turns; a slice is 25 ms for each unit of weight. Who overran it has that much less the
-//! next time, who was interrupted by a higher class goes on with the rest. Within a slice
-//! requests go by place, and the disk waits a moment for a sequential reader's next one.
+//! The requests of one tenant at one priority form a flow. The flows of a class are served round-robin, with a slice of
+//! 25 ms per unit of weight. An overrun is deducted from the next slice; a flow preempted by a higher class resumes
+//! with the rest. Within a slice requests go in sector order, and the disk idles briefly for a sequential reader.
 
 use super::share::{CLASSES, FLOWS, IoFlow, IoFlows};
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::sparse::Sparse;
 use rayos_base::time::{Duration, Instant};
 
-/// For one unit of weight: 100 ms at the usual priority, as in Linux.
+/// The slice per unit of weight: 100 ms at the default priority, as in Linux.
 const SLICE: Duration = Duration::from_millis(25);
 
 pub struct Cfq {
     flows: IoFlows,
     turn: Option<Turn>,
-    /// Who had the last turn of each class.
+    /// The flow served last in each class.
     last: [Option<IoFlow>; CLASSES],
-    /// What each has beyond its next slice, in nanoseconds; below 0 what it overran.
+    /// Nanoseconds added to each flow's next slice; negative after an overrun.
     credit: Sparse<i64>,
-    /// Until when the disk is kept for whose turn it is.
+    /// The disk idles for the active flow until this time.
     idle_until: Option<Instant>,
 }
 
 struct Turn {
     flow: IoFlow,
     end: Instant,
-    /// When it had the disk last.
+    /// The time of the flow's last completion in this turn.
     active_at: Instant,
 }
 
@@ -44,7 +43,7 @@ impl Default for Cfq {
 }
 
 impl Cfq {
-    /// Whose request goes now; `None` while the disk is kept for somebody.
+    /// The flow to serve now; `None` while idling.
     fn select_flow(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         if let Some(turn) = self.turn.take() {
             let flow = turn.flow;
@@ -66,7 +65,7 @@ impl Cfq {
         self.begin_turn(now, class)
     }
 
-    /// It goes on when its class has the disk again.
+    /// Saves the rest of the slice for when the flow's class is served again.
     fn preempt(&mut self, now: Instant, turn: &Turn) {
         let flow = turn.flow;
         self.credit[flow.index()] = turn.end.since(now).as_nanos() as i64 - slice(flow);
@@ -76,7 +75,7 @@ impl Cfq {
     fn begin_turn(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         let last = self.last[usize::from(class)];
         let mut flow = self.flows.next_of_class(class, last)?;
-        // Who overran by more than a slice is passed over, and has paid for one with it.
+        // A flow that overran by more than a slice is skipped, which repays one slice.
         for _ in 0..FLOWS {
             self.last[usize::from(class)] = Some(flow);
             let credit = core::mem::take(&mut self.credit[flow.index()]);

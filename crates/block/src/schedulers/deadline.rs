@@ -1,8 +1,7 @@
 //! Deadline: by position, unless a request has expired.
 //!
-//! A read is wanted 500 ms after it came and a write 5 s after, or when it says so
-//! itself and that is earlier. Sixteen requests at a time go by place; then what has
-//! expired goes first. Reads pass writes twice at most.
+//! A read expires 500 ms after its arrival and a write after 5 s, or at its own deadline if that is earlier. Batches of
+//! sixteen go in sector order; between batches, expired requests go first. Reads pass writes at most twice.
 
 use super::batches::Batches;
 use super::table::WaitingTable;
@@ -74,7 +73,7 @@ mod tests {
         scheduler.add(at(0), read(1, 10));
         scheduler.add(at(0), read(2, 20));
         assert_eq!(scheduler.next(at(19), DISK).map(|it| it.sector), Some(10));
-        // A batch is not left for it; behind the batch it is the first.
+        // The expired request does not interrupt the batch, but goes first after it.
         for slot in 10..40 {
             scheduler.add(at(19), read(slot, u64::from(slot) * 10));
         }
@@ -102,8 +101,8 @@ mod tests {
         assert!(!is_write[reads + BATCH_REQUESTS as usize]);
     }
 
-    /// A request a millisecond comes and goes, so that whoever has expired is behind a
-    /// batch of each kind and behind what expired before it.
+    /// One request arrives and leaves per millisecond, so an expired request waits for at most one batch of each kind
+    /// and the requests that expired before it.
     #[test]
     fn no_request_waits_long_past_its_expiry() {
         let mut prng = Prng::new(5);

@@ -5,8 +5,7 @@ use super::table::WaitingTable;
 use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
-/// FCFS is the order to the letter, so nothing goes to the disk with another; NOOP
-/// leaves the order alone too, but lets neighbours be merged.
+/// FCFS keeps the strict arrival order and never merges; NOOP keeps the order but merges adjacent requests.
 pub struct FirstCome {
     merges: bool,
     table: WaitingTable,

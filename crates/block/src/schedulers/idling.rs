@@ -1,34 +1,34 @@
-//! Anticipation: is the next request of a reader worth waiting for?
+//! Anticipation: decides whether to wait for a reader's next request.
 //!
-//! A reader that goes through a file asks for the next piece when it has the one before.
-//! Serving somebody else in between costs two seeks, waiting for it a moment.
+//! A sequential reader submits its next request when the previous one completes. Serving another flow in between costs
+//! two seeks; waiting costs only a moment.
 
 use super::{FinishedIo, WaitingIo};
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 
-/// How long a disk waits at most.
+/// Maximum time for which a disk idles.
 pub(super) const IDLE_MAX: Duration = Duration::from_millis(8);
-/// Requests in a row, each behind the one before, that make an asker sequential.
+/// Consecutive adjacent requests that make a flow sequential.
 const SEQUENTIAL_RUN: u8 = 4;
 /// Sectors that may be left out between two sequential requests.
 const GAP_SECTORS: u64 = 256;
 
-/// What an asker has done so far.
+/// The access history of a flow.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AccessPattern {
     pub in_flight: u32,
-    /// Of the last of its requests that went, where its next turn goes on: from where
-    /// the disk is by then some would be passed over again and again.
+    /// The sector of the last dispatched request, where the flow's next turn resumes. Resuming at the disk head instead
+    /// could skip some requests for ever.
     pub position: u64,
-    /// Behind its last request.
+    /// The sector after the last request.
     end: u64,
-    /// Requests in a row, each behind the one before.
+    /// The number of consecutive adjacent requests.
     run: u8,
     is_reading: bool,
-    /// When its last request was answered.
+    /// The time of the last completion.
     done_at: Option<Instant>,
-    /// From an answer to the next request: seven parts of what was, one of what is.
+    /// Time from a completion to the next request; a moving average with weight 1/8.
     think_time: Duration,
 }
 
@@ -50,19 +50,19 @@ impl AccessPattern {
     }
 
     pub fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
-        // A flush goes past the scheduler.
+        // Flushes bypass the scheduler.
         if finished.operation != DiskOperation::Flush {
             self.in_flight = self.in_flight.saturating_sub(1);
             self.done_at = Some(now);
         }
     }
 
-    /// Does it go through the disk, so that a longer turn saves seeks?
+    /// Whether access is sequential, so that a longer turn saves seeks.
     pub const fn is_sequential(&self) -> bool {
         self.run >= SEQUENTIAL_RUN
     }
 
-    /// Until when it is waited for its next request, if it is.
+    /// The time until which to idle for the flow's next request, if at all.
     pub fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
         if !self.is_sequential() || !self.is_reading || self.think_time >= IDLE_MAX {
             return None;
@@ -70,7 +70,7 @@ impl AccessPattern {
         let until = match (self.in_flight, self.done_at) {
             (0, Some(done_at)) => done_at + IDLE_MAX,
             (0, None) => return None,
-            // It asks again when it has its answer.
+            // The next request follows the pending completion.
             _ => turn_end,
         };
         (now < until.min(turn_end)).then_some(until.min(turn_end))

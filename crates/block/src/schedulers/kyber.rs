@@ -1,13 +1,11 @@
 //! Kyber: the depth of reads and writes follows their latency.
 //!
-//! Reads, writes and others have tokens, one for each transfer at the disk. Ten times a
-//! second the times since are looked at, as in the Linux scheduler of that name: when
-//! the disk itself is slow for reads or for writes, the kinds that are well within their
-//! target get fewer tokens; a kind that misses its target gets more.
+//! Reads, writes and other requests have tokens, one per transfer in flight. Latencies are evaluated ten times a
+//! second, as in the Linux scheduler of that name: when the disk itself is slow for reads or writes, the kinds that are
+//! well within their target get fewer tokens; a kind that misses its target gets more.
 //!
-//! Linux waits for 500 times or a second before it says anything of a kind. Here a
-//! hundred are enough, and fewer where so many were slow that no more could mend it, so
-//! that depths are found within `ADAPTED_AFTER`.
+//! Linux waits for 500 samples or a second before it evaluates a kind. Here 100 are enough, or fewer if the target is
+//! already certain to be missed, so that depths converge within `ADAPTED_AFTER`.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -15,24 +13,22 @@ use super::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex, WaitingIo
 use rayos_base::time::{Duration, Instant};
 
 const KINDS: usize = IoKind::COUNT;
-/// Of a request that is not the slowest hundredth: reads 2 ms, writes 10 ms. Others have
-/// no target that Kyber would see to.
+/// Target p99 latencies: 2 ms for reads, 10 ms for writes, and in effect none for others.
 const TARGETS: [Duration; KINDS] = [
     Duration::from_millis(2),
     Duration::from_millis(10),
     Duration::from_secs(5),
 ];
-/// Requests of a kind that go one after the other while another kind waits.
+/// The batch size of each kind while another kind waits.
 const BATCHES: [u32; KINDS] = [16, 8, 1];
-/// Parts of a target in which times are counted, and how many parts are told apart.
+/// Histogram buckets per target latency, and in total.
 const GOOD_BUCKETS: usize = 4;
 const BUCKETS: usize = 2 * GOOD_BUCKETS;
 const WINDOW: Duration = Duration::from_millis(100);
-/// From so many times it can be said what 99 of 100 are within; or from those of a second.
+/// Samples needed to compute the p99; after a second, fewer are enough.
 const SAMPLES: u32 = 100;
 const SAMPLES_FOR: Duration = Duration::from_secs(1);
-/// Ten windows: so long a disk that has changed, or a load, may miss the targets that it
-/// can hold.
+/// Ten windows: how long achievable targets may be missed after the disk or the load changes.
 pub const ADAPTED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -40,26 +36,26 @@ pub struct Kyber {
     table: WaitingTable,
     by_arrival: SortedSlots,
     kinds: [Kind; KINDS],
-    /// The disk's, of which the tokens are a part.
+    /// The disk's queue depth, which bounds the tokens.
     depth: usize,
-    /// Whose turn it is, and how many of them went.
+    /// The kind being served, and the requests dispatched in its batch.
     current_kind: usize,
     dispatched: u32,
-    /// When the times are looked at again.
+    /// The time of the next evaluation.
     window_end: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Kind {
     tokens: usize,
-    /// From arrival to answer, and of that what the disk took.
+    /// Latency from arrival to completion, and the disk's part of it.
     total: Latencies,
     disk: Latencies,
-    /// The part that 99 of 100 were within, for a window that has too few.
+    /// The last p99 bucket, used for a window with too few samples.
     last_p99: Option<usize>,
 }
 
-/// How many took so many parts of the target.
+/// A latency histogram in fractions of the target.
 #[derive(Default)]
 struct Latencies {
     buckets: [u32; BUCKETS],
@@ -78,12 +74,11 @@ impl Latencies {
         self.since.get_or_insert(now);
     }
 
-    /// The part of the target that so many of 100 were within, when there is enough to
-    /// say so; then counting begins again.
+    /// Returns the bucket of the percentile and resets the histogram, if there are enough samples.
     fn take_percentile(&mut self, now: Instant, percent: u32) -> Option<usize> {
         let samples: u32 = self.buckets.iter().sum();
         let misses: u32 = self.buckets[GOOD_BUCKETS..].iter().sum();
-        // With the rest of a hundred still to come it would be no better.
+        // The remaining samples could not change the result.
         let is_bad = misses * 100 > SAMPLES * (100 - percent);
         let is_enough = samples >= SAMPLES || is_bad || now.since(self.since?) >= SAMPLES_FOR;
         if samples == 0 || !is_enough {
@@ -119,12 +114,11 @@ impl Kyber {
         Some(slot)
     }
 
-    /// Gives and takes tokens by what was counted.
+    /// Adjusts the tokens to the measured latencies.
     fn adjust(&mut self, now: Instant) {
-        // The slowest hundredth counts (Linux looks at the slowest tenth), for that is what
-        // the targets are about.
+        // Use the p99 (Linux uses the p90), because the targets are defined by it.
         let slow = |kind: &mut Kind| kind.disk.take_percentile(now, 99) >= Some(GOOD_BUCKETS);
-        // Both are looked at, so that counting begins again for both.
+        // No short circuit, so that both histograms are reset.
         let is_slow = self.kinds[..2]
             .iter_mut()
             .map(slow)
@@ -141,8 +135,7 @@ impl Kyber {
             let Some(p99) = p99 else {
                 continue;
             };
-            // Half of the target: half of the tokens. Twice the target: twice as many, and
-            // one more at least, or a kind that has come down to one would keep to it.
+            // Scale the tokens by latency / target. Round up when growing, or a kind with one token would stay there.
             let scaled = kind.tokens.saturating_mul(p99 + 1);
             let tokens = match p99 >= GOOD_BUCKETS {
                 true => scaled.div_ceil(GOOD_BUCKETS),
@@ -163,7 +156,7 @@ impl IoScheduler for Kyber {
 
     fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         if self.depth != disk.depth {
-            // What was found says nothing of another depth.
+            // The token counts do not apply to a different depth.
             self.depth = disk.depth;
             self.kinds
                 .iter_mut()
@@ -220,7 +213,7 @@ mod tests {
         kyber.on_done(at(millis), &finished);
     }
 
-    /// Reads and writes that take so long, until times were looked at twice.
+    /// Reports three seconds of reads and writes with the given latencies.
     fn run(kyber: &mut Kyber, read_takes: Duration, write_takes: Duration) {
         for millis in 0..3_000 {
             complete(kyber, millis, &read(0, 0), read_takes);

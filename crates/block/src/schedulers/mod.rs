@@ -1,8 +1,7 @@
 //! I/O schedulers: they pick the next request for a disk.
 //!
-//! A scheduler sees places and times, never data. The queue owns the requests, merges
-//! neighbours when one of them is picked, and moves all that wait to another scheduler
-//! when it is switched.
+//! A scheduler sees sectors and times, never data. The queue owns the requests, merges adjacent ones when one of them
+//! is picked, and moves all waiting requests when the scheduler is switched.
 
 mod batches;
 mod bfq;
@@ -37,12 +36,11 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
-/// Where a request stands in its queue.
+/// The slot of a request in its queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SlotIndex(pub u16);
 
-/// What a scheduler knows of a request that waits: reads, writes, discards and zeroes.
-/// Flushes are never scheduled; they go to the disk at once.
+/// A scheduler's view of a waiting read, write, discard or write-zeroes request. Flushes bypass the scheduler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WaitingIo {
     pub slot: SlotIndex,
@@ -55,21 +53,21 @@ pub struct WaitingIo {
     pub deadline: Option<Instant>,
 }
 
-/// What the queue knows of its disk when it asks.
+/// The state of the disk when the queue asks for a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DispatchState {
-    /// Behind the last sector that the disk was sent to.
+    /// The sector after the last one submitted.
     pub head: u64,
-    /// Of the whole disk.
+    /// The size of the disk.
     pub sectors: u64,
-    /// Transfers that it works on, flushes too, and how many it may.
+    /// Transfers in flight, including flushes; `depth` is the maximum.
     pub in_flight: usize,
     pub depth: usize,
-    /// Of those in flight, by `IoKind`; a flush is none of them.
+    /// Transfers in flight by `IoKind`, excluding flushes.
     pub in_flight_by_kind: [usize; IoKind::COUNT],
 }
 
-/// What is told apart where a disk's depth is shared out.
+/// The kinds of request among which the queue depth is shared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoKind {
     Read,
@@ -90,42 +88,41 @@ impl IoKind {
     }
 }
 
-/// A request that the disk has answered, well or not; there is one for each that was
-/// picked or taken.
+/// A completed request, successful or not. One is reported for each request that was picked or taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishedIo {
     pub operation: DiskOperation,
     pub sectors: u64,
     pub priority: IoPriority,
     pub tenant: Tenant,
-    /// From its arrival until it went to the disk, and from then until the answer.
+    /// Time from arrival to dispatch; `served` is the time from dispatch to completion.
     pub waited: Duration,
     pub served: Duration,
 }
 
 pub trait IoScheduler {
-    /// Takes a request in. There is always room: it has as many places as the queue.
+    /// Adds a request. Cannot fail: a scheduler has as many slots as the queue.
     fn add(&mut self, now: Instant, waiting: WaitingIo);
 
-    /// Picks the request that goes to the disk now and forgets it. `None` also while it
-    /// would rather wait for a better one; then `next_deadline` says how long.
+    /// Removes and returns the next request to dispatch. Also returns `None` while idling for a better one, until
+    /// `next_deadline`.
     fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo>;
 
-    /// Forgets a request that goes to the disk with a neighbour that was picked.
+    /// Removes a request that is merged with a picked one.
     fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo>;
 
-    /// Gives up the request that arrived first, for another scheduler to have.
+    /// Removes the oldest request, to move it to another scheduler.
     fn drain(&mut self) -> Option<WaitingIo>;
 
-    /// May neighbours of a request that was picked go with it?
+    /// Whether adjacent requests may be merged with a picked one.
     fn merges(&self) -> bool {
         true
     }
 
-    /// Learns from an answer.
+    /// Records a completion.
     fn on_done(&mut self, _now: Instant, _finished: &FinishedIo) {}
 
-    /// When it wants to be asked again though nothing has arrived or was answered.
+    /// When to call `next` again even without an arrival or a completion.
     fn next_deadline(&self) -> Option<Instant> {
         None
     }

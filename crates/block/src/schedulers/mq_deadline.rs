@@ -1,8 +1,8 @@
 //! MQ-Deadline: Deadline for each priority class.
 //!
-//! Urgent goes first, then real time, then best effort, then idle. A request of a lower
-//! class that has waited for `AGING` goes before all but fresh real-time ones. Writes use a
-//! part of the disk's depth only, so that a read finds a place in the disk at once.
+//! Urgent goes first, then real time, best effort and idle. A request of a lower class that has waited for `AGING` goes
+//! before all but fresh real-time ones. Writes use only part of the queue depth, so that a read can be dispatched at
+//! once.
 
 use super::batches::{Batches, Direction};
 use super::sorted::SortedSlots;
@@ -12,11 +12,11 @@ use crate::IoPriority;
 use crate::queue::WAIT_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Linux has 10 seconds (`prio_aging_expire`); here the queue's own bound of 5 seconds
-/// would come first, and knows no classes.
+/// Linux uses 10 seconds (`prio_aging_expire`), but the queue's own bound of 5 seconds, which ignores classes, would
+/// then apply first.
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
-/// For so long, a real-time request goes before aged ones, of which a flood has many.
+/// Up to this age a real-time request goes before aged ones, which are numerous under overload.
 const FRESH: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 
@@ -24,7 +24,7 @@ const CLASSES: usize = IoPriority::CLASSES.len();
 pub struct MqDeadline {
     table: WaitingTable,
     classes: [Batches; CLASSES],
-    /// A class a group.
+    /// One group per class.
     by_arrival: SortedSlots,
 }
 
@@ -32,7 +32,7 @@ const fn class_of(waiting: &WaitingIo) -> usize {
     waiting.priority.class_index()
 }
 
-/// The disk may have writes for three quarters of its depth at the same time.
+/// Writes may use three quarters of the queue depth.
 fn may_write(disk: DispatchState) -> bool {
     let writes = disk.in_flight_by_kind[IoKind::Write as usize]
         + disk.in_flight_by_kind[IoKind::Other as usize];
@@ -40,7 +40,7 @@ fn may_write(disk: DispatchState) -> bool {
 }
 
 impl MqDeadline {
-    /// The oldest of a lower class, when it has waited too long.
+    /// The oldest request of a lower class, if it has waited too long.
     fn aged(&self, now: Instant, may_write: bool) -> Option<SlotIndex> {
         let oldest = (1..CLASSES as u16).filter_map(|class| self.by_arrival.first(class));
         let (arrived, slot) = oldest.min()?;

@@ -1,7 +1,6 @@
 //! Shortest seek time first.
 //!
-//! It is the greediest of all, and has no bound of its own on how long a far request
-//! waits; the queue's bound holds for it.
+//! The greediest scheduler: only the queue's `WAIT_MAX` bounds the wait of a distant request.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -24,7 +23,7 @@ impl IoScheduler for Sstf {
         let above = self.by_sector.at_or_above(0, disk.head);
         let below = self.by_sector.below(0, disk.head);
         let distance = |found: &(u64, SlotIndex)| found.0.abs_diff(disk.head);
-        // Of two that are equally near it is the one ahead, which the disk turns to anyway.
+        // On a tie, prefer the request ahead, towards which the disk is rotating.
         let (_, slot) = above.into_iter().chain(below).min_by_key(distance)?;
         self.take(now, slot)
     }

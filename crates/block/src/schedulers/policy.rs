@@ -35,7 +35,7 @@ impl IoPolicy {
         Self::MqDeadline,
     ];
 
-    /// Of all, in the same order: what an argument may be.
+    /// The valid command arguments, in the order of `ALL`.
     pub const NAMES: [&'static str; Self::ALL.len()] = names!(Self::ALL);
 
     pub fn parse(name: &str) -> Option<Self> {
@@ -59,7 +59,7 @@ impl IoPolicy {
         }
     }
 
-    /// What it does, in a line.
+    /// A one-line description.
     pub const fn description(self) -> &'static str {
         match self {
             Self::Fcfs => "strictly in order of arrival, without merging",
@@ -77,7 +77,7 @@ impl IoPolicy {
         }
     }
 
-    /// A new one, with nothing in it. Out of line, for it is built on the stack first.
+    /// Creates an empty scheduler. Not inlined, because it is built on the stack first.
     #[inline(never)]
     pub fn scheduler(self) -> Box<dyn IoScheduler> {
         match self {

@@ -1,7 +1,7 @@
 //! Sharing a disk: a queue for each tenant and priority.
 //!
-//! What CFQ and BFQ have in common. Classes go strictly in their order, but a request
-//! that has starved for two seconds gets one pick of eight.
+//! Shared by CFQ and BFQ. Classes are served in strict order, but requests that have starved for two seconds get one
+//! pick in eight.
 
 use super::idling::AccessPattern;
 use super::sorted::SortedSlots;
@@ -16,11 +16,11 @@ use rayos_base::time::Instant;
 
 /// Urgent, real time, best effort, idle.
 pub(super) const CLASSES: usize = 4;
-/// Askers that are told apart.
+/// The number of distinct flows.
 pub(super) const FLOWS: usize = IoPriority::COUNT * TENANTS_MAX;
 
-/// A tenant's requests of one step of priority. The more urgent ones have lower numbers,
-/// so a class is a run of numbers.
+/// The requests of one tenant at one priority. More urgent flows have lower numbers, so each class is a contiguous
+/// range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct IoFlow(pub u16);
 
@@ -29,7 +29,7 @@ impl IoFlow {
         Self((priority.index() * TENANTS_MAX + tenant.index()) as u16)
     }
 
-    /// Its place in tables: tenant by tenant, so that they are short while few are in use.
+    /// The table index, ordered by tenant so that tables stay short while few tenants are in use.
     pub const fn index(self) -> usize {
         self.0 as usize % TENANTS_MAX * IoPriority::COUNT + self.priority_index()
     }
@@ -73,7 +73,7 @@ impl IoFlows {
         flow
     }
 
-    /// It goes to the disk.
+    /// Removes a request for dispatch.
     pub fn take(&mut self, slot: SlotIndex) -> Option<(IoFlow, WaitingIo)> {
         let (waiting, _) = self.table.remove(slot)?;
         let flow = IoFlow::of(waiting.tenant, waiting.priority);
@@ -95,7 +95,7 @@ impl IoFlows {
         self.patterns[flow.index()].on_done(now, finished);
     }
 
-    /// The asker's next request in its own way over the disk.
+    /// The next request in the flow's own sweep over the disk.
     pub fn pick(&self, flow: IoFlow) -> Option<SlotIndex> {
         let position = self.patterns[flow.index()].position;
         let ahead = self.by_sector.at_or_above(flow.0, position);
@@ -107,17 +107,17 @@ impl IoFlows {
         self.by_sector.has(flow.0)
     }
 
-    /// The highest class that waits.
+    /// The highest class with a waiting request.
     pub fn class(&self) -> Option<u16> {
         self.starvation.class()
     }
 
-    /// A request that would starve, if its pick has come; `class` would go now.
+    /// A starved request to serve instead of `class`, if one is due.
     pub fn starved(&mut self, now: Instant, class: u16) -> Option<SlotIndex> {
         self.starvation.due(now, class, CLASSES as u16)
     }
 
-    /// Those of a class that wait, the one behind `after` first, once round.
+    /// The backlogged flow of `class` that follows `after`, wrapping around.
     pub fn next_of_class(&self, class: u16, after: Option<IoFlow>) -> Option<IoFlow> {
         let next = after.and_then(|flow| self.by_sector.group_from(flow.0 + 1));
         let is_in_class = |group: &u16| IoFlow(*group).class() == class;
@@ -127,7 +127,7 @@ impl IoFlows {
             .map(IoFlow)
     }
 
-    /// All of a class that wait.
+    /// All backlogged flows of a class.
     pub fn waiting(&self, class: u16) -> impl Iterator<Item = IoFlow> {
         let mut from = match class {
             0 => 0,
@@ -146,13 +146,12 @@ impl IoFlows {
         self.patterns[flow.index()].is_sequential()
     }
 
-    /// Until when the disk is kept for this asker, who has nothing that waits now.
+    /// The time until which to idle for this empty flow, if at all.
     pub fn idle_until(&self, now: Instant, flow: IoFlow, turn_end: Instant) -> Option<Instant> {
         self.patterns[flow.index()].idle_until(now, turn_end)
     }
 
-    /// The disk has nothing, so nobody has anything there: what was picked and never
-    /// sent was counted wrong.
+    /// Resets the in-flight counts when the disk is idle; requests that were picked but never sent leave them too high.
     pub fn resync(&mut self, disk: DispatchState) {
         if disk.in_flight == 0 {
             self.patterns

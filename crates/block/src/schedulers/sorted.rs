@@ -1,15 +1,14 @@
 //! Slots in groups, each group in the order of a key.
 //!
-//! Limits: `IO_REQUESTS_MAX` slots over all groups, a slot once.
+//! Limits: `IO_REQUESTS_MAX` slots over all groups, each at most once.
 
 use super::SlotIndex;
 use alloc::vec::Vec;
 use rayos_base::limits::IO_REQUESTS_MAX;
 
-/// One run of entries for all groups: finding is a binary search, a change moves at
-/// most 4 KiB.
+/// One sorted array for all groups: a lookup is a binary search, and an update moves at most 4 KiB.
 pub(super) struct SortedSlots {
-    /// Made with room for all, so that it never grows.
+    /// Allocated at full capacity, so that it never grows.
     entries: Vec<Entry>,
 }
 

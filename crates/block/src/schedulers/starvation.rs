@@ -4,14 +4,14 @@ use super::sorted::SortedSlots;
 use super::{SlotIndex, WaitingIo};
 use rayos_base::time::{Duration, Instant};
 
-/// A request that has waited so long is due, though a higher class goes before its own.
+/// After this wait a request counts as starved by higher classes.
 pub(super) const STARVED_AFTER: Duration = Duration::from_secs(2);
-/// Picks of which one goes to a lower class, once one of its requests is due.
+/// One in this many picks goes to a starved request.
 pub(super) const PICKS: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct StarvationGuard {
-    /// A class a group.
+    /// One group per class.
     by_arrival: SortedSlots,
     picks: u32,
 }
@@ -27,12 +27,12 @@ impl StarvationGuard {
         self.by_arrival.remove(class, arrived, waiting.slot);
     }
 
-    /// The highest class in which a request waits; the first is the highest.
+    /// The highest class (lowest number) with a waiting request.
     pub fn class(&self) -> Option<u16> {
         self.by_arrival.group_from(0)
     }
 
-    /// The one of a lower class that goes now though this one would.
+    /// A starved request of a lower class to serve instead of `class`, if one is due.
     pub fn due(&mut self, now: Instant, class: u16, classes: u16) -> Option<SlotIndex> {
         let lower = (class + 1..classes).filter_map(|class| self.by_arrival.first(class));
         let (arrived, slot) = lower.min()?;

@@ -1,9 +1,8 @@
 //! SCAN, C-SCAN, LOOK and C-LOOK: the elevator algorithms.
 //!
-//! A disk has no request that only moves its arm, so what lies between the last request
-//! and the edge costs nothing here. What differs is when a sweep is over: LOOK turns
-//! with the last request that it knows of, so that one which arrives ahead afterwards
-//! waits for the next sweep; SCAN is on its way to the edge still, and takes it along.
+//! There is no request that only seeks, so the distance from the last request to the edge costs nothing here. The
+//! difference is when a sweep ends. LOOK reverses at the last known request, so one that arrives ahead later waits for
+//! the next sweep; SCAN is still heading for the edge and serves it.
 //!
 //! A request waits at most for two sweeps: each pick is strictly ahead of the one before.
 
@@ -14,7 +13,7 @@ use rayos_base::time::Instant;
 
 pub struct Elevator {
     turns: Turns,
-    /// After a turn it begins at the other edge instead of going back.
+    /// Whether each sweep restarts at the other edge instead of reversing.
     is_circular: bool,
     table: WaitingTable,
     by_sector: SortedSlots,
@@ -27,10 +26,10 @@ enum Turns {
     AtLast,
 }
 
-/// Where the sweep is; what is ahead is at or above the one, or below the other.
+/// The sweep's direction and position. Sectors at or above `Up`, or below `Down`, are ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Position {
-    /// Where the disk is: nothing was picked yet.
+    /// Nothing was picked yet; the sweep starts at the disk head.
     Unknown,
     Up(u64),
     Down(u64),
@@ -72,7 +71,7 @@ impl Elevator {
         found.map(|(_, slot)| slot)
     }
 
-    /// Where the next sweep begins; `behind` is above all that it can find.
+    /// The start of the next sweep. A downward sweep covers the sectors below `top`.
     const fn turned(&self, top: u64) -> Position {
         match self.position {
             Position::Up(_) if !self.is_circular => Position::Down(top),
@@ -80,7 +79,7 @@ impl Elevator {
         }
     }
 
-    /// Where the sweep is behind what was picked.
+    /// The position after serving `picked`.
     fn passed(&self, picked: &WaitingIo, disk: DispatchState) -> Position {
         let end = picked.sector.saturating_add(picked.sectors.max(1));
         let (passed, turned, is_at_edge) = match self.position {
@@ -114,7 +113,7 @@ impl IoScheduler for Elevator {
         let slot = match self.ahead(self.position) {
             Some(slot) => slot,
             None => {
-                // A request may lie beyond what the disk says is its end.
+                // A request may be beyond the disk's reported size.
                 self.position = self.turned(u64::MAX);
                 self.ahead(self.position)?
             }
@@ -155,7 +154,7 @@ mod tests {
         scheduler
     }
 
-    /// A head in the midst, as in the textbooks.
+    /// The textbook example, with the head in the middle.
     const NOW: DispatchState = DispatchState { head: 53, ..DISK };
     const SECTORS: [u64; 8] = [98, 183, 37, 122, 14, 124, 65, 67];
 
@@ -198,7 +197,7 @@ mod tests {
         assert_eq!(order(&mut scheduler, NOW), [500, 10]);
     }
 
-    /// Somebody who asks for the same place again and again does not hold the sweep there.
+    /// Repeated requests for the same sector do not hold the sweep there.
     #[test]
     fn a_request_at_the_current_position_waits_for_the_next_sweep() {
         for make in [
@@ -208,7 +207,7 @@ mod tests {
             Elevator::c_look,
         ] {
             for head in [0, 900] {
-                // From the higher head some go down at first, and meet the others there.
+                // With the higher head position, some variants meet the other requests on the way down.
                 let mut scheduler = filled(make(), &[1_000, 500, 10]);
                 let disk = DispatchState { head, ..DISK };
                 let mut others = 3;

@@ -6,7 +6,7 @@ use alloc::vec;
 use rayos_base::limits::IO_REQUESTS_MAX;
 
 pub(super) struct WaitingTable {
-    /// On the heap from the first, for a scheduler is made on a stack.
+    /// Allocated directly on the heap, because schedulers are built on the stack.
     entries: Box<[Option<Entry>]>,
     len: usize,
     arrivals: u64,
@@ -29,7 +29,7 @@ impl Default for WaitingTable {
 }
 
 impl WaitingTable {
-    /// Keeps a request, and says which arrival it is: the first has the lowest number.
+    /// Stores a request and returns its arrival sequence number.
     pub fn add(&mut self, waiting: WaitingIo) -> u64 {
         let entry = self.entries.get_mut(usize::from(waiting.slot.0));
         let is_free = entry.as_ref().is_some_and(|entry| entry.is_none());
@@ -48,15 +48,14 @@ impl WaitingTable {
         Some(&entry.waiting)
     }
 
-    /// Forgets a request; with it comes which arrival it was.
+    /// Removes a request and returns it with its arrival sequence number.
     pub fn remove(&mut self, slot: SlotIndex) -> Option<(WaitingIo, u64)> {
         let entry = self.entries.get_mut(usize::from(slot.0))?.take()?;
         self.len -= 1;
         Some((entry.waiting, entry.arrival))
     }
 
-    /// The one that arrived first. It looks at all, for it is asked when a scheduler is
-    /// switched and not for each request.
+    /// The oldest request. A linear scan, used only when the scheduler is switched.
     pub fn oldest(&self) -> Option<SlotIndex> {
         let all = self.entries.iter().flatten();
         let oldest = all.min_by_key(|entry| entry.arrival)?;

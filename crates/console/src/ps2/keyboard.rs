@@ -23,7 +23,7 @@ const OVERRUN: [u8; 2] = [0x00, 0xff];
 const ESCAPE: char = '\x1b';
 const DELETE: char = '\x7f';
 
-/// 1 behind a translating controller, 2 otherwise.
+/// Set 1 with a translating controller, set 2 otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScancodeSet {
     One,
@@ -33,7 +33,7 @@ pub enum ScancodeSet {
 /// The longest is two characters after an escape.
 pub type KeyBytes = fixed::Vec<u8, 12>;
 
-/// What a key means.
+/// The effect of a key press.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Key {
     /// Bytes for the shell.
@@ -110,7 +110,7 @@ impl Keyboard {
         self.lights.take_command()
     }
 
-    /// The lights, if they have changed, for keyboards that take them as a whole.
+    /// The LEDs, if they have changed, for keyboards that set them in one request.
     pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.lights.take_all()
     }

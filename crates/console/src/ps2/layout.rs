@@ -23,7 +23,7 @@ pub struct Layout {
     levels: [&'static str; 3],
     /// The dead keys of each row.
     dead: [&'static str; 3],
-    /// Is the right Alt key AltGr?
+    /// Whether the right Alt key is AltGr.
     pub has_alt_gr: bool,
     /// The character of the keypad's decimal key.
     pub keypad_decimal: char,
@@ -48,7 +48,7 @@ impl Layout {
     /// The character of a key; `None` for keys that print nothing.
     pub fn symbol(&self, key: KeyCode, shifts: Shifts) -> Option<KeySymbol> {
         let position = position(key)?;
-        // Without a character for AltGr, it is ignored.
+        // AltGr is ignored if the key has no character for it.
         if shifts.is_alt_gr
             && let Some(symbol) = self.at(position, ALT_GR)
         {

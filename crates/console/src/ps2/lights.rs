@@ -1,4 +1,4 @@
-//! Sets the keyboard's lights.
+//! Sets the keyboard's LEDs.
 
 use rayos_base::input::KeyboardLeds;
 
@@ -6,7 +6,7 @@ const SET_LIGHTS: u8 = 0xed;
 const NUM_LOCK: u8 = 1 << 1;
 const CAPS_LOCK: u8 = 1 << 2;
 
-/// Attempts before the lights are left as they are.
+/// Attempts before the LEDs are left as they are.
 const ATTEMPTS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ enum State {
 pub struct Lights {
     state: State,
     wanted: u8,
-    /// The lights that the keyboard has acknowledged; `None` before the first time.
+    /// The LED state that the keyboard has acknowledged; `None` before the first time.
     lit: Option<u8>,
     attempts: u8,
 }
@@ -41,13 +41,13 @@ impl Lights {
         if self.wanted != caps | num {
             self.wanted = caps | num;
             self.attempts = 0;
-            // A lost answer must not block the lights for ever: a keyboard that waits for a
-            // value also accepts a new command.
+            // A lost acknowledgement must not block the LEDs for ever: a keyboard that waits for a value also accepts a
+            // new command.
             self.state = State::Idle;
         }
     }
 
-    /// The keyboard was plugged in again and has lost its lights.
+    /// The keyboard was plugged in again and has lost its LED state.
     pub fn on_keyboard_reset(&mut self) {
         self.lit = None;
         self.attempts = 0;
@@ -70,7 +70,7 @@ impl Lights {
         self.state = State::Idle;
     }
 
-    /// Like `take_command`, for keyboards that take the lights as a whole.
+    /// Like `take_command`, for keyboards that set the LEDs in one request.
     pub fn take_all(&mut self) -> Option<KeyboardLeds> {
         if self.lit == Some(self.wanted) {
             return None;

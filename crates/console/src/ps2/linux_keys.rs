@@ -45,7 +45,7 @@ pub fn scancodes(key: u16, is_down: bool) -> Scancodes {
         (..=LAST_SAME, None) if !UNMAPPED_KEYS.contains(&key) => &[key as u8 | released],
         _ => &[],
     };
-    // Two bytes at most, as there is room for.
+    // Cannot fail: there are at most two bytes.
     let _ = codes.extend_from_slice(bytes);
     codes
 }

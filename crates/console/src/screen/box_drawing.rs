@@ -2,7 +2,7 @@
 //!
 //! They must join their neighbours without a gap, which the glyphs of a font do not.
 
-/// The picture of a character: one coverage byte per pixel.
+/// A glyph bitmap: one coverage byte per pixel.
 pub struct Canvas<'a> {
     pub width: usize,
     pub height: usize,

@@ -22,7 +22,7 @@ impl Style {
     };
 }
 
-/// Bits 0-20 the character, 21-24 its colour, 25-28 the colour behind it, 29 bold, 30 underlined, 31 under the cursor.
+/// Bits 0-20 the character, 21-24 foreground, 25-28 background, 29 bold, 30 underlined, 31 under the cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cell(u32);
 
@@ -69,7 +69,7 @@ impl Cell {
         )
     }
 
-    /// Is it invisible?
+    /// Whether the cell is invisible.
     pub const fn is_blank(self) -> bool {
         let is_plain = self.0 & (UNDERLINED | CURSOR) == 0;
         let background = (self.0 >> BACKGROUND_SHIFT) as Colour & 15;

@@ -1,4 +1,4 @@
-//! Tracks the changed parts of the picture, for displays that must be told.
+//! Tracks dirty rectangles, for displays that need an explicit flush.
 
 /// A rectangle inside of the display.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -122,7 +122,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
     }
 }
 
-/// Does the picture fit into `length` bytes?
+/// Checks that the picture fits into `length` bytes.
 fn check(geometry: &Geometry, length: usize) -> Result<(), FramebufferError> {
     if !(1..=PIXEL_BYTES_MAX).contains(&geometry.bytes_per_pixel) {
         return Err(FramebufferError::PixelSize);

@@ -32,7 +32,7 @@ pub struct Painter<M> {
     next_row: usize,
     shades: Shades,
     cells_painted: u64,
-    /// What was painted since the last `take_dirty`.
+    /// The area painted since the last `take_dirty`.
     dirty: DirtyRectangles,
 }
 
@@ -115,7 +115,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
         );
     }
 
-    /// Has all text painted anew, after something else was shown.
+    /// Marks all text for repainting, after something else was shown.
     pub fn invalidate(&mut self, terminal: &mut Terminal) {
         let size = *self.framebuffer.geometry();
         self.paint_margins(size.width, size.height);
@@ -260,7 +260,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
         self.dirty.add(is_panel, rectangle);
     }
 
-    /// What was painted since the last call.
+    /// The area painted since the last call.
     pub fn take_dirty(&mut self) -> DirtyRectangles {
         core::mem::take(&mut self.dirty)
     }

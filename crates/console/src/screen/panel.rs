@@ -7,7 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::panel::{PANEL_ITEMS, PanelItems};
 
-/// Its rows of text.
+/// Rows of text in the panel.
 pub const PANEL_ROWS: usize = 2;
 
 const PANEL_BACKGROUND: Rgb = Rgb(0x1e, 0x2a, 0x38);
@@ -17,7 +17,7 @@ const LABEL: Rgb = Rgb(0x8c, 0x9b, 0xad);
 const VALUE: Rgb = Rgb(0xf2, 0xf5, 0xf8);
 const UNKNOWN: Rgb = Rgb(0x7d, 0x88, 0x96);
 
-/// What the panel shows, so that only changes are painted.
+/// The panel's current contents, so that only changes are painted.
 pub struct Panel {
     shown: Vec<(char, Rgb)>,
 }

@@ -16,7 +16,7 @@ const SUBSTITUTE: u8 = 0x1a;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     Print(char),
-    /// A control character below a blank.
+    /// A C0 control character.
     Control(u8),
     /// ESC and a letter.
     Escape(u8),
@@ -213,7 +213,7 @@ mod tests {
     use alloc::format;
     use alloc::string::String;
 
-    /// What the bytes mean, a word for each action.
+    /// Describes the parsed actions, one word each.
     fn meaning(bytes: &[u8]) -> String {
         let mut parser = Parser::new();
         let mut words = String::new();

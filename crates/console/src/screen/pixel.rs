@@ -11,7 +11,7 @@ pub enum PixelFormat {
     Rgb,
     /// Blue in the lowest byte, then green, then red.
     Bgr,
-    /// One brightness.
+    /// Greyscale.
     U8,
     /// The position of the lowest bit of each colour.
     Unknown {
@@ -55,7 +55,7 @@ impl PixelFormat {
     }
 }
 
-/// 16-bit pixels: five bits per colour, and six for green if there is room.
+/// 16-bit pixels: five bits per colour, and six for green if they fit.
 fn sixteen_bits(colour: Rgb, red: u8, green: u8, blue: u8) -> Pixel {
     let next_above_green = [red, blue, 16].into_iter().filter(|&bit| bit > green).min();
     let green_bits = match next_above_green {

@@ -162,7 +162,7 @@ impl Page {
                 let column = (self.cursor.column / TAB_COLUMNS + 1) * TAB_COLUMNS;
                 self.move_to(self.cursor.row, column);
             }
-            // Ignored: the bell, and the control characters that frame a machine's answers.
+            // Ignored: the bell, and the control characters that frame machine-readable responses.
             _ => {}
         }
     }

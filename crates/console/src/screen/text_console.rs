@@ -78,7 +78,7 @@ impl TextConsole {
         }
     }
 
-    /// The lights, if they have changed.
+    /// The keyboard LEDs, if they have changed.
     pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.keyboard.take_lights()
     }

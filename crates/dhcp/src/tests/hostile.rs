@@ -1,4 +1,4 @@
-//! Bytes that nobody means well with, in every state of a client.
+//! Malformed messages and random inputs in every client state.
 
 use crate::*;
 use rayos_base::prng::Prng;
@@ -11,7 +11,7 @@ const SENDER: DhcpSource = DhcpSource {
     address: Ipv4Addr::new(10, 0, 0, 1),
 };
 
-/// What a server would say to the client's newest message, more or less.
+/// A plausible random reply to the client's latest message.
 fn answer(request: &DhcpMessage, prng: &mut Prng) -> DhcpMessage {
     let kinds = [
         DhcpMessageType::Offer,
@@ -46,7 +46,7 @@ fn answer(request: &DhcpMessage, prng: &mut Prng) -> DhcpMessage {
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..prng.below(6) {
         let offset = prng.below(bytes.len() as u64) as usize;
-        // Most of the meaning stands in the options.
+        // Most mutations target the options, which carry most of the meaning.
         let offset = if prng.one_in(4) {
             offset
         } else {
@@ -101,7 +101,7 @@ fn mutated_messages_break_no_invariant() {
         let lease = client.view().lease;
         assert!(lease.is_none_or(|lease| !lease.times.is_expired(now)));
     }
-    // It got about: the packets were not all refused at the door.
+    // Check that enough packets were accepted to reach the main states.
     for state in [
         "selecting",
         "requesting",

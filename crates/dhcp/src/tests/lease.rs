@@ -1,4 +1,4 @@
-//! What a lease must be to be believed, and what it means for the routes.
+//! Lease validation and the routes derived from a lease.
 
 use crate::*;
 use rayos_base::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The client and its messages, byte by byte and input by input.
+//! Tests of the DHCP client and its wire format.
 
 mod hostile;
 mod lease;

@@ -1,4 +1,4 @@
-//! Messages as they stand on the wire, read and written.
+//! Parsing and writing of the wire format.
 
 use crate::*;
 use rayos_base::prng::Prng;
@@ -22,7 +22,7 @@ const DISCOVER_OPTIONS: &[u8] = &[
     255,
 ];
 
-/// What QEMU's server acknowledges, with everything else that a server may say.
+/// An ACK from QEMU's server, extended with the other server options.
 const ACK_HEAD: [u8; 34] = [
     2, 1, 6, 0, 0xde, 0xad, 0xbe, 0xef, 0, 0, 0, 0, 0, 0, 0, 0, 10, 0, 2, 15, 10, 0, 2, 2, 0, 0, 0,
     0, 0x52, 0x54, 0, 0x12, 0x34, 0x56,
@@ -57,7 +57,7 @@ fn message(head: &[u8], options: &[u8]) -> Vec<u8> {
 }
 
 fn emitted(repr: &DhcpMessage) -> Vec<u8> {
-    // What was in the frame before must not shine through.
+    // Old buffer contents must not leak into the message.
     let mut bytes = vec![0xa5; 1024];
     let length = repr.emit(&mut bytes).unwrap();
     bytes.truncate(length);

@@ -1,4 +1,4 @@
-//! Replies of people who were not asked, and of servers that lie.
+//! Forged and malformed replies.
 
 use crate::message;
 use crate::rig::{FIRST, OK, Rig, SECOND, a, cname, reply};

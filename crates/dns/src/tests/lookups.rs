@@ -1,4 +1,4 @@
-//! What who asks may rely on.
+//! Resolver behaviour that callers rely on.
 
 use crate::rig::{FIRST, NO_SUCH_NAME, OK, Rig, SECOND, a, cname, name, reply};
 use crate::{DnsError, DnsRecordType};
@@ -152,7 +152,7 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
         rig.wait(1);
         let id = rig.resolve(X, DnsRecordType::A);
         assert_eq!(rig.result(id), None);
-        // Without a zone's word nothing is remembered.
+        // Without an SOA record nothing is cached.
         rig.answer_next(flags, &[]);
         assert_eq!(rig.result(id), Some(Err(failure)));
         let id = rig.resolve(X, DnsRecordType::A);

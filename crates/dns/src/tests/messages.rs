@@ -1,4 +1,4 @@
-//! Golden bytes, both ways.
+//! Golden-byte tests of queries and replies.
 
 use crate::message::{self, DnsReply, DnsReplyError};
 use crate::{DnsRecordType, DomainName};

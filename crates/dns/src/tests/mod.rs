@@ -1,4 +1,4 @@
-//! Tests of the resolver against servers that a test plays.
+//! Tests of the resolver against simulated servers.
 
 mod hostile;
 mod lookups;

@@ -54,7 +54,7 @@ pub struct Acpi {
     pub topology: NumaTopology,
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,
-    /// Is there a keyboard controller, according to the tables?
+    /// Whether the tables report a keyboard controller.
     pub has_keyboard_controller: Option<bool>,
 }
 

@@ -39,15 +39,15 @@ pub enum PowerOff {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PowerButton {
     pub irq: u8,
-    /// The control register, whose first bit says whether events raise that interrupt.
+    /// The PM1 control register, whose bit 0 (SCI_EN) says whether events raise that interrupt.
     pub control: u16,
-    /// The port and the value that make the firmware set this bit.
+    /// The SMI command port, and the value that makes the firmware set SCI_EN.
     pub acpi_enable: Option<(u16, u8)>,
     pub fixed_events: [Option<EventBlock>; 2],
     pub general_events: [Option<EventBlock>; 2],
 }
 
-/// The first ports of status bits and of as many enable bits, which follow them.
+/// First port of the status registers, and of the equally sized enable registers that follow.
 pub type EventBlock = (u16, u16);
 
 const BUTTON_NEEDS_AML: u32 = 1 << 4;
@@ -113,7 +113,7 @@ fn power_button(table: &Table) -> Option<PowerButton> {
     })
 }
 
-/// A generic address (5.2.3.2) in memory or among the ports.
+/// A generic address (5.2.3.2) in memory or I/O space.
 fn register_at(table: &Table, offset: usize) -> Option<Register> {
     let space = match table.u8_at(offset)? {
         0 => Space::Memory,

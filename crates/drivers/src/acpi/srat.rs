@@ -9,7 +9,7 @@ const ENABLED: u32 = 1;
 pub fn parse(table: &Table) -> NumaTopology {
     let mut topology = NumaTopology::default();
     for (offset, entry) in table.entries(ENTRIES) {
-        // `None` for an entry that is disabled, unknown or too much.
+        // `None` for an entry that is disabled, unknown or over the limit.
         let _ = parse_entry(table, offset, entry, &mut topology);
     }
     topology

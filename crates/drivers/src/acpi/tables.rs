@@ -31,7 +31,7 @@ impl<'a> Table<'a> {
         self.bytes
     }
 
-    /// Entries that begin with their type and length: the offset of each, and those two.
+    /// Iterates over entries that begin with a type and a length, as (offset, (type, length)).
     pub fn entries(&self, mut next: usize) -> impl Iterator<Item = (usize, (u8, usize))> {
         core::iter::from_fn(move || {
             let (offset, length) = (next, usize::from(self.u8_at(next + 1)?));

@@ -1,4 +1,4 @@
-//! Tables made by hand, whole and damaged.
+//! Tests with hand-made tables, intact and damaged.
 
 use super::*;
 use rayos_base::prng::Prng;
@@ -175,7 +175,7 @@ fn damaged_tables_never_panic() {
             let index = prng.below(damaged.len() as u64) as usize;
             damaged[index] = prng.next_u64() as u8;
         }
-        // Checksums set right again, so that the damage gets past them.
+        // Fix the checksums, so that the damage reaches the parsers.
         for start in (0..damaged.len() - 36)
             .filter(|start| {
                 [b"APIC", b"FACP", b"TPM2"]

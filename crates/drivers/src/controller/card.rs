@@ -1,4 +1,4 @@
-//! A network port over two descriptor rings that a card works off in order.
+//! A network port over two descriptor rings that a NIC processes in order.
 //!
 //! The port outlives its card, because frames that the stack holds return to its pools.
 //! Invariant: every buffer is in a pool, in one of the two rings, or with the caller.
@@ -19,28 +19,28 @@ use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory;
 
 pub const MTU: usize = 1500;
-/// What a card may write to a buffer. Buffers are whole pages, so it fits.
+/// Maximum bytes that a card may write to a buffer. Buffers are whole pages, so this fits.
 pub const RECEIVE_BYTES: usize = 2048;
 pub const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
 pub const SEND_ENTRIES: usize = 1024;
-/// Bytes that every card takes in one descriptor.
+/// Bytes per descriptor that all cards support.
 pub const FRAGMENT_BYTES: usize = 4096;
 const SEGMENTS_BYTES_MAX: usize = 65_535;
 /// Descriptors of the largest frame, one for its offloads, and the gap before the ring's head.
 const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(FRAGMENT_BYTES) + 2;
-/// Receive buffers that the card is told about together.
+/// Receive buffers published to the card at a time.
 const BATCH: usize = 32;
-/// Sent frames raise no interrupt; a stack that waits for buffers looks again after this time.
+/// Polling interval while the stack waits for transmit buffers; sent frames raise no interrupt.
 const SEND_POLL: Duration = Duration::from_micros(200);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The descriptors of a type of card. Positions count from its start and do not wrap.
+/// The descriptor rings of a type of card. Positions count from the card's start and do not wrap.
 pub trait NicRings {
-    /// Does the card complete checksums and cut TCP segments?
+    /// Whether the card supports checksum offload and TCP segmentation offload.
     fn has_offloads(&self) -> bool {
         true
     }
-    /// Where in its buffer a received frame begins.
+    /// Offset of a received frame in its buffer.
     fn frame_start(&self) -> usize {
         FRAME_START
     }
@@ -49,12 +49,12 @@ pub trait NicRings {
     }
     fn add_buffer(&self, at: usize, address: u64);
     fn publish_buffers(&self, host: &Host, end: usize);
-    /// Bytes of the frame in that buffer, once there is one; 0 for a damaged frame.
+    /// Length of the frame received at position `at`, if any; 0 for a damaged frame.
     fn received(&mut self, at: usize) -> Result<Option<usize>>;
-    /// Writes the descriptors of a frame; returns the position behind them.
+    /// Writes the descriptors of a frame; returns the position after them.
     fn add_frame(&mut self, at: usize, buffer: (u64, usize), tcp: Option<TcpOffload>) -> usize;
     fn publish_frames(&self, host: &Host, end: usize);
-    /// Has the card sent the frame that ends before this position?
+    /// Whether the card has sent the frame whose descriptors end at `end`.
     fn is_sent(&mut self, end: usize) -> Result<bool>;
 }
 
@@ -62,7 +62,7 @@ pub trait NicRings {
 pub struct PendingCard(Box<dyn NicRings>, [u8; 6]);
 
 impl Host {
-    /// Offers a card whose address is in these two registers.
+    /// Registers a card. `low` and `high` are the values of its MAC address registers.
     pub fn register_card(&self, rings: Box<dyn NicRings>, low: u32, high: u32) -> Result {
         let number = u64::from(high & 0xffff) << 32 | u64::from(low);
         if number == 0 || number & 1 != 0 {
@@ -76,14 +76,14 @@ impl Host {
     }
 }
 
-/// Where the headers of a TCP segment are, whose checksum the card completes.
+/// Header offsets of a TCP segment whose checksum is offloaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct TcpOffload {
     pub is_ipv6: bool,
     pub ip: u32,
     pub tcp: u32,
     pub payload: u32,
-    /// 0 if the card is not to cut it.
+    /// Segment size for segmentation offload; 0 to disable it.
     pub segment_bytes: u32,
 }
 
@@ -100,18 +100,18 @@ struct Session {
     frame_start: usize,
     error: Option<Error>,
     buffers: VecDeque<Buffer>,
-    /// The position of the first of them, and the end that the card knows.
+    /// Ring position of the first of `buffers`.
     receive_at: usize,
     buffers_published: usize,
     buffers_wanted: usize,
     lent: usize,
     is_polled: bool,
-    /// Frames with the card: where their descriptors end, and the owners of borrowed ones.
+    /// Frames in flight, each with the end of its descriptors and, if borrowed, its owner.
     sending: VecDeque<(usize, Option<u8>, Frame)>,
     sent_to: usize,
     send_at: usize,
     frames_published: usize,
-    /// How far the card had come with sending, and since when.
+    /// The last observed `sent_to` and its time, for the transmit watchdog.
     progress: (usize, Instant),
     is_awaited: bool,
 }
@@ -174,7 +174,7 @@ impl Card {
         Ok(())
     }
 
-    /// Takes all buffers back from a card that cannot access memory any more.
+    /// Reclaims all buffers. The card's DMA must be disabled.
     pub fn detach(&mut self) {
         if let Some(session) = self.session.take() {
             session
@@ -189,7 +189,7 @@ impl Card {
         }
     }
 
-    /// Called before the loop sleeps; true if it must not.
+    /// Called before the loop sleeps. Returns true if work is pending.
     pub fn prepare_sleep(&mut self, now: Instant) -> Result<bool> {
         self.reclaim_sent();
         self.refill();
@@ -232,7 +232,7 @@ impl Card {
         }
         self.frames
             .set_wanted(wanted.saturating_sub(session.buffers.len()));
-        // Register writes are slow, so they wait while the card has plenty of buffers.
+        // Register writes are slow, so batch them while the card has plenty of buffers.
         if end - session.buffers_published >= (session.buffers.len() / 4).clamp(1, BATCH) {
             session.buffers_published = end;
             session.rings.publish_buffers(&session.host, end);
@@ -281,7 +281,7 @@ impl Session {
         self.send_at - self.sent_to + FRAME_ENTRIES_MAX > self.rings.send_entries()
     }
 
-    /// A buffer that the card has skipped would hold up all frames behind it for ever.
+    /// Whether a frame is ready. Fails if the card has skipped a buffer, which would block all later frames for ever.
     fn has_received(&mut self) -> Result<bool> {
         if self.peek()?.is_some() {
             return Ok(true);
@@ -315,8 +315,8 @@ fn release(frames: &mut FramePools, (_, owner, frame): (usize, Option<u8>, Frame
     }
 }
 
-/// What the card is to do with a frame; `None` if it cannot be sent. Emulated cards look for the
-/// headers themselves, so only plain TCP is left to them, and nothing in a tunnel.
+/// Chooses the offloads for a frame; `None` if it cannot be sent. Emulated cards parse the headers themselves, so only
+/// plain, untunnelled TCP is offloaded.
 fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
     let pending = frame.pending;
     let bytes = frame.bytes_mut();

@@ -1,8 +1,8 @@
 //! The requests of a disk, between its queue and its controller's driver.
 //!
-//! Requests are validated here and cut into commands that the device takes, one after the other.
-//! Invariant: a request and its buffers stay in their slot until the driver has completed its
-//! last command, or the device cannot access memory any more.
+//! Requests are validated here and split into commands within the device's limits, issued in sequence. Invariant: a
+//! request and its buffers stay in their slot until the driver has completed its last command, or the device's DMA is
+//! disabled.
 
 use super::{PAGE_BYTES, Result, invalid};
 use crate::virtio::protocol_error::ProtocolError;
@@ -19,7 +19,7 @@ use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
 
-/// A command without an answer for this long is considered lost.
+/// A command that has not completed after this long is considered lost.
 pub const COMMAND_TIMEOUT_MILLIS: u64 = 60_000;
 /// Blocks that one command discards or zeroes: ATA and NVMe count them in 16 bits.
 const RANGE_BLOCKS_MAX: u64 = 0x8000;
@@ -34,12 +34,12 @@ pub struct Geometry {
     pub is_removable: bool,
     pub has_write_cache: bool,
     pub can_discard: bool,
-    /// Otherwise zeroes are written like other data.
+    /// If false, zeroes are written as ordinary data.
     pub can_write_zeroes: bool,
     pub slots: usize,
-    /// Whole pages.
+    /// A multiple of the page size.
     pub command_bytes_max: usize,
-    /// Must all pieces of a command but the last end with a page?
+    /// Whether every segment of a command but the last must end on a page boundary.
     pub needs_whole_pages: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct Command {
     pub blocks: u32,
 }
 
-/// The memory of a command: addresses for the device, and bytes. Each piece begins with a page.
+/// The data segments of a command: device address and length. Each starts on a page boundary.
 pub type ScatterList = Vec<(u64, u32)>;
 
 pub struct DiskRequests {
@@ -77,7 +77,7 @@ struct Slots {
 struct Slot {
     request: DiskRequest,
     done_bytes: u64,
-    /// Bytes of the command that the device has, and since when.
+    /// Length and issue time of the command in flight.
     sent: Option<(u64, Instant)>,
 }
 
@@ -112,7 +112,7 @@ impl DiskRequests {
         })
     }
 
-    /// The operation of the request that is next.
+    /// The operation of the next request.
     pub fn peek(&self) -> Option<DiskOperation> {
         let state = self.state.borrow();
         let slot = state.slots[*state.waiting.front()?].as_ref()?;
@@ -155,7 +155,7 @@ impl DiskRequests {
             let start = skipped.min(bytes as u64);
             skipped -= start;
             let left = bytes as u64 - start;
-            // A buffer is cut only between pages.
+            // A buffer is split only at page boundaries.
             let taken = if left <= budget {
                 left
             } else {
@@ -172,7 +172,7 @@ impl DiskRequests {
         gathered
     }
 
-    /// The device has answered the command in this slot.
+    /// Records the completion of the command in this slot.
     pub fn complete(&self, index: usize, is_ok: bool) -> Result {
         let mut state = self.state.borrow_mut();
         let slot = state.slots.get_mut(index).and_then(Option::as_mut);
@@ -191,7 +191,7 @@ impl DiskRequests {
         Ok(())
     }
 
-    /// The device has dropped the command in this slot.
+    /// Requeues a command that the device has aborted.
     pub fn requeue(&self, index: usize) {
         let mut state = self.state.borrow_mut();
         if state.slots[index]
@@ -203,7 +203,7 @@ impl DiskRequests {
         }
     }
 
-    /// Fails if the device has had a command for too long.
+    /// Fails if a command has timed out.
     pub fn check_timeouts(&self, now: Instant) -> Result {
         let mut state = self.state.borrow_mut();
         if now < state.next_check {
@@ -220,7 +220,8 @@ impl DiskRequests {
         }
     }
 
-    /// The device was reset and may have lost its cache. New requests wait until it is back.
+    /// Fails all requests after a device reset, which may have lost the cache. New requests wait until the device is
+    /// back.
     pub(super) fn restart(&self) {
         let mut state = self.state.borrow_mut();
         state.restarts = state.restarts.wrapping_add(1);

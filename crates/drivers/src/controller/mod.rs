@@ -1,11 +1,11 @@
-//! What the drivers of real hardware share: waiting, memory, disks, cards.
+//! Shared support for hardware drivers: waiting, DMA memory, disks and NICs.
 //!
 //! Hardware takes milliseconds or seconds for each of many steps, so such a driver is an `async`
 //! function. The device table polls it after an interrupt, at its deadline, and when a disk has
 //! new requests. If it returns an error, the table resets the device and calls it again.
 //!
-//! Invariant: the `Host` keeps all memory that the device knows, so a driver may return at any
-//! point. It is freed after the device has lost its access to memory.
+//! Invariant: the `Host` owns all DMA memory, so a driver may return at any point. The memory is freed after the
+//! device's DMA has been disabled.
 
 pub mod card;
 pub mod disk;
@@ -44,15 +44,15 @@ pub struct ControllerKind {
     pub matches: fn(&PciFunction) -> bool,
     /// The BARs with its registers; none for a virtio device, whose capabilities name them.
     pub bars: &'static [u8],
-    /// Does the device send all its interrupts to the first entry of its MSI-X table?
+    /// Whether the device sends all its interrupts to the first entry of its MSI-X table.
     pub uses_msix: bool,
-    /// Resets and drives the device. It returns `Ok` only when the power may go.
+    /// Resets and drives the device. Returns `Ok` only when it is ready for power-off.
     pub run: fn(&Host) -> Task<'_>,
-    /// Tells the device to stop everything, without waiting.
+    /// Stops all activity of the device, without waiting.
     pub halt: fn(&Host),
 }
 
-/// What a driver has around it. It outlives resets of the device.
+/// A driver's resources and shared state. Outlives resets of the device.
 #[derive(Default)]
 pub struct Host {
     /// In the order of `ControllerKind::bars`.
@@ -62,15 +62,15 @@ pub struct Host {
     pub now: Cell<Instant>,
     /// The total length of the machine's pauses.
     pub paused: Cell<Duration>,
-    /// When the driver is polled again without an interrupt.
+    /// Time of the next poll if no interrupt arrives.
     pub due: Rc<Cell<Instant>>,
-    /// May the device have raised an interrupt since the last poll?
+    /// Whether the device may have raised an interrupt since the last poll.
     pub is_interrupted: Cell<bool>,
     pub is_powering_off: Cell<bool>,
     pub wants_dma: Cell<bool>,
-    /// Does the driver know where to look for attached devices?
+    /// Whether the controller is initialised far enough to probe attached devices.
     pub is_started: Cell<bool>,
-    /// Has a disk or a card come or gone?
+    /// Whether a disk or NIC was added or removed.
     pub has_changes: Cell<bool>,
     pub memory: RefCell<Vec<SharedMemory>>,
     /// Ordered by their paths.
@@ -78,7 +78,7 @@ pub struct Host {
     /// Protocol errors of attached devices, which do not reset the controller.
     pub unit_errors: Cell<u64>,
     pub last_unit_error: Cell<Option<ProtocolError>>,
-    /// A network card that waits for its name.
+    /// A NIC that has not been named yet.
     pub card: Cell<Option<card::PendingCard>>,
     pub is_link_up: Cell<bool>,
     pub wear_percent: Cell<Option<u8>>,
@@ -98,7 +98,7 @@ impl Host {
         self.bars[0].read_u32(offset)
     }
 
-    /// The device sees everything that was written to memory before.
+    /// Writes a register. All earlier memory writes are visible to the device first.
     pub fn write(&self, offset: usize, value: u32) {
         core::sync::atomic::fence(core::sync::atomic::Ordering::Release);
         self.bars[0].write_u32(offset, value);
@@ -115,13 +115,13 @@ impl Host {
         Ok(memory)
     }
 
-    /// Frees memory that the device has given back.
+    /// Frees memory that the device no longer uses.
     pub fn free(&self, memory: &SharedMemory) {
         let mut allocations = self.memory.borrow_mut();
         allocations.retain(|it| it.device_address() != memory.device_address());
     }
 
-    /// Enables bus mastering. Before its reset a device may remember addresses of freed memory.
+    /// Enables bus mastering. Until it is reset, a device may hold addresses of freed memory.
     pub async fn enable_dma(&self) {
         self.wants_dma.set(true);
         self.wake();
@@ -143,7 +143,7 @@ impl Host {
     }
 
     pub async fn sleep(&self, millis: u64) {
-        // `now` is the time at which this poll began, and the pause must not be shorter.
+        // Refresh `now`, which dates from the start of this poll, so that the sleep is not too short.
         self.wake();
         self.next_poll().await;
         let end = self.now.get() + Duration::from_millis(millis);
@@ -153,7 +153,7 @@ impl Host {
         }
     }
 
-    /// Waits for something that raises no interrupt, and looks less often the longer it takes.
+    /// Polls, with backoff, for a condition that raises no interrupt.
     pub async fn wait_for(
         &self,
         name: &'static str,
@@ -183,7 +183,7 @@ impl Host {
         self.wait_for(name, timeout_millis, is_zero).await
     }
 
-    /// Runs `work` while nobody else holds the lock.
+    /// Runs `work` while holding `lock`.
     pub async fn locked<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
         until(|| !lock.replace(true)).await;
         let result = work().await;
@@ -202,7 +202,7 @@ pub async fn until(mut is_true: impl FnMut() -> bool) {
     .await;
 }
 
-/// Runs tasks side by side until all have ended or one has failed.
+/// Runs tasks concurrently until all have finished or one has failed.
 pub async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
     poll_fn(|context| {
         let mut index = 0;
@@ -233,7 +233,7 @@ pub async fn with_events(
     .await
 }
 
-/// A name from a device, without padding and without what a terminal would interpret.
+/// Sanitises a string from a device: removes padding and unprintable characters.
 pub fn printable(bytes: impl Iterator<Item = u8>) -> String {
     let letter = |byte: u8| if byte.is_ascii_graphic() { byte } else { b' ' };
     let text: String = bytes.map(letter).map(char::from).collect();

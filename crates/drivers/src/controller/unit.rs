@@ -1,6 +1,6 @@
-//! Devices behind a controller: namespaces, SATA and SCSI disks, USB devices.
+//! Devices on a controller: namespaces, SATA and SCSI disks, USB devices.
 //!
-//! A unit fails alone: its protocol errors restart it and leave its neighbours running.
+//! Units fail independently: a protocol error restarts only the unit concerned.
 
 use super::disk::{DiskRequests, Geometry};
 use super::{Error, Host, Result};
@@ -16,7 +16,7 @@ use rayos_base::log::Level;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum UnitState {
-    /// The controller was reset and has not found it again yet.
+    /// Not yet rediscovered after a controller reset.
     #[default]
     Stale,
     Starting,
@@ -27,7 +27,7 @@ enum UnitState {
 
 #[derive(Default)]
 pub struct Unit {
-    /// The ports that lead to it.
+    /// Port numbers from the controller to the unit.
     pub path: Vec<u32>,
     state: Cell<UnitState>,
     pub info: RefCell<UnitView>,
@@ -71,7 +71,7 @@ impl Unit {
 }
 
 impl Host {
-    /// Begins to start what is at this path.
+    /// Finds or creates the unit at `path` and marks it as starting.
     pub fn unit(&self, path: &[u32]) -> Rc<Unit> {
         let mut units = self.units.borrow_mut();
         let found = units.binary_search_by(|unit| unit.path[..].cmp(path));
@@ -90,7 +90,7 @@ impl Host {
         units[index].clone()
     }
 
-    /// The unit is a disk. If it is the one from before a reset, it keeps its name and requests.
+    /// Registers the unit as a disk. A disk that is unchanged after a reset keeps its name and requests.
     pub fn register_disk(&self, unit: &Unit, geometry: Geometry) -> Result<Rc<DiskRequests>> {
         let known = unit.disk.borrow().clone();
         let disk = match known.filter(|disk| disk.geometry == geometry) {
@@ -106,7 +106,7 @@ impl Host {
         Ok(disk)
     }
 
-    /// The device must have none of the disk's requests.
+    /// Removes the unit's disk. None of its requests may be in flight.
     pub fn remove_disk(&self, unit: &Unit) {
         self.has_changes.set(true);
         if let Some(disk) = unit.disk.take() {
@@ -114,7 +114,7 @@ impl Host {
         }
     }
 
-    /// A unit has stopped and cannot access memory any more; says whether to start it again.
+    /// Handles the error of a stopped unit that can no longer do DMA. Returns whether to restart it.
     pub fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
         if error == Error::Gone {
             self.remove_unit(unit);
@@ -140,7 +140,7 @@ impl Host {
         false
     }
 
-    /// There is nothing at the unit's port.
+    /// Removes a unit whose port is empty.
     pub fn remove_unit(&self, unit: &Unit) {
         if unit.state.replace(UnitState::Idle) == UnitState::Driven {
             self.warn(unit, format_args!("was unplugged"));
@@ -160,13 +160,13 @@ impl Host {
         self.log_lines.borrow_mut().push((Level::Warn, line));
     }
 
-    /// Has the driver tried everything that is attached?
+    /// Whether the driver has probed all attached devices.
     pub fn is_probed(&self) -> bool {
         let is_starting = |unit: &Rc<Unit>| unit.state.get() == UnitState::Starting;
         self.is_started.get() && !self.units.borrow().iter().any(is_starting)
     }
 
-    /// Takes everything back from a controller that cannot access memory any more.
+    /// Reclaims all resources. The controller's DMA must be disabled.
     pub fn reclaim(&self) {
         for unit in self.units.borrow().iter() {
             unit.suspend(UnitState::Stale);

@@ -70,7 +70,7 @@ impl Devices {
         }
     }
 
-    /// Controllers follow the virtio devices.
+    /// The next event of an input source. Controllers are indexed after the virtio devices.
     fn next_input(&mut self, instance: usize) -> Option<InputEvent> {
         match instance.checked_sub(INPUT_DEVICES_MAX) {
             Some(index) => self.controllers[index].host.keys.borrow_mut().pop(),

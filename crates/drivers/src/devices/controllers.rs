@@ -21,16 +21,16 @@ use core::task::{Context, Poll, Waker};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::{Duration, Instant};
 
-/// The part of a BAR that is mapped.
+/// Maximum bytes mapped of each BAR.
 const REGISTER_BYTES_MAX: u64 = 1 << 20;
-/// How long the power waits for disks to write their caches.
+/// How long power-off waits for disks to flush their caches.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Controller {
     entry: usize,
     kind: &'static ControllerKind,
     pub host: Rc<Host>,
-    /// `None` once the power may go.
+    /// `None` once the controller is ready for power-off.
     task: Option<Task<'static>>,
     interrupt: Interrupt,
     /// The index of its network port.
@@ -71,7 +71,7 @@ impl Devices {
         self.assign_addresses(entry)?;
         let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
         let (function, bars) = (&self.entries[entry].function, &self.entries[entry].bars);
-        // Firmware opens only the bridges to devices that it uses itself.
+        // Firmware enables only the bridges to devices that it uses itself.
         for bridge in self
             .entries
             .iter()
@@ -115,7 +115,7 @@ impl Devices {
                 message
                     .into_iter()
                     .for_each(|it| platform.release_message(it));
-                // Only the drivers of older devices acknowledge a line.
+                // Only the drivers of older devices acknowledge INTx interrupts.
                 let line = (!kind.uses_msix).then(|| connect_line(function, config, platform));
                 line.flatten().map_or(Interrupt::Polled, Interrupt::Line)
             }
@@ -134,14 +134,14 @@ impl Devices {
         Ok(())
     }
 
-    /// Stops the driver and takes all memory back; the driver begins anew with the next poll.
+    /// Stops the driver and reclaims all memory; the driver restarts at the next poll.
     pub(super) fn reset_controller(&mut self, index: usize, is_present: bool) {
         let (controller, config) = (&mut self.controllers[index], self.setup.config.as_ref());
         if is_present {
             let function = self.entries[controller.entry].function;
             (controller.kind.halt)(&controller.host);
             function.command(config, 0, COMMAND_MASTER);
-            // The answer to a read arrives behind everything that the device has written.
+            // A read flushes the device's posted writes.
             function.is_present(config);
         }
         controller.task = task(controller.kind, controller.host.clone());
@@ -164,7 +164,7 @@ impl Devices {
     }
 
     pub(super) fn poll_controllers(&mut self, now: Instant, signals: &Signals, is_check_due: bool) {
-        // Backwards, because one that fails is removed.
+        // Iterate backwards, because a failed controller is removed.
         for index in (0..self.controllers.len()).rev() {
             let Controller {
                 entry,
@@ -183,7 +183,7 @@ impl Devices {
                 && port.is_some()
                 && matches!(interrupt, Interrupt::Message(..))
             {
-                // Frames are answered first; the card's slow registers can wait until the tick ends.
+                // Handle frames first; defer the slow register accesses to the end of the tick.
                 host.wake();
                 continue;
             }
@@ -195,7 +195,7 @@ impl Devices {
         }
     }
 
-    /// Passes new requests on; true if there is something for the next tick already.
+    /// Submits new requests. Returns true if work is pending for the next tick.
     pub(super) fn prepare_controllers_for_sleep(&mut self, now: Instant) -> bool {
         let mut has_more = false;
         for index in (0..self.controllers.len()).rev() {
@@ -221,7 +221,7 @@ impl Devices {
                 .any(|disk| disk.0.has_completions())
     }
 
-    /// Polls a driver, if there is a reason to.
+    /// Polls a driver if it was interrupted or its deadline has passed.
     fn run(&mut self, index: usize, now: Instant, is_interrupted: bool) -> Result {
         let controller = &mut self.controllers[index];
         let driver_now = now - controller.host.paused.get();
@@ -269,7 +269,7 @@ impl Devices {
         }
     }
 
-    /// The first number that no device of this virtio type or its like has.
+    /// The lowest unused instance number of a virtio type. Controllers' disks and cards share these numbers.
     pub(super) fn free_instance(&self, kind: u16) -> usize {
         let is_taken = |instance: &usize| match kind {
             block::KIND if self.disks.get(*instance).is_some_and(Option::is_some) => true,
@@ -284,7 +284,7 @@ impl Devices {
 
     /// Names new disks and cards. The order does not depend on which of them was ready first.
     pub(super) fn assign_names(&mut self, now: Instant) {
-        // A name stays unused for a tick, so that nobody takes the next disk for the same one.
+        // A name stays unused for a tick, so that a new disk is not mistaken for the removed one.
         let is_removed = |disk: &SharedDisk| disk.0.is_removed();
         self.has_changes = self.disks.iter().flatten().any(is_removed);
         if self.has_changes {
@@ -352,13 +352,13 @@ impl Devices {
             .attach(host, card)
     }
 
-    /// Lets disks write their caches and stop, before the power goes.
+    /// Flushes and stops the disks before power-off.
     pub fn shut_down(&mut self, clock: &mut dyn FnMut() -> Instant) {
         let end = clock() + SHUTDOWN_TIMEOUT;
         while self.controllers.iter().any(|it| it.task.is_some()) && clock() < end {
             for index in 0..self.controllers.len() {
                 self.controllers[index].host.is_powering_off.set(true);
-                // The power goes all the same.
+                // Errors do not prevent power-off.
                 let _ = self.run(index, clock(), true);
             }
         }

@@ -16,9 +16,8 @@ use rayos_base::time::Instant;
 /// A driver lives as long as the kernel: its device may be reset, unplugged and replaced by
 /// another of the same kind.
 ///
-/// The device table calls `attach`; then `poll` at every tick and `rest` at its end; `stop`
-/// when the device is to be reset or is gone; `reclaim` once the device cannot access
-/// memory any more; and `attach` again when there is a device again.
+/// The device table calls `attach`; then `poll` at every tick and `prepare_sleep` at its end; `stop` when the device is
+/// to be reset or is gone; `reclaim` once the device can no longer do DMA; and `attach` again for the next device.
 pub trait Driver: Send {
     /// The driver's name in `device list`, such as `virtio-net`.
     fn name(&self) -> &'static str;
@@ -34,13 +33,13 @@ pub trait Driver: Send {
     /// Handles events of the device. After a protocol error the device is reset.
     fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError>;
 
-    /// Called before the loop sleeps: enables the interrupt for the next completion. True if
-    /// one is already there, so the loop must not sleep.
+    /// Called before the loop sleeps: enables the interrupt for the next completion. Returns true if one is already
+    /// pending, so the loop must not sleep.
     fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         Ok(false)
     }
 
-    /// Takes a pause of the machine out of the driver's timeouts.
+    /// Extends the driver's timeouts by a pause of the machine.
     fn on_pause(&mut self, _pause: Pause) {}
 
     /// When to poll next if there is no event.
@@ -51,7 +50,7 @@ pub trait Driver: Send {
     /// Stops using the device: no register access and no new requests after this.
     fn stop(&mut self);
 
-    /// Takes back all buffers. The device cannot access memory any more.
+    /// Reclaims all buffers, once the device can no longer do DMA.
     fn reclaim(&mut self);
 
     /// Calls `visit` for each queue.
@@ -99,8 +98,8 @@ pub struct DeviceEvent {
 pub struct VirtioKind {
     /// The device ID (virtio 1.2, 5).
     pub number: u16,
-    /// The limit in `limits.rs` on the number of devices.
+    /// The limit in `crates/base/src/limits/mod.rs` on the number of devices.
     pub limit: &'static str,
-    /// Creates a driver without a device; `place` is the number of drivers of this type so far.
+    /// Creates a driver without a device, given its instance number.
     pub make: fn(place: usize) -> Option<Box<dyn Driver>>,
 }

@@ -16,16 +16,16 @@ use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeviceState {
-    /// It has no driver, or needs none.
+    /// No driver is available or needed.
     Idle,
     Driven,
     /// Waiting for the end of its reset.
     Resetting {
         until: Instant,
     },
-    /// It could not be started, or had too many protocol errors.
+    /// Failed to start, or had too many protocol errors.
     Failed,
-    /// It was unplugged.
+    /// Unplugged.
     Gone,
 }
 
@@ -49,9 +49,9 @@ pub enum Interrupts {
         queues: MsiMessage,
     },
     Line(u8),
-    /// An input of the I/O APIC that it has to itself.
+    /// A dedicated I/O APIC input.
     Edge(u32, MsiMessage),
-    /// It has no interrupt and is polled.
+    /// No interrupt is available.
     Polled,
 }
 
@@ -65,13 +65,13 @@ pub struct Entry {
     pub function: PciFunction,
     pub state: DeviceState,
     pub reason: Reason,
-    /// Would a driver be of use to somebody?
+    /// Whether the device would be useful if it had a driver.
     pub needs_driver: bool,
     pub since: Instant,
     /// The index of its driver.
     pub driver: Option<usize>,
     pub link: Option<DeviceLink>,
-    /// Known once it has been started.
+    /// Empty until the device is started.
     pub bars: Bars,
     pub resets: u64,
     pub errors: u64,
@@ -106,7 +106,7 @@ impl Entry {
         self.bars = bars::size(config, &self.function);
     }
 
-    /// Do all BARs that the driver needs have an address?
+    /// Whether all BARs that the driver needs have an address.
     pub fn has_addresses(&self, capabilities: &Capabilities) -> bool {
         let mut needed = capabilities.needed_bars();
         needed.all(|index| self.bars.iter().any(|bar| bar.index == index))
@@ -147,8 +147,7 @@ impl Entry {
         Ok(())
     }
 
-    /// Disables bus mastering and releases the interrupts. If the device is still there, it is
-    /// told as well.
+    /// Releases the interrupts. If the device is still present, also disables its bus mastering and interrupts.
     pub fn unlink(
         &mut self,
         config: &dyn ConfigSpace,

@@ -1,4 +1,4 @@
-//! The life cycle of a device: found, started, reset, lost.
+//! The life cycle of a device: discovery, start, reset and removal.
 
 use super::entry::{DeviceState, Entry, Interrupts};
 use super::platform::Signals;
@@ -21,7 +21,7 @@ use rayos_base::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 
-/// The time limit of a reset; all devices seen so far take less than a millisecond.
+/// All devices seen so far reset in less than a millisecond.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Devices {
@@ -67,8 +67,7 @@ impl Devices {
         }
     }
 
-    /// The entry for a function: its previous one, a new one, or that of the device gone
-    /// longest.
+    /// Picks the entry for a function: its previous one, a new one, or that of the device removed longest ago.
     fn allocate_entry(&mut self, function: PciFunction, now: Instant) -> Option<usize> {
         let entry = Entry::new(function, now);
         if let Some(index) = self.find(function.address) {
@@ -275,7 +274,7 @@ impl Devices {
         );
     }
 
-    /// A device was removed; `is_there` says whether it still responds.
+    /// Handles the removal of a device; `is_present` says whether it still responds.
     pub(super) fn on_removed(
         &mut self,
         index: usize,
@@ -290,7 +289,7 @@ impl Devices {
         self.entries[index].set_state(DeviceState::Gone, now, format_args!("{name} {reason}"));
     }
 
-    /// Detaches the driver and takes back all resources of the device.
+    /// Detaches the driver and releases all resources of the device.
     pub(super) fn detach(&mut self, index: usize, is_present: bool) {
         if let Some(controller) = self.controller_of(index) {
             self.remove_controller(controller, is_present);

@@ -1,4 +1,4 @@
-//! Virtio devices that are on no bus: the settings say where they are.
+//! Virtio-mmio devices, whose addresses come from the settings.
 
 use super::Devices;
 use super::entry::{DeviceLink, Interrupts};

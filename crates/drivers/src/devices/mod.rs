@@ -57,13 +57,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A driver, and the entry of its device.
 struct DriverSlot {
     kind: u16,
-    /// Its number among the devices of its type.
+    /// Index among the devices of its type.
     instance: usize,
     driver: Box<dyn Driver>,
     entry: Option<usize>,
 }
 
-/// What the machine provides: its buses, and the drivers for them.
+/// The machine's buses and the available drivers.
 pub struct DevicesSetup {
     pub config: Box<dyn ConfigSpace>,
     /// How configuration space is accessed, for reports.
@@ -84,7 +84,7 @@ pub struct Devices {
     /// The disks and cards of controllers, by their numbers; virtio drivers have the others.
     disks: [Option<SharedDisk>; DISKS_MAX],
     cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
-    /// Has one of them come or gone?
+    /// Whether a controller's disk or card was added or removed.
     has_changes: bool,
     start: ScanState,
     unlisted: u64,
@@ -97,7 +97,7 @@ enum ScanState {
     Searching,
     /// These functions are still to be added.
     Adding(Vec<PciFunction>),
-    /// Controllers are looking for what is attached to them.
+    /// Controllers are probing for attached devices.
     Probing {
         until: Instant,
     },
@@ -140,7 +140,7 @@ impl Devices {
         }
     }
 
-    /// Is the initial scan complete?
+    /// Whether the initial scan is complete.
     pub const fn are_started(&self) -> bool {
         matches!(self.start, ScanState::Done)
     }
@@ -183,7 +183,7 @@ impl Devices {
         matches!(self.start, ScanState::Probing { until } if now >= until || are_probed())
     }
 
-    /// Takes a pause of the machine out of the timeouts of all devices.
+    /// Extends the timeouts of all devices by a pause of the machine.
     pub fn on_pause(&mut self, pause: Pause) {
         if let ScanState::Probing { until } = &mut self.start {
             pause.postpone(until);
@@ -231,7 +231,7 @@ impl Devices {
         }
     }
 
-    /// Called before the loop sleeps; true if a device has something to handle already.
+    /// Called before the loop sleeps. Returns true if a device has pending work.
     pub fn prepare_sleep(&mut self, now: Instant) -> bool {
         let mut has_more = !self.controllers.is_empty() && self.prepare_controllers_for_sleep(now);
         has_more |= match self.start {
@@ -278,7 +278,7 @@ impl Devices {
         next
     }
 
-    /// Driver number `place` of a type, whether it has a device or not.
+    /// Driver number `instance` of a type, whether it has a device or not.
     pub fn of_kind(&mut self, kind: u16, instance: usize) -> Option<&mut (dyn Driver + 'static)> {
         let mut slots = self.drivers.iter_mut();
         let slot = slots.find(|slot| slot.kind == kind && slot.instance == instance)?;
@@ -427,7 +427,6 @@ impl Devices {
     }
 }
 
-/// The description of a function.
 fn description(function: &PciFunction) -> &'static str {
     match function.virtio_kind() {
         Some(kind) => class::virtio_name(kind),

@@ -1,4 +1,4 @@
-//! What the device table needs from the machine.
+//! The platform services that the device table needs.
 
 use crate::pci::config::SharedRegisters;
 use crate::pci::msi::MsiMessage;
@@ -16,7 +16,7 @@ pub struct Signals {
     pub queues: u64,
     /// Hot-plug slots with events.
     pub slots: u64,
-    /// Asserted INTx lines; each is masked until `open_line`.
+    /// Asserted INTx lines; each is masked until `unmask_line`.
     pub lines: u64,
 }
 

@@ -119,7 +119,7 @@ impl Devices {
         }
     }
 
-    /// Removes every device behind a slot; `is_there` if it still responds.
+    /// Removes every device downstream of a slot; `is_present` if they still respond.
     fn remove_downstream(&mut self, index: usize, reason: &str, is_present: bool, now: Instant) {
         let buses = self.slots[index].slot.buses;
         for entry in 0..self.entries.len() {

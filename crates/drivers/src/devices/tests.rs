@@ -29,7 +29,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::vec::Vec;
 
-/// The address of a function that is named here.
 fn at(bus: u8, device: u8, function: u8) -> PciAddress {
     PciAddress::new(bus, device, function).unwrap()
 }
@@ -125,7 +124,7 @@ impl Registers for FakeBar {
     }
 }
 
-/// What the platform has given out, and what a test lets happen.
+/// The fake platform's allocated vectors, injected interrupts and log.
 #[derive(Default)]
 struct PlatformState {
     vectors: Mutex<BTreeSet<u8>>,

@@ -1,18 +1,18 @@
-//! Devices without a driver: what the user goes without.
+//! The impact of a missing driver on the user.
 
 use super::platform::Platform;
 use crate::pci::bars;
 use crate::pci::config::ConfigSpace;
 use crate::pci::function::PciFunction;
 
-/// `None` for a device that nobody misses: it works without a driver, or nothing is attached to it.
+/// Describes the functionality lost without a driver; `None` if the device needs none or has nothing attached.
 pub fn impact(
     function: &PciFunction,
     config: &dyn ConfigSpace,
     platform: &dyn Platform,
 ) -> Option<&'static str> {
     match (function.class, function.subclass) {
-        // Every chipset has one; it is missed when a disk hangs on it.
+        // Every chipset has a SATA controller; it matters only if a disk is attached.
         (0x01, 0x06) if !has_sata_device(function, config, platform) => None,
         (0x01, _) => Some("its disks cannot be used"),
         (0x02 | 0x0d, _) => Some("its network cannot be used"),
@@ -21,7 +21,7 @@ pub fn impact(
     }
 }
 
-/// Does a port detect a device (AHCI 1.3.1, 3.1.4 and 3.3.10)? Yes, when the registers cannot be read.
+/// Whether any port detects a device (AHCI 1.3.1, 3.1.4 and 3.3.10). True if the registers cannot be read.
 fn has_sata_device(
     function: &PciFunction,
     config: &dyn ConfigSpace,
@@ -46,6 +46,6 @@ fn has_sata_device(
         let status = registers.read_u32(FIRST_PORT + port * PORT_BYTES + PORT_STATUS);
         matches!(status & 0xf, 1 | 3)
     };
-    // All ones: it does not decode its memory.
+    // All ones: memory decoding is disabled.
     ports == u32::MAX || (0..PORTS).any(|port| ports & 1 << port != 0 && has_device(port))
 }

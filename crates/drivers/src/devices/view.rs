@@ -18,7 +18,7 @@ pub struct DevicesView {
 }
 
 impl DevicesView {
-    /// Does a device replace what the boot has found missing?
+    /// Whether a device provides a feature that was reported missing at boot.
     pub fn provides(&self, feature: &str) -> bool {
         feature == "keyboard"
             && self
@@ -45,9 +45,9 @@ pub struct DeviceView {
     pub label: &'static str,
     /// `driven`, `idle`, `starting`, `failed` or `gone`.
     pub state: &'static str,
-    /// The reason for the state, if there is something to say.
+    /// The reason for the state; may be empty.
     pub reason: Reason,
-    /// The user goes without something because nothing drives it.
+    /// Whether functionality is lost because no driver runs the device.
     pub needs_driver: bool,
     /// When the state last changed.
     pub since: Instant,
@@ -70,7 +70,7 @@ impl DeviceView {
     }
 }
 
-/// A device behind a controller.
+/// A device attached to a controller.
 #[derive(Clone, Debug, Default)]
 pub struct UnitView {
     pub controller: String,

@@ -7,7 +7,7 @@ pub struct PciAddress {
     bus: u8,
     /// Device (five bits) and function (three bits).
     number: u8,
-    /// It is a virtio-mmio device, on no bus; `number` counts those.
+    /// Whether this is a virtio-mmio device, which has no bus; `number` is then its index.
     is_mmio: bool,
 }
 

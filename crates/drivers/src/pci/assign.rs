@@ -78,7 +78,7 @@ pub fn assign(
             .iter()
             .take_while(|other| assigned[**other].bytes >= bytes);
         let position = position.count();
-        // There is room for all BARs.
+        // All BARs fit.
         let _ = order.insert(position, index);
     }
     for &index in &order {

@@ -50,7 +50,7 @@ pub fn assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
         };
         let start = u64::from(high) << 32 | u64::from(low & !0xf);
         if low & IS_PORT == 0 && start != 0 {
-            // There is room for all BARs.
+            // All BARs fit.
             let _ = bars.push(Bar {
                 index,
                 start,
@@ -90,7 +90,7 @@ pub fn size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
         let bar = read_one(config, function, index, count);
         index += 1 + u8::from(bar.is_some_and(|bar| bar.is_64));
         if let Some(bar) = bar.filter(|bar| bar.bytes > 0) {
-            // There is room for all BARs.
+            // All BARs fit.
             let _ = bars.push(bar);
         }
     }

@@ -13,7 +13,7 @@ const HAS_LIST: u16 = 1 << 4;
 const POINTER: u8 = 0x34;
 /// Capabilities start after the header.
 const FIRST: u8 = 0x40;
-/// As many as fit between header and end.
+/// The most capabilities that fit after the header.
 const CHAIN_MAX: usize = 48;
 
 /// An entry of the capability list.
@@ -57,7 +57,7 @@ impl Capabilities {
                 *word = u8::try_from(word_offset)
                     .map_or(0, |word_offset| config.read_u32(address, word_offset));
             }
-            // There is room; the loop condition checks.
+            // Cannot fail: the loop condition checks for space.
             let _ = found.0.push(Capability {
                 kind: head as u8,
                 offset,

@@ -1,6 +1,5 @@
 //! Names of PCI classes (PCI Code and ID Assignment, 1.11).
 
-/// The name of a class.
 pub const fn name(class: u8, subclass: u8) -> &'static str {
     match (class, subclass) {
         (0x00, 0x01) => "VGA-compatible device",
@@ -59,7 +58,7 @@ pub const fn virtio_name(kind: u16) -> &'static str {
     }
 }
 
-/// Does it need no driver, because the firmware has set it up or there is nothing to do?
+/// Whether the class needs no driver, because the firmware has set it up or there is nothing to do.
 pub const fn needs_no_driver(class: u8, subclass: u8) -> bool {
     matches!((class, subclass), (0x06, 0x00 | 0x01))
 }

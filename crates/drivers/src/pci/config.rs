@@ -28,7 +28,7 @@ pub trait ConfigSpace: Send {
     }
 }
 
-/// Of a machine without PCI.
+/// The configuration space of a machine without PCI.
 pub struct NoBus;
 
 impl ConfigSpace for NoBus {

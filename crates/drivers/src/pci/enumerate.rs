@@ -48,7 +48,7 @@ pub fn visit_bus(
 ) {
     let mut seen = [0u64; 4];
     let mut waiting: Queue<(u8, u8), BRIDGES_MAX> = Queue::new();
-    // The queue is empty, so there is room.
+    // Cannot fail: the queue is empty.
     let _ = waiting.push((bus, devices));
     while let Some((bus, devices)) = waiting.pop() {
         let (word, bit) = (usize::from(bus / 64), 1u64 << (bus % 64));

@@ -10,7 +10,7 @@ use std::vec::Vec;
 #[derive(Clone)]
 pub struct FakeFunction {
     pub bytes: [u8; 256],
-    /// Sizes of the six ranges; of a 64-bit one, the size stands at its lower half.
+    /// Sizes of the six BARs; a 64-bit BAR's size is stored at the index of its lower half.
     pub sizes: [u64; 6],
     pub cleared_by_ones: Vec<(u8, u16)>,
 }
@@ -44,7 +44,7 @@ impl FakeFunction {
         self
     }
 
-    /// Gives it a range of memory.
+    /// Adds a memory BAR.
     pub fn bar(mut self, index: usize, start: u64, bytes: u64, is_64: bool) -> Self {
         self.sizes[index] = bytes;
         let kind = if is_64 { 0b1100 } else { 0 };
@@ -55,7 +55,7 @@ impl FakeFunction {
         self
     }
 
-    /// Puts a capability in front of those that it has.
+    /// Prepends a capability to the list.
     pub fn capability(mut self, capability_offset: u8, words: &[u32]) -> Self {
         let next = u32::from(self.bytes[0x34]);
         self.bytes[0x06] |= 1 << 4;
@@ -102,13 +102,13 @@ impl FakeFunction {
 #[derive(Default)]
 pub struct FakeSpace {
     pub functions: BTreeMap<usize, FakeFunction>,
-    /// A slot: its bridge, where its Express capability is, the bus behind it.
+    /// A slot: its bridge, the offset of its Express capability, and its secondary bus.
     pub slot: Option<(PciAddress, u8, u8)>,
     pub reads: usize,
 }
 
 impl FakeSpace {
-    /// A card is pushed into the slot.
+    /// Inserts a card into the slot.
     pub fn plug(&mut self, card: FakeFunction) {
         let Some((bridge, capability_offset, bus)) = self.slot else {
             return;
@@ -117,14 +117,14 @@ impl FakeSpace {
         self.change_status(bridge, capability_offset, 1 << 6 | 1 << 3 | 1);
     }
 
-    /// Somebody presses the slot's button.
+    /// Presses the slot's attention button.
     pub fn press(&mut self) {
         if let Some((bridge, capability_offset, _)) = self.slot {
             self.change_status(bridge, capability_offset, 1);
         }
     }
 
-    /// The card is removed without warning.
+    /// Removes the card without warning.
     pub fn surprise_remove(&mut self) {
         if let Some((bridge, capability_offset, bus)) = self.slot {
             self.functions
@@ -142,7 +142,7 @@ impl FakeSpace {
         }
     }
 
-    /// As QEMU does: a card without power and light goes.
+    /// As in QEMU, the card is removed once its power and indicator are off.
     fn after_write(&mut self, address: PciAddress, offset: u8) {
         let Some((bridge, capability_offset, bus)) = self.slot else {
             return;
@@ -162,7 +162,7 @@ impl FakeSpace {
     }
 }
 
-/// A handle; clones are the same space.
+/// A handle; clones share the same space.
 #[derive(Clone, Default)]
 pub struct FakeConfig(Arc<Mutex<FakeSpace>>);
 

@@ -72,7 +72,7 @@ impl PciFunction {
         })
     }
 
-    /// Stands for a virtio-mmio device in the device table. It has no configuration space.
+    /// Represents a virtio-mmio device in the device table. It has no configuration space.
     pub const fn mmio(number: u8, kind: u16) -> Self {
         Self {
             address: PciAddress::mmio(number),
@@ -113,7 +113,7 @@ impl PciFunction {
         }
     }
 
-    /// Is the same function still at this address?
+    /// Whether the same function is still at this address.
     pub fn is_present(&self, config: &dyn ConfigSpace) -> bool {
         let identity = u32::from(self.device) << 16 | u32::from(self.vendor);
         config.read_u32(self.address, 0) == identity

@@ -44,7 +44,7 @@ fn port_kind(capabilities: &Capabilities) -> Option<(u8, u16)> {
     (express.offset <= 0xe0).then_some((express.offset, express.head))
 }
 
-/// Is there a point-to-point link behind the bridge, and so at most one device?
+/// Whether the bridge leads to a point-to-point link, and so to at most one device.
 pub fn is_point_to_point(config: &dyn ConfigSpace, bridge: &PciFunction) -> bool {
     let capabilities = Capabilities::read(config, bridge);
     let kind = port_kind(&capabilities).map(|(_, flags)| flags >> 4 & 0xf);

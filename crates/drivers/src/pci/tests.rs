@@ -1,4 +1,4 @@
-//! What reading PCI promises, with functions of all kinds and of noise.
+//! PCI tests with valid, malformed and random configuration spaces.
 
 use super::address::PciAddress;
 use super::assign::{BridgeWindow, BridgeWindows, assign, windows_of};
@@ -13,7 +13,6 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::vec::Vec;
 
-/// The address of a function that is named here.
 fn at(bus: u8, device: u8, function: u8) -> PciAddress {
     PciAddress::new(bus, device, function).unwrap()
 }
@@ -105,7 +104,7 @@ fn bars_are_sized_and_restored() {
     assert_eq!(seen, [(0, 0xfeb0_0000, 0x1000), (4, 0x8_0000_4000, 0x4000)]);
     let left = config.space().functions[&at(0, 3, 0).index()].bytes;
     assert_eq!(left, fake.bytes);
-    // Unsized, a range is at most as large as its place allows.
+    // Without sizing, a BAR's size is bounded by its alignment.
     let assigned = bars::assigned(&config, &function);
     assert_eq!((assigned.len(), assigned[1].bytes), (2, 0x4000));
     assert!(assigned[0].bytes >= 0x1000);
@@ -151,7 +150,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     ));
 }
 
-/// A port with a slot that can be plugged, and its Express capability at 0x40.
+/// A port with a hot-plug slot and its Express capability at 0x40.
 fn port() -> FakeFunction {
     let mut port = device().bridge(0, 1, 1);
     port = port.capability(0x40, &[u32::from(EXPRESS) | 0x0142 << 16]);

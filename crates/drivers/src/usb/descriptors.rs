@@ -1,4 +1,4 @@
-//! Reads and validates what a device says about itself (USB 2.0, 9.6).
+//! Reads and validates USB descriptors (USB 2.0, 9.6).
 
 use super::device::{Speed, UsbDevice, UsbRequest};
 use crate::controller::{Error, PAGE_BYTES, Result, invalid, printable};
@@ -32,7 +32,7 @@ pub struct Interface {
 #[derive(Clone, Copy)]
 pub struct Endpoint {
     pub address: u8,
-    /// Type and direction, as the controller numbers them.
+    /// Transfer type and direction, encoded as the xHCI endpoint type.
     pub kind: u8,
     pub packet_bytes: u16,
     pub interval: u8,
@@ -75,7 +75,7 @@ async fn read(device: &UsbDevice<'_>, kind: u8, bytes: &mut [u8]) -> Result {
 
 pub async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
     let mut bytes = [0; 18];
-    // Only at this speed devices choose their packet size; 8 bytes are one packet of any size.
+    // The control packet size varies only at full speed; 8 bytes fit in one packet of any size.
     if device.speed == Speed::FULL {
         read(device, DEVICE, &mut bytes[..8]).await?;
         match bytes[7] {
@@ -122,7 +122,7 @@ pub async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Vec<Inter
 /// The interfaces in the descriptors of a configuration, without their alternate settings.
 pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
     let mut interfaces = Vec::<Interface>::new();
-    // A last descriptor that is cut off is left out.
+    // A truncated final descriptor is ignored.
     while let Some((descriptor, tail)) = rest
         .first()
         .and_then(|it| rest.split_at_checked((*it).into()))

@@ -33,10 +33,10 @@ const SET_DEQUEUE: u32 = 16 << 10;
 const STALL: u8 = 6;
 const NO_SLOTS: u8 = 9;
 const SHORT: u8 = 13;
-/// USB 2.0, 9.2.6.1.
+/// Timeout of a control transfer (USB 2.0, 9.2.6.1).
 const CONTROL_TIMEOUT_MILLIS: u64 = 5000;
 
-/// As the controller numbers them; everything above `HIGH` is USB 3.
+/// An xHCI speed ID; everything above `HIGH` is USB 3.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Speed(pub u32);
 
@@ -52,7 +52,7 @@ pub struct UsbRequest(pub [u8; 2], pub u16, pub u16);
 
 pub struct Pipe {
     ring: Ring,
-    /// Of its context (4.5.1).
+    /// Device context index (4.5.1).
     index: u8,
 }
 
@@ -60,23 +60,23 @@ pub struct UsbDevice<'a> {
     pub port: &'a UsbPort<'a>,
     pub speed: Speed,
     pub memory: SharedMemory,
-    /// Why it cannot go on. A hub's ports stop before the hub returns this.
+    /// The first fatal error. A hub's ports stop before the hub returns it.
     pub failure: Cell<Option<Error>>,
     slot: u8,
     control: Pipe,
     control_lock: Cell<bool>,
-    /// A bit for each pipe whose transfer was given up.
+    /// One bit for each pipe with an abandoned transfer.
     abandoned: Cell<u32>,
 }
 
 impl<'a> UsbDevice<'a> {
-    /// Takes a slot, which only `release` gives back.
+    /// Enables a slot, which only `release` frees.
     pub async fn new(port: &'a UsbPort<'a>) -> Result<Self> {
         let xhci = port.xhci;
         let memory = xhci.host.allocate(4 * PAGE_BYTES)?;
         let completion = xhci.command(0, ENABLE_SLOT).await?;
         let (slot, context) = (completion.slot, 8 * usize::from(completion.slot));
-        // QEMU hands out more slots than it was told to use.
+        // QEMU allocates more slots than the configured maximum.
         let is_excess = completion.code == SUCCESS && slot > xhci.slots;
         if is_excess {
             xhci.command(0, DISABLE_SLOT | u32::from(slot) << 24)
@@ -108,7 +108,7 @@ impl<'a> UsbDevice<'a> {
     pub async fn release(self) {
         let xhci = self.port.xhci;
         for index in (1..32).filter(|index| self.abandoned.get() & 1 << index != 0) {
-            // It fails if an error has stopped the endpoint already.
+            // Fails if an error has already stopped the endpoint.
             let _ = self
                 .command("stop status", 0, STOP_ENDPOINT | index << 16)
                 .await;
@@ -131,7 +131,7 @@ impl<'a> UsbDevice<'a> {
         self.port.xhci.is_complete(&pipe.ring)
     }
 
-    /// Keeps the first error, and tells everybody who waits for the device.
+    /// Records the first error, and wakes all tasks that wait for the device.
     pub fn fail(&self, error: Error) {
         self.failure.update(|first| first.or(Some(error)));
         self.host().wake();
@@ -153,12 +153,12 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// Where a context is in the input context; 0 is the slot's.
+    /// Offset of context `index` of the input context; 0 is the slot context.
     fn input(&self, index: u8) -> usize {
         INPUT_AT + (usize::from(index) + 1) * self.port.xhci.context_bytes
     }
 
-    /// Runs a command on these contexts of the input context.
+    /// Runs a command with `contexts` as the add flags of the input context.
     async fn apply(&self, name: &'static str, contexts: u32, command: u32) -> Result {
         self.memory.write_u32(INPUT_AT + 4, contexts);
         self.command(
@@ -169,7 +169,7 @@ impl<'a> UsbDevice<'a> {
         .await
     }
 
-    /// 6.2.3.
+    /// Writes an endpoint context (6.2.3).
     fn write_endpoint_context(&self, pipe: &Pipe, kind: u8, packet_bytes: u16) {
         const THREE_TRIES: u32 = 3 << 1;
         let at = self.input(pipe.index);
@@ -182,7 +182,7 @@ impl<'a> UsbDevice<'a> {
             .write_u16(at + 16, if pipe.index == 1 { 8 } else { packet_bytes });
     }
 
-    /// The slot and port of the fast hub that translates for a slow device.
+    /// Slot and port of the high-speed hub that is the transaction translator of a slower device.
     fn translator(&self) -> u32 {
         match self.port.hub.filter(|_| self.speed < Speed::HIGH) {
             Some(hub) if hub.speed == Speed::HIGH => {
@@ -193,7 +193,7 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// 4.3.3.
+    /// Initialises the slot and assigns the device an address (4.3.3).
     pub async fn address(&mut self, speed: Speed) -> Result {
         self.speed = speed;
         let (path, at) = (self.port.path(), self.input(0));
@@ -222,7 +222,7 @@ impl<'a> UsbDevice<'a> {
             .await
     }
 
-    /// Takes effect with `open` (6.2.2).
+    /// Marks the slot as a hub. Takes effect with `open` (6.2.2).
     pub fn set_hub(&self, ports: u8, think_time: u8) {
         let at = self.input(0);
         self.memory
@@ -249,7 +249,7 @@ impl<'a> UsbDevice<'a> {
             self.write_endpoint_context(&pipe, it.kind, it.packet_bytes);
             self.memory.write_u8(at + 5, it.burst);
             if it.kind == Endpoint::INTERRUPT_IN {
-                // 125 us times a power of two; slow devices count milliseconds (6.2.3.6).
+                // The interval is 125 us times a power of two; low- and full-speed devices give milliseconds (6.2.3.6).
                 let exponent = match self.speed < Speed::HIGH {
                     true => it.interval.max(1).ilog2() as u8 + 3,
                     false => it.interval.clamp(1, 16) - 1,
@@ -268,7 +268,7 @@ impl<'a> UsbDevice<'a> {
         Ok(pipes)
     }
 
-    /// The bytes that were not transferred; `None` if the device has refused the transfer.
+    /// Runs a transfer. Returns the residue in bytes, or `None` after a stall.
     async fn exchange(
         &self,
         pipe: &Pipe,
@@ -303,8 +303,8 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// A control transfer that reads `data`, at most a page; says whether the device knows the
-    /// request. What the device does not send is zero.
+    /// Runs a control transfer that reads at most a page into `data`, padding it with zeroes. Returns false if the
+    /// device stalls the request.
     pub async fn try_request(
         &self,
         UsbRequest(code, value, index): UsbRequest,
@@ -338,7 +338,7 @@ impl<'a> UsbDevice<'a> {
         self.host().locked(&self.control_lock, run).await
     }
 
-    /// The same for a request that the device must know.
+    /// Like `try_request`, but a stall is an error.
     pub async fn request(&self, request: UsbRequest, data: &mut [u8]) -> Result {
         match self.try_request(request, data).await? {
             true => Ok(()),
@@ -346,14 +346,14 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// A bulk or interrupt transfer. Returns its bytes; `None` if the device has refused it.
+    /// Runs a bulk or interrupt transfer. Returns the bytes transferred, or `None` after a stall.
     pub async fn transfer(
         &self,
         pipe: &Pipe,
         (address, bytes): (u64, u32),
         timeout_millis: Option<u64>,
     ) -> Result<Option<u32>> {
-        /// A block's memory must not cross a multiple of this (6.4.1).
+        /// A TRB's buffer must not cross a multiple of this (6.4.1).
         const BOUNDARY: u32 = 1 << 16;
         let mut done = 0;
         while done < bytes {

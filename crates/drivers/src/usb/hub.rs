@@ -17,7 +17,7 @@ const CLEAR: [u8; 2] = [0x23, 1];
 const ENABLE: u16 = 1;
 const RESET: u16 = 4;
 const POWER: u16 = 8;
-/// The first of five changes; each has the same number as a feature and as a bit of the status.
+/// The first of five change flags; each one's feature selector equals its bit number in the status.
 const CONNECTION_CHANGED: u16 = 16;
 
 pub async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
@@ -66,7 +66,7 @@ async fn listen(hub: &UsbDevice<'_>, (pipe, bytes): (&Pipe, u16), ports: &[UsbPo
         hub.memory.write_u16(BUFFER_AT, 0);
         hub.transfer(pipe, hub.buffer(bytes.into()), None).await?;
         let changed = hub.memory.read_u16(BUFFER_AT);
-        // The hub's own changes, of its power supply, are repeated until they are cleared.
+        // The hub reports its own changes (power supply) until they are cleared.
         for feature in (0..2).filter(|_| changed & 1 != 0) {
             hub.try_request(UsbRequest([0x20, 1], feature, 0), &mut [])
                 .await?;
@@ -80,7 +80,7 @@ async fn listen(hub: &UsbDevice<'_>, (pipe, bytes): (&Pipe, u16), ports: &[UsbPo
     }
 }
 
-/// Clears the changes of a port; says whether its connection has changed.
+/// Clears the change flags of a port. Returns whether its connection has changed.
 async fn take_changes(hub: &UsbDevice<'_>, port: u8) -> Result<bool> {
     let status = port_status(hub, port).await?;
     for change in (CONNECTION_CHANGED..CONNECTION_CHANGED + 5).filter(|it| status & 1 << it != 0) {

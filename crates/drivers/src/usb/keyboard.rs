@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(33);
 
-/// The codes of Linux for the bits of the first byte, and for the usages of keys.
+/// Linux key codes for the modifier bits of the first byte; `KEYS` has those for HID usages.
 const MODIFIERS: [u8; 8] = [29, 42, 56, 125, 97, 54, 100, 126];
 const KEYS: [u8; 102] = [
     0, 0, 0, 0, 30, 48, 46, 32, 18, 33, 34, 35, 23, 36, 37, 38, 50, 49, 24, 25, 16, 19, 31, 20, 22,
@@ -27,14 +27,14 @@ const LOCKS: [u8; 3] = [58, 69, 70];
 struct Keyboard<'a> {
     host: &'a Host,
     report: Cell<[u8; 8]>,
-    /// The key that is repeated, and when.
+    /// The repeating key, and the time of its next repeat.
     repeated: Cell<Option<(u8, Instant)>>,
 }
 
 pub async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = device.open([endpoint]).await?;
-    // The boot protocol, and reports only of changes. A keyboard that knows nothing else may refuse.
+    // Select the boot protocol, and reports on change only. A keyboard with no other mode may stall these.
     for request in [0x0b, 0x0a] {
         device
             .try_request(
@@ -58,7 +58,7 @@ pub async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> 
             Ok(())
         };
         let repeat = || {
-            // After a long tick the key's release may be waiting.
+            // After a long tick, the key's release may be pending.
             if !device.is_complete(&pipe) {
                 keyboard.repeat();
             }
@@ -83,7 +83,7 @@ fn keys(report: [u8; 8]) -> impl Iterator<Item = u8> {
 
 impl Keyboard<'_> {
     fn on_report(&self, new: [u8; 8]) {
-        // Too many keys are down to tell which.
+        // Rollover error: too many keys are down.
         if matches!(new[2], 1..=3) {
             return;
         }
@@ -119,12 +119,12 @@ impl Keyboard<'_> {
             code: key.into(),
             value,
         };
-        // The queue counts what it refuses.
+        // The queue counts dropped events.
         let _ = self.host.keys.borrow_mut().push(event);
     }
 }
 
-/// Shift does not stay down when its keyboard is unplugged.
+/// Releases all keys, so that none stays down after an unplug.
 impl Drop for Keyboard<'_> {
     fn drop(&mut self) {
         self.on_report([0; 8]);

@@ -1,4 +1,4 @@
-//! A port of the controller or of a hub, and the life of the devices on it.
+//! A root or hub port, and the life cycle of its devices.
 
 use super::descriptors::{self, Interface};
 use super::device::{Speed, UsbDevice};
@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-// The same bits in the status of both kinds of ports.
+// Status bits common to root ports and hub ports.
 const CONNECTED: u32 = 1;
 const ENABLED: u32 = 1 << 1;
 const RESETTING: u32 = 1 << 4;
@@ -61,7 +61,7 @@ impl<'a> UsbPort<'a> {
         self.status().await.is_ok_and(|it| it & CONNECTED != 0) && !self.has_lost_device()
     }
 
-    /// Until its hub is gone.
+    /// Serves the port until its hub is gone or the machine powers off.
     pub async fn run(&self) -> Result {
         let host = self.xhci.host;
         while !self.is_closed() {
@@ -80,7 +80,7 @@ impl<'a> UsbPort<'a> {
             }
             until(|| self.has_lost_device()).await;
             host.remove_unit(&unit);
-            // Contacts bounce (USB 2.0, 7.1.7.3).
+            // Debounce (USB 2.0, 7.1.7.3).
             while self.has_changed.take() && !self.is_closed() {
                 host.sleep(100).await;
             }
@@ -88,7 +88,7 @@ impl<'a> UsbPort<'a> {
         Ok(())
     }
 
-    /// When it returns, the controller has none of the device's memory.
+    /// Addresses and drives a device. On return, the controller no longer uses the device's memory.
     async fn use_device(&self, unit: &Unit) -> Result {
         let (xhci, mut device) = (self.xhci, UsbDevice::new(self).await?);
         let address = async || {
@@ -107,7 +107,7 @@ impl<'a> UsbPort<'a> {
         result
     }
 
-    /// Keeps a device from answering to an address that another one on its hub will get.
+    /// Disables a hub port, so that its device does not respond to an address that is reused.
     async fn disable(&self) {
         if let Some(hub) = self.hub {
             // If the hub fails, all its ports are disabled.

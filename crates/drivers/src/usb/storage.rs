@@ -1,7 +1,6 @@
-//! Sticks and disks: SCSI commands in the bulk-only transport (BOT 1.0).
+//! USB mass storage: SCSI over the bulk-only transport (BOT 1.0).
 //!
-//! After an error of the transport the port resets the device, which more devices survive than
-//! the transport's own reset.
+//! A transport error causes a port reset, which more devices survive than the bulk-only reset.
 
 use super::descriptors::{Endpoint, Interface};
 use super::device::{BUFFER_AT, Pipe, UsbDevice};
@@ -20,7 +19,7 @@ const STATUS_BYTES: usize = 13;
 const DATA_AT: usize = BUFFER_AT + 1024;
 /// Some sticks fail above 240 sectors.
 const COMMAND_BYTES_MAX: usize = 120 << 10;
-/// How often an empty card reader is asked.
+/// Polling interval of an empty card reader.
 const MEDIUM_POLL: Duration = Duration::from_secs(2);
 
 struct Transport<'a> {
@@ -62,7 +61,7 @@ pub async fn run(
                 // The next request is ready when one ends.
                 slots: 2,
                 command_bytes_max: COMMAND_BYTES_MAX,
-                // Each piece is a transfer, and only the last may end within a packet.
+                // Each segment is a transfer, and only the last may end in a partial packet.
                 needs_whole_pages: true,
                 ..found
             };
@@ -77,7 +76,7 @@ pub async fn run(
 }
 
 impl Transport<'_> {
-    /// Until the medium may be another one.
+    /// Serves requests until the medium may have changed.
     async fn serve(&mut self, disk: &DiskRequests) -> Result {
         let (device, mut segments) = (self.device, ScatterList::new());
         loop {
@@ -101,14 +100,14 @@ impl Transport<'_> {
         }
     }
 
-    /// Why the last command has failed.
+    /// Requests the sense data of the last failed command.
     async fn sense(&mut self) -> Result<ScsiStatus> {
         let mut sense = [0; SENSE_BYTES];
         self.read(REQUEST_SENSE, &mut sense).await?;
         Ok(ScsiStatus::from_sense(&sense))
     }
 
-    /// Says whether the command has succeeded. What the device does not send is zero.
+    /// Runs a data-in command, padding `data` with zeroes. Returns whether it succeeded.
     async fn read(&mut self, cdb: Cdb, data: &mut [u8]) -> Result<bool> {
         let memory = &self.device.memory;
         data.fill(0);
@@ -119,7 +118,7 @@ impl Transport<'_> {
         Ok(missing.is_some())
     }
 
-    /// Command, data, status (5.3). Returns the bytes that were left out; `None` if it has failed.
+    /// Runs the command, data and status stages (5.3). Returns the residue in bytes, or `None` if the command failed.
     async fn execute(
         &mut self,
         cdb: Cdb,
@@ -156,7 +155,7 @@ impl Transport<'_> {
                 break;
             }
         }
-        // The end of short data may come first, as a stall or as an empty packet.
+        // After short data, a stall or a zero-length packet may precede the status.
         for _ in 0..2 {
             if device
                 .transfer(&self.input, device.buffer(STATUS_BYTES), timeout)

@@ -60,7 +60,7 @@ pub const SUCCESS: u8 = 1;
 const TRB_BYTES: usize = 16;
 pub const RING_BYTES: usize = 1024;
 const EVENT_ENTRIES: usize = PAGE_BYTES / TRB_BYTES;
-// The controller's page: the addresses of contexts, the command ring, the table of event rings.
+// Layout of the controller's page: device context addresses, command ring, event ring segment table.
 const COMMANDS_AT: usize = 2048;
 const SEGMENTS_AT: usize = 3072;
 
@@ -82,7 +82,7 @@ pub struct Completion {
     pub slot: u8,
 }
 
-/// Somebody waits for a block of a ring.
+/// A command or transfer that a task waits for.
 struct PendingTrb {
     ring: u64,
     last: u64,
@@ -95,7 +95,7 @@ pub struct Xhci<'a> {
     pub slots: u8,
     /// Held while a device has the default address.
     pub address_lock: Cell<bool>,
-    /// An error after which nothing may be taken back from the controller without a reset.
+    /// A fatal error: no memory may be reclaimed until the controller is reset.
     failure: Cell<Option<Error>>,
     /// Begins with the addresses of the slots' contexts.
     pub page: SharedMemory,
@@ -126,7 +126,7 @@ impl Ring {
         self.memory.device_address() + self.start as u64
     }
 
-    /// The address of the next block, with its cycle bit.
+    /// The address of the next TRB, with its cycle bit.
     pub fn position(&self) -> u64 {
         let (round, index) = (
             self.count.get() / Self::USABLE,
@@ -178,7 +178,7 @@ async fn run(host: &Host) -> Result {
     ports
         .iter()
         .for_each(|port| xhci.write_port(port.number, 0));
-    // Power takes 20 ms, and a device 100 ms to show itself (USB 2.0, 7.1.7.3).
+    // Power takes 20 ms to stabilise, and a device 100 ms to signal attachment (USB 2.0, 7.1.7.3).
     host.sleep(120).await;
     ports
         .iter()
@@ -209,7 +209,7 @@ async fn take_from_firmware(host: &Host) {
             {
                 host.write(at, capability & !FIRMWARE_OWNS | SYSTEM_OWNS);
             }
-            // No more system management interrupts.
+            // Disable system management interrupts.
             return host.write(at + 4, host.read(at + 4) & 0x000e_1fee | 7 << 29);
         }
         step = capability >> 8 & 0xff;
@@ -254,7 +254,7 @@ impl<'a> Xhci<'a> {
         })
     }
 
-    /// 4.2.
+    /// Resets and initialises the controller (4.2).
     async fn start(&self) -> Result {
         let (host, page) = (self.host, self.page.device_address());
         let (command, status) = (self.operational + COMMAND, self.operational + STATUS);
@@ -269,7 +269,7 @@ impl<'a> Xhci<'a> {
             host.wait_for_zero("reset", 10_000, bits).await?;
         }
         host.enable_dma().await;
-        // Pages for the controller's own use (4.20).
+        // Scratchpad buffers (4.20).
         let sizes = host.read(HCSPARAMS2) as usize;
         if let count @ 1.. = (sizes >> 21 & 31) << 5 | sizes >> 27 {
             let (list, pages) = (
@@ -303,7 +303,7 @@ impl<'a> Xhci<'a> {
         self.operational + PORTS + 0x10 * (usize::from(number) - 1)
     }
 
-    /// Other bits of that register act when they are written back, so they are left zero.
+    /// Writes a port's status and control register. Other bits are left zero, as writing them back has side effects.
     pub fn write_port(&self, number: u8, bits: u32) {
         self.host
             .write(self.port_register(number), PORT_POWER | bits);
@@ -345,7 +345,7 @@ impl<'a> Xhci<'a> {
         let code = (status >> 24) as u8;
         match kind {
             TRANSFER_EVENT | COMMAND_EVENT => {
-                // A control transfer may fail before its last block.
+                // A control transfer may fail before its last TRB.
                 let has_failed = matches!(code, 2..=6 | 36);
                 let ring = pointer & !(RING_BYTES as u64 - 1);
                 let mut pending = self.pending.borrow_mut();
@@ -362,7 +362,7 @@ impl<'a> Xhci<'a> {
                         });
                     }
                     None if kind == COMMAND_EVENT => return invalid("completed command", pointer),
-                    // Of an unplugged device, or a second event for a short transfer.
+                    // An event of an unplugged device, or a second event for a short transfer.
                     None => {}
                 }
             }
@@ -383,7 +383,7 @@ impl<'a> Xhci<'a> {
         Ok(())
     }
 
-    /// Adds blocks to a ring and rings its doorbell.
+    /// Adds TRBs to a ring and rings its doorbell.
     pub fn submit(&self, ring: &Ring, (slot, endpoint): (u8, u8), trbs: &[Trb]) {
         let last = trbs.iter().fold(0, |_, trb| ring.push(*trb));
         self.pending.borrow_mut().push(PendingTrb {
@@ -402,7 +402,7 @@ impl<'a> Xhci<'a> {
             .any(|it| it.ring == ring.address() && it.completion.is_some())
     }
 
-    /// Stops waiting for what `begin` has added.
+    /// Stops waiting for the TRBs added by `submit`, and returns their completion, if any.
     pub fn take_completion(&self, ring: &Ring) -> Option<Completion> {
         let mut pending = self.pending.borrow_mut();
         let index = pending.iter().position(|it| it.ring == ring.address())?;
@@ -424,7 +424,7 @@ impl<'a> Xhci<'a> {
         self.host.locked(&self.command_lock, run).await
     }
 
-    /// An error here is the controller's: the caller stops, and the controller is reset.
+    /// On an error, has the controller reset and never returns.
     pub async fn reset_on_error(&self, result: Result) {
         if let Err(error) = result {
             self.failure.set(Some(error));

@@ -32,7 +32,7 @@ pub const NAMES: [&str; DISKS_MAX] = [
     "disk0", "disk1", "disk2", "disk3", "disk4", "disk5", "disk6", "disk7",
 ];
 
-/// A request without an answer for this long is considered lost.
+/// A request that has not completed after this long is considered lost.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const TYPE_READ: u32 = 0;
@@ -62,13 +62,13 @@ pub struct BlockDriver {
     session: Option<Session>,
     /// Indexed by queue token.
     slots: Box<[Slot; BLOCK_REQUESTS_MAX]>,
-    /// Slots with requests; the first free one is taken, so these are mostly in front.
+    /// Number of occupied slots. The lowest free slot is used, so they are mostly at the front.
     in_flight: usize,
     done: fixed::Queue<DiskCompletion, BLOCK_REQUESTS_MAX>,
     view: DiskView,
     /// The number of attaches, including those after a reset.
     starts: u32,
-    /// Was there no device when memory was last reclaimed?
+    /// Whether there was no device when memory was last reclaimed.
     was_absent: bool,
     /// Set when a different device may have been attached. Until the next poll the disk accepts
     /// no requests, so that its queue notices the change and does not send the old disk's
@@ -164,7 +164,7 @@ impl BlockDriver {
         }
     }
 
-    /// Why the disk refuses the request, if it does.
+    /// The error with which to reject the request, if any.
     fn validate(&self, request: &DiskRequest) -> Option<DiskError> {
         let Some(session) = self.session.as_ref().filter(|session| !session.is_stopped) else {
             return Some(DiskError::Gone);
@@ -184,7 +184,7 @@ impl Session {
         let (kind, sector) = match request.operation {
             DiskOperation::Read => (TYPE_READ, request.sector),
             DiskOperation::Write => (TYPE_WRITE, request.sector),
-            // These have their range in a segment, or none.
+            // These have their range in a separate segment, or have no range.
             DiskOperation::Flush => (TYPE_FLUSH, 0),
             DiskOperation::Discard => (TYPE_DISCARD, 0),
             DiskOperation::WriteZeroes => (TYPE_WRITE_ZEROES, 0),

@@ -54,7 +54,7 @@ struct Session {
     transport: Box<dyn Transport>,
     receive: Virtqueue,
     transmit: Virtqueue,
-    /// For the agent, whose queues take the place of those of port 0 once it is found.
+    /// Only for the agent, whose queues replace those of port 0 once its port is found.
     ports: Option<ConsolePorts>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.

@@ -17,8 +17,7 @@ use rayos_platform::memory::SharedMemory;
 pub const KIND: u16 = 4;
 
 const QUEUE_ENTRIES: u16 = 2;
-/// The first bytes of each answer are compared with the previous one; by chance they are
-/// equal once in 2^128.
+/// The first bytes of each response are compared with those of the previous one; they match by chance once in 2^128.
 const COMPARED_BYTES: usize = 16;
 
 pub struct EntropyDriver {
@@ -70,7 +69,7 @@ impl EntropyDriver {
                 device_address: session.memory.device_address(),
                 bytes: missing as u32,
             };
-            // Nothing is in flight, so there is room.
+            // Nothing is in flight, so the queue has space.
             let _ = session.queue.add(&[], &[region], 0);
             session.queue.flush(session.transport.as_mut());
         }

@@ -16,11 +16,11 @@ pub struct FakeState {
     pub status: u8,
     pub config: Vec<u8>,
     pub generation: u8,
-    /// Does the configuration change at every read?
+    /// Whether the configuration changes at every read.
     pub is_config_unstable: bool,
-    /// Does it reject the negotiated features?
+    /// Whether the device rejects the negotiated features.
     pub refuses_features: bool,
-    /// Is it unplugged? Then all registers read as ones.
+    /// Whether the device is unplugged; all registers then read as ones.
     pub is_gone: bool,
     pub queues: Vec<FakeQueue>,
 }

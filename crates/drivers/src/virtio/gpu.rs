@@ -78,7 +78,7 @@ impl GpuDriver {
         }
     }
 
-    /// Continues when the device has no pending command.
+    /// Runs the next step if no command is pending.
     fn advance(&mut self, now: Instant) {
         let Some(scanout) = self.scanout.as_mut().filter(|scanout| scanout.is_idle()) else {
             return;
@@ -116,7 +116,7 @@ impl GpuDriver {
         }
     }
 
-    /// Creates a picture of the size that the display wants, unless there is one.
+    /// Creates a picture of the display's preferred size, unless there is one.
     fn fit(&mut self, wanted: Size) {
         let Some(scanout) = &mut self.scanout else {
             return;
@@ -275,7 +275,7 @@ impl Display for GpuDriver {
 
     fn on_key(&mut self, event: &InputEvent) {
         if self.is_lent || event.code == SWITCH_KEY {
-            // It is full only if nobody listens.
+            // The queue is full only if it has no reader.
             let _ = self.keys.push(*event);
         }
         // A key that was held at the switch must not stay down.

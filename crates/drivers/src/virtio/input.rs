@@ -26,7 +26,7 @@ const EVENTS: u16 = 0;
 const STATUS: u16 = 1;
 const STATUS_ENTRIES: u16 = 4;
 const EVENT_BYTES: usize = 8;
-/// The lights that the status queue sets.
+/// The number of LEDs set through the status queue.
 const LED_EVENTS: usize = 2;
 const LEDS_AT: usize = VIRTIO_INPUT_EVENTS_MAX * EVENT_BYTES;
 const MEMORY_BYTES: usize = LEDS_AT + LED_EVENTS * EVENT_BYTES;
@@ -59,7 +59,7 @@ struct Session {
     /// `None` for devices without a status queue.
     status: Option<Virtqueue>,
     memory: SharedMemory,
-    /// Sent once the device has taken the previous ones.
+    /// LED state to send once the previous update has completed.
     pending_leds: Option<KeyboardLeds>,
     is_stopped: bool,
 }
@@ -115,7 +115,7 @@ impl InputDriver {
                 event::RELATIVE | event::ABSOLUTE => self.view.movements += 1,
                 _ => self.view.others += 1,
             }
-            // There is room; the caller has checked.
+            // The loop condition guarantees space.
             let _ = self.events.push(event);
             session.post_buffer(used.token as usize);
         }
@@ -162,7 +162,7 @@ impl Session {
         name
     }
 
-    /// Sends the lights, once the device has taken the previous ones.
+    /// Sends the LED state, once the previous update has completed.
     fn send_leds(&mut self) -> Result<(), ProtocolError> {
         let Some(status) = &mut self.status else {
             return Ok(());
@@ -192,7 +192,7 @@ impl Session {
                 device_address: self.memory.device_address() + at as u64,
                 bytes: EVENT_BYTES as u32,
             };
-            // A queue that is too small for both sets only one light.
+            // A queue that is too small for both sets only one LED.
             let _ = status.add(&[region], &[], index as u32);
         }
         status.flush(self.transport.as_mut());

@@ -1,4 +1,4 @@
-//! Virtio over plain memory (virtio 1.2, 4.2), as in Firecracker.
+//! Virtio over MMIO (virtio 1.2, 4.2), as in Firecracker.
 
 use super::transport::{InterruptTransport, QueueLayout, StartError, Transport};
 use crate::pci::config::SharedRegisters;
@@ -25,7 +25,7 @@ const QUEUE_USED: usize = 0xa0;
 const GENERATION: usize = 0xfc;
 const CONFIG: usize = 0x100;
 
-/// No register says how many queues there are; so many are asked for their sizes.
+/// The number of queues to probe, since no register holds their count.
 const QUEUES_PROBED: u16 = 64;
 
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub struct MmioTransport {
 }
 
 impl MmioTransport {
-    /// `None` if there is no device behind these registers.
+    /// `None` if there is no device at these registers.
     pub fn find(registers: SharedRegisters) -> Option<Self> {
         let is_virtio = registers.read_u32(MAGIC) == u32::from_le_bytes(*b"virt");
         let kind = registers.read_u32(KIND);
@@ -56,7 +56,7 @@ impl MmioTransport {
 }
 
 impl InterruptTransport for MmioTransport {
-    /// There are two causes. One that is left pending keeps the line up, and no edge would follow.
+    /// Loops until both causes are clear: a pending one would keep the line high and suppress the next edge.
     fn take_interrupt_cause(&self) -> u8 {
         let mut causes = 0;
         for _ in 0..3 {

@@ -42,7 +42,7 @@ pub const CONFIG_MESSAGE: u16 = 0;
 pub const QUEUES_MESSAGE: u16 = 1;
 const NO_MESSAGE: u16 = 0xffff;
 
-/// The most queues that any driver uses.
+/// The maximum number of queues that any driver uses.
 const QUEUES_MAX: usize = 16;
 
 /// A mapped region of a BAR.

@@ -1,4 +1,4 @@
-//! Violations of its protocol by a device.
+//! Protocol violations by a device.
 
 use core::fmt;
 
@@ -24,7 +24,7 @@ pub enum ProtocolError {
     },
     /// A field of its configuration or of a response has an invalid value.
     Field { name: &'static str, value: u64 },
-    /// The device has not done something in time.
+    /// An operation of the device timed out.
     Timeout { name: &'static str },
 }
 

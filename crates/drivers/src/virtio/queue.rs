@@ -22,7 +22,7 @@ const NO_INTERRUPT: u16 = 1;
 /// In the used ring: the driver need not notify.
 const NO_NOTIFY: u16 = 1;
 
-/// A contiguous piece of memory of a request.
+/// A contiguous memory region of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DmaRegion {
     pub device_address: u64,
@@ -85,7 +85,7 @@ pub struct Virtqueue {
     /// The last used index that was read.
     seen_used: u16,
     wants_interrupts: bool,
-    /// Is it an error if the device reports more bytes than were offered?
+    /// Whether reporting more bytes than were offered is an error.
     checks_lengths: bool,
     counts: QueueView,
 }
@@ -193,8 +193,8 @@ impl Virtqueue {
         }
     }
 
-    /// Adds a request: device-readable pieces first, then device-writable ones. The device sees
-    /// it after `publish`; the token comes back with the completion.
+    /// Adds a request: device-readable regions first, then device-writable ones. The device sees it after `publish`;
+    /// the token comes back with the completion.
     #[inline]
     pub fn add(
         &mut self,
@@ -272,7 +272,7 @@ impl Virtqueue {
         self.flush_as(transport, [self.index]);
     }
 
-    /// If the device wants a notification, it gets one for each of these queues.
+    /// Like `flush`, but notifies each of `queues`.
     pub fn flush_as(
         &mut self,
         transport: &mut dyn Transport,
@@ -370,8 +370,8 @@ impl Virtqueue {
         }
     }
 
-    /// Enables the interrupt for when `count` (at least one) completions are there; true if
-    /// they are already. Devices without an event index interrupt for each.
+    /// Enables the interrupt for when `count` (at least one) completions are pending; true if they already are. Devices
+    /// without an event index interrupt for each.
     pub fn enable_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
         if !self.has_event_index || count <= 1 {
             return self.enable_interrupt();
@@ -431,12 +431,12 @@ impl Virtqueue {
     }
 }
 
-/// Was the index `event` passed on the way from `old` to `new`?
+/// Whether the index passed `event` on the way from `old` to `new`.
 const fn is_passed(event: u16, old: u16, new: u16) -> bool {
     new.wrapping_sub(event).wrapping_sub(1) < new.wrapping_sub(old)
 }
 
-/// The size of the queue: what the device offers, rounded down to a power of two.
+/// The size that the device offers, capped at `size_max`. Fails if the offer is not a power of two.
 fn usable_size(
     transport: &mut dyn Transport,
     index: u16,

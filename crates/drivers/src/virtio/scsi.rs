@@ -1,7 +1,7 @@
 //! Virtio SCSI controllers (virtio 1.2, 5.6); each logical unit is a disk.
 //!
-//! Units are searched when the controller starts. When one reports a change, the controller is
-//! reset, so that the unit is identified again.
+//! Units are scanned when the controller starts. When one reports a change, the controller is reset, so that the unit
+//! is identified again.
 
 use super::features::EVENT_INDEX;
 use super::negotiation;
@@ -35,7 +35,7 @@ pub const KIND: ControllerKind = ControllerKind {
 };
 
 const REQUEST_QUEUE: u16 = 2;
-/// Monitors number their targets from 0, and asking for all 256 would delay the boot.
+/// Hypervisors number their targets from 0, and probing all 256 would delay the boot.
 const TARGETS: u8 = 16;
 const SLOTS: usize = 32;
 /// A request, its response, and the data of the driver's own commands.
@@ -143,7 +143,7 @@ impl Adapter<'_> {
         Ok(disks)
     }
 
-    /// Runs a command that reads, while there are no others.
+    /// Runs a data-in command while no others are in flight.
     async fn execute(&mut self, lun: Lun, cdb: Cdb, data: &mut [u8]) -> Result<ScsiStatus> {
         data.fill(0);
         self.memory.write_bytes(DATA_AT, data);
@@ -243,7 +243,7 @@ impl Adapter<'_> {
                 .complete(token % SLOTS, status == ScsiStatus::Good && is_whole)?;
         }
         let now = self.host.now.get();
-        // The disks share the queue, and take turns in going first.
+        // The disks share the queue, so rotate which one goes first.
         let first = self.queue.view().notifications as usize;
         for index in (0..disks.len()).map(|it| (first + it) % disks.len()) {
             let (lun, disk) = &disks[index];

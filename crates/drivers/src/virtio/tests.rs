@@ -1,4 +1,4 @@
-//! Promises of a queue: order, notifications, and no trust in the device.
+//! Virtqueue tests: ordering, notifications, and faulty devices.
 
 use super::fake::{FakeDevice, used};
 use super::features::EVENT_INDEX;
@@ -88,7 +88,7 @@ fn notifies_once_per_batch_and_only_on_request() {
     rig.queue.flush(rig.transport.as_mut());
     rig.queue.flush(rig.transport.as_mut());
     assert_eq!(rig.device.notifications(0), 1);
-    // It has seen two, and wants to hear of the fourth.
+    // The device has seen two requests, and wants a notification at the fourth.
     rig.device.set_available_event(0, 3);
     rig.submit(3).unwrap();
     rig.queue.flush(rig.transport.as_mut());
@@ -125,7 +125,7 @@ fn every_error_of_the_used_ring_is_named() {
         rig.queue.publish();
         act(&rig.device);
         let error = rig.queue.pop().unwrap_err();
-        // It is caught again however often one looks.
+        // Every later `pop` returns the same error.
         assert_eq!(rig.queue.pop(), Err(error));
         assert_eq!(rig.queue.in_flight(), 1);
         assert_eq!(rig.queue.drain(), Some(5));
@@ -137,7 +137,7 @@ fn every_error_of_the_used_ring_is_named() {
         error_of(&|device| device.push_used(0, u32::MAX, 0)),
         "used id"
     );
-    // The second descriptor of the chain is no head.
+    // The second descriptor of a chain is not a valid head.
     assert_eq!(error_of(&|device| device.push_used(0, 1, 0)), "used id");
     assert_eq!(error_of(&|device| device.push_used(0, 0, 9)), "used length");
     assert_eq!(

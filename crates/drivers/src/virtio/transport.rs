@@ -45,7 +45,7 @@ pub trait Transport: Send {
     fn config_generation(&mut self) -> u8;
 }
 
-/// A transport as the device table has it.
+/// A transport with the interrupt access that the device table needs.
 pub trait InterruptTransport: Transport {
     /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
     /// configuration.
@@ -55,11 +55,11 @@ pub trait InterruptTransport: Transport {
 /// Why a device could not be started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartError {
-    /// It lacks something that its driver needs.
+    /// The device lacks something that its driver needs.
     Lacks(&'static str),
-    /// It rejected the negotiated features.
+    /// The device rejected the negotiated features.
     FeaturesRefused,
-    /// It does not complete its reset.
+    /// The device did not complete its reset.
     ResetTimeout,
     /// A required queue is missing.
     NoQueue(u16),
@@ -67,7 +67,7 @@ pub enum StartError {
     /// The limit on devices of this type is reached.
     TooMany(&'static str),
     Protocol(ProtocolError),
-    /// It was removed.
+    /// The device was removed.
     Gone,
 }
 

@@ -1,13 +1,13 @@
-//! Bytes of a terminal become keys: UTF-8, escape sequences, pasted text.
+//! Decodes terminal input into keys: UTF-8, escape sequences, pasted text.
 //!
-//! Limits: nothing is buffered but one character or the numbers of one sequence.
-//! Invariants: every byte is answered at once with at most two keys; whatever was begun
-//! ends by its own rules, by a control character, or by `SILENCE`, so nothing stalls.
+//! Limits: buffers only one character or the parameters of one sequence.
+//! Invariants: each byte immediately yields at most two keys. Every sequence ends with its terminator, a control
+//! character or `ESCAPE_TIMEOUT`, so the decoder never stalls.
 
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 
-/// A sequence is over when nothing of it came for so long: the user pressed Escape.
+/// Idle time after which a sequence ends; a lone ESC is then the Escape key.
 pub const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Sequences longer than this are not keys; they are still swallowed whole.
@@ -38,14 +38,14 @@ pub enum Key {
     Alt(char),
     PasteStart,
     PasteEnd,
-    /// The terminal says where its cursor stands, from 1.
+    /// Cursor position report, one-based.
     CursorAt {
         row: u16,
         column: u16,
     },
 }
 
-/// What came in that is no key.
+/// Counts of input that could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KeysView {
     /// Each was replaced with one U+FFFD.
@@ -71,7 +71,7 @@ enum State {
     Sequence(Sequence),
     /// ESC `[[`: one more letter, a function key of the Linux console.
     LinuxFunction,
-    /// An answer of the terminal (OSC, DCS, ...) up to BEL or ESC `\`.
+    /// A control string (OSC, DCS, ...) up to BEL or ESC `\`.
     ControlString {
         length: usize,
         is_ending: bool,
@@ -82,14 +82,14 @@ enum State {
 struct Sequence {
     is_alt: bool,
     is_ss3: bool,
-    /// Has bytes that no key has.
+    /// Contains bytes that no key sequence uses.
     is_unsupported: bool,
     numbers: [u16; 2],
     numbers_seen: usize,
     length: usize,
 }
 
-/// Whether a byte that ended something else is looked at again on its own.
+/// Whether a byte was consumed or must be processed again in the new state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Disposition {
     Consumed,
@@ -100,7 +100,7 @@ enum Disposition {
 pub struct KeyDecoder {
     state: State,
     deadline: Option<Instant>,
-    /// The LF of a CR LF is no second Enter, however late it comes.
+    /// The LF of a CR LF is not a second Enter, however late it arrives.
     was_carriage_return: bool,
     view: KeysView,
 }
@@ -126,7 +126,7 @@ impl KeyDecoder {
         }
     }
 
-    /// Two keys only when `byte` broke a character and is a key itself.
+    /// Returns two keys only if `byte` interrupts a UTF-8 sequence and is itself a key.
     pub fn step(&mut self, now: Instant, byte: u8) -> Vec<Key, 2> {
         let mut keys = Vec::new();
         loop {
@@ -148,7 +148,7 @@ impl KeyDecoder {
         self.deadline
     }
 
-    /// Ends what nothing followed. To be called only when no byte is waiting.
+    /// Ends an incomplete sequence on timeout. Call only when no input is pending.
     pub fn on_time(&mut self, now: Instant) -> Option<Key> {
         self.deadline.filter(|deadline| now >= *deadline)?;
         self.deadline = None;
@@ -205,7 +205,7 @@ impl KeyDecoder {
         }
     }
 
-    /// Adds a byte to the `length` bytes of a character that are there.
+    /// Appends a byte to the first `length` bytes of a character.
     fn on_character(
         &mut self,
         mut bytes: [u8; 4],
@@ -224,7 +224,7 @@ impl KeyDecoder {
                 };
                 (None, Disposition::Consumed)
             }
-            // What was there is bad; the byte that showed it may begin something good.
+            // The earlier bytes are invalid, but this one may start something valid.
             Err(_) if length > 0 => (Some(self.bad_character()), Disposition::Reprocess),
             Err(_) => (Some(self.bad_character()), Disposition::Consumed),
         }
@@ -313,7 +313,7 @@ impl KeyDecoder {
         key
     }
 
-    /// Ends an unknown sequence; a byte that cannot belong to one is looked at again.
+    /// Ends an unknown sequence; a byte that cannot belong to one is reprocessed.
     fn abandon(&mut self, byte: u8) -> Disposition {
         self.state = State::Ground;
         self.view.unknown_sequences += 1;
@@ -336,7 +336,7 @@ impl KeyDecoder {
                 };
                 return Disposition::Consumed;
             }
-            // The escape was not the end but the beginning of something else.
+            // The ESC started a new sequence instead of terminating this one.
             _ if is_ending => {
                 self.view.unknown_sequences += 1;
                 self.state = State::Escape { is_alt: false };
@@ -373,7 +373,8 @@ impl Sequence {
             return None;
         }
         let [first, second] = self.numbers;
-        // `ESC[1;5C`, or `ESC[5C` from old terminals: one more than the bits Shift 1, Alt 2, Control 4.
+        // `ESC[1;5C`, or `ESC[5C` from old terminals. The modifier is 1 plus a mask of Shift (1), Alt (2) and Control
+        // (4).
         let modifier = if self.numbers_seen == 2 {
             second
         } else {

@@ -1,4 +1,4 @@
-//! Which bytes are which keys, and that no bytes stop the rest.
+//! Tests of key decoding and recovery from invalid input.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What each key does.
+//! Key bindings of the line editor.
 
 use super::completion::{self, Completion};
 use super::{
@@ -33,7 +33,7 @@ impl LineEditor {
         if self.buffer.text().len() < old_len {
             self.is_overlong = false;
         }
-        // A megabyte that finds no room changes nothing and must not cost a redraw a byte.
+        // Dropped characters change nothing; a megabyte of them must not cost a redraw per byte.
         let is_unchanged =
             self.view.refused_characters > old_refused && self.buffer.text().len() == old_len;
         if event.is_none() && !is_unchanged {
@@ -75,7 +75,7 @@ impl LineEditor {
         None
     }
 
-    /// Keys that only move the cursor or take something out of the line.
+    /// Handles the cursor movement and editing keys.
     fn edit(&mut self, key: Key) {
         use EditDirection::{End, Start};
         use EditUnit::{All, Chunk, Cluster, Word};
@@ -110,7 +110,7 @@ impl LineEditor {
 
     fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) {
         let has_moved = self.buffer.move_cursor(direction, unit);
-        // Who is at the end already wanted to be there.
+        // No bell for Home or End if the cursor is already there.
         self.has_rung |= !has_moved && unit != EditUnit::All;
     }
 
@@ -132,7 +132,7 @@ impl LineEditor {
         });
     }
 
-    /// Text that is pasted runs nothing: its lines are kept, its tabs become blanks.
+    /// Pasted text never runs directly: lines are queued and tabs become spaces.
     fn on_pasted_key(&mut self, key: Key, writer: &mut TerminalWriter<'_>) -> Option<EditorEvent> {
         let character = match key {
             Key::Char(character) => character,
@@ -161,7 +161,7 @@ impl LineEditor {
         None
     }
 
-    /// What stands before the cursor is a line of its own, which waits for Enter above.
+    /// Queues the text before the cursor as a line, displayed above until Enter is pressed.
     fn queue_line(&mut self, writer: &mut TerminalWriter<'_>) {
         let rest: Text<LINE_MAX> = Text::truncated(self.buffer.after_cursor());
         self.buffer.remove(EditDirection::End, EditUnit::All);
@@ -213,7 +213,7 @@ impl LineEditor {
             self.is_overlong = false;
             self.view.refused_lines += 1;
             if line_error == LineError::Damaged {
-                // Up brings it back to be mended.
+                // Up recalls the line so that it can be corrected.
                 self.history.add(self.buffer.text());
             }
             self.pasted.clear();

@@ -1,14 +1,14 @@
-//! The text of a line, the cursor in it, and what was last cut out of it.
+//! The line's text, its cursor and the cut buffer.
 //!
-//! A *cluster* is a character with the zero-width ones that join it; the cursor stands
-//! between clusters, and editing takes whole ones. No line begins with a joining character.
+//! A *cluster* is a character plus the zero-width characters that follow it. The cursor is always between clusters, and
+//! edits act on whole ones. No line begins with a zero-width character.
 
 use core::ops::Range;
 use rayos_base::fixed::{Full, Text};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::width::char_cells;
 
-/// Clusters that are longer cannot change places.
+/// Longer clusters cannot be transposed.
 const SWAPPED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -16,18 +16,18 @@ pub struct LineBuffer {
     text: Text<LINE_MAX>,
     cursor: usize,
     cut: Text<LINE_MAX>,
-    /// Nothing happened since the last cut: the next one adds to it.
+    /// The last operation was a cut, so the next cut adds to it.
     is_cutting: bool,
 }
 
-/// In which direction something is removed or the cursor moves.
+/// Direction of a deletion or cursor movement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EditDirection {
     Start,
     End,
 }
 
-/// How far.
+/// Extent of a deletion or cursor movement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EditUnit {
     Cluster,
@@ -89,7 +89,7 @@ impl LineBuffer {
         self.is_cutting = false;
     }
 
-    /// `Full` also for a character that would join nothing.
+    /// Also returns `Full` for a zero-width character at the start of the line.
     pub fn insert(&mut self, text: &str) -> Result<(), Full> {
         let joins = text.chars().next().is_some_and(|c| char_cells(c) == 0);
         if joins && self.cursor == 0 {
@@ -105,7 +105,7 @@ impl LineBuffer {
         self.insert(character.encode_utf8(&mut [0; 4]))
     }
 
-    /// Puts `text` where the bytes of `range` before the cursor are; all of it or nothing.
+    /// Replaces `range`, which precedes the cursor, with `text`; all or nothing.
     pub fn replace(&mut self, range: Range<usize>, text: &str) -> Result<(), Full> {
         if self.text.len() - range.len() + text.len() > LINE_MAX {
             return Err(Full);
@@ -115,7 +115,7 @@ impl LineBuffer {
         self.insert(text)
     }
 
-    /// Says whether the cursor moved.
+    /// Returns whether the cursor moved.
     pub fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let target = self.target(direction, unit);
         let has_moved = target != self.cursor;
@@ -124,7 +124,7 @@ impl LineBuffer {
         has_moved
     }
 
-    /// Says whether there was something to remove.
+    /// Returns whether anything was removed.
     pub fn remove(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let range = self.range(direction, unit);
         self.cursor = range.start;
@@ -133,7 +133,7 @@ impl LineBuffer {
         !range.is_empty()
     }
 
-    /// Removes and keeps for `paste`; cuts in a row are kept as the one text they were.
+    /// Removes text and saves it for `paste`; consecutive cuts are joined in their original order.
     pub fn cut(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         if !self.is_cutting {
             self.cut.clear();
@@ -158,7 +158,7 @@ impl LineBuffer {
         Ok(())
     }
 
-    /// Exchanges the clusters around the cursor, or the last two; says whether it did.
+    /// Transposes the clusters around the cursor, or the last two. Returns whether it did.
     pub fn swap(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {
@@ -200,7 +200,7 @@ impl LineBuffer {
             (EditUnit::All, EditDirection::Start) => 0,
             (EditUnit::All, EditDirection::End) => self.text.len(),
             (EditUnit::Word | EditUnit::Chunk, _) => {
-                // First what is between words, then the word.
+                // Skip separators first, then the word.
                 let mut at = self.skip(self.cursor, step, |c| !is_in_word(c));
                 at = self.skip(at, step, is_in_word);
                 at
@@ -208,7 +208,7 @@ impl LineBuffer {
         }
     }
 
-    /// Goes over clusters while their first characters are `passed`.
+    /// Skips clusters whose first character satisfies `predicate`.
     fn skip(
         &self,
         mut at: usize,

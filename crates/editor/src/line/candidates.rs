@@ -1,22 +1,22 @@
-//! Proposals for a word: what they begin with in common, and their list.
+//! Completion candidates: their common prefix and their listing.
 //!
-//! Limits: `CANDIDATES_MAX` and `CANDIDATES_BYTES` are listed; all count for what is in common.
+//! Limits: at most `CANDIDATES_MAX` and `CANDIDATES_BYTES` are listed; all candidates count towards the common prefix.
 
 use super::terminal_writer::TerminalWriter;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{CANDIDATES_BYTES, CANDIDATES_MAX, LINE_MAX};
 use rayos_base::width::{char_cells, text_cells};
 
-/// Wider proposals are listed one in a row.
+/// Wider candidates are listed one per row.
 const LISTED_CELLS_MAX: usize = 30;
 const LIST_GAP: usize = 2;
 
-/// The most that one list writes.
+/// Maximum output of one listing.
 pub const LIST_BYTES_MAX: usize = CANDIDATES_BYTES
     + CANDIDATES_MAX * (LISTED_CELLS_MAX + LIST_GAP + "\r\n".len())
     + "... and 18446744073709551615 more\r\n".len();
 
-/// Filled by whoever knows the commands; keeps what begins with the typed prefix.
+/// Collects the offered words that begin with the typed prefix.
 pub struct Candidates<'p> {
     prefix: &'p str,
     common: Text<LINE_MAX>,
@@ -38,7 +38,7 @@ impl<'p> Candidates<'p> {
         }
     }
 
-    /// The proposals are not known yet; whoever was asked has the key pressed again.
+    /// Marks the candidates as pending; the completer replays the key once it has them.
     pub const fn wait(&mut self) {
         self.is_waiting = true;
     }
@@ -47,12 +47,12 @@ impl<'p> Candidates<'p> {
         self.is_waiting
     }
 
-    /// What was typed of the word so far.
+    /// The part of the word typed so far.
     pub const fn prefix(&self) -> &'p str {
         self.prefix
     }
 
-    /// Proposes a word; one that does not begin with the prefix is passed over.
+    /// Adds a candidate, if it begins with the prefix.
     pub fn offer(&mut self, candidate: &str) {
         let has_valid_start = candidate.starts_with(self.prefix)
             && candidate.chars().next().is_some_and(|c| char_cells(c) > 0);
@@ -83,7 +83,7 @@ impl<'p> Candidates<'p> {
         self.ends.len() == 1 && self.unlisted == 0
     }
 
-    /// What all proposals begin with; the whole word when there is one.
+    /// The common prefix of all candidates; the whole word if there is only one.
     pub fn common(&self) -> &str {
         &self.common
     }
@@ -97,7 +97,7 @@ impl<'p> Candidates<'p> {
         })
     }
 
-    /// Writes the proposals in columns, each row ended; of a path its last part.
+    /// Writes the candidates in columns, ending every row. Paths show only their last component.
     pub fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
         let hidden = self.prefix.rfind('/').map_or(0, |end| end + 1);
         let listed = || self.iter().map(|candidate| &candidate[hidden..]);

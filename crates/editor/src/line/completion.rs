@@ -1,4 +1,4 @@
-//! Tab: finds the word at the cursor, asks how it goes on, and puts that in.
+//! Tab completion of the word at the cursor.
 
 use super::buffer::LineBuffer;
 use super::candidates::Candidates;
@@ -8,40 +8,40 @@ use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{LINE_MAX, WORDS_MAX};
 
-/// What the editor asks the session, which knows the commands.
+/// A source of completions, supplied by the session.
 pub trait Complete {
-    /// Offers what may stand behind the words of a command; none: the commands themselves.
+    /// Offers the words that may follow `words_before`; command names if that is empty.
     fn candidates(&self, words_before: &[&str], prefix: &str, out: &mut Candidates<'_>);
 
-    /// Offers the columns of what the command shows, for `where` and `sort`.
+    /// Offers the command's output columns, for `where` and `sort`.
     fn columns(&self, _command: &[&str], _prefix: &str, _out: &mut Candidates<'_>) {}
 }
 
-/// What a Tab did.
+/// The result of pressing Tab.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Completion {
     Extended,
-    /// There are several, and nothing more in common.
+    /// Several candidates, with no longer common prefix.
     Ambiguous,
     Nothing,
-    /// The proposals come later, and the key again.
+    /// The candidates are pending; the key will be replayed.
     Waiting,
 }
 
 type Words<'s> = Vec<&'s str, WORDS_MAX>;
 
-/// The word at the cursor and what stands before it.
+/// The word at the cursor and the words before it.
 struct CompletionTarget<'s> {
-    /// Where the word was typed, its quotes included.
+    /// Byte range of the word in the line, including quotes.
     typed: Range<usize>,
     prefix: &'s str,
     has_open_quote: bool,
     command: Words<'s>,
-    /// The words of the filter, when a bar stands before the cursor.
+    /// The filter's words, if the cursor is after a `|`.
     filter: Option<Words<'s>>,
 }
 
-/// Completes the word before the cursor as far as it is certain.
+/// Completes the word before the cursor as far as it is unambiguous.
 pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
     let mut scratch = TokenBuffer::new();
     let Some(target) = find_target(buffer.before_cursor(), &mut scratch) else {
@@ -56,7 +56,7 @@ pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
     if candidates.is_empty() {
         return Completion::Nothing;
     }
-    // Behind a directory a name in it may follow.
+    // A directory may be followed by an entry's name.
     let is_whole = candidates.is_unique() && !common.ends_with('/');
     if !is_whole && common.len() == target.prefix.len() {
         return Completion::Ambiguous;
@@ -73,7 +73,7 @@ pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
     }
 }
 
-/// Looks at the proposals for the word before the cursor, if there is such a place.
+/// Calls `visit` with the candidates for the word before the cursor, if completion is possible there.
 pub fn with_candidates(before: &str, complete: &dyn Complete, visit: impl FnOnce(&Candidates<'_>)) {
     let mut scratch = TokenBuffer::new();
     if let Some(target) = find_target(before, &mut scratch) {
@@ -141,7 +141,7 @@ fn find_target<'s>(before: &str, scratch: &'s mut TokenBuffer) -> Option<Complet
     })
 }
 
-/// The word as it must be typed, with quotes where it needs them; open while it may go on.
+/// Quotes `word` if needed, leaving the quote open if the word is incomplete.
 fn quote(word: &str, is_whole: bool, has_open_quote: bool) -> Option<Text<LINE_MAX>> {
     let mut typed = Text::new();
     let is_special = |c: char| matches!(c, ' ' | '|' | ';' | '"' | '\'' | '\\');

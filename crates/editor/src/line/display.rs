@@ -1,8 +1,8 @@
 //! One row of a terminal: a prompt and the part of a line around the cursor.
 //!
-//! A longer line scrolls sideways, with `<` and `>` where it goes on. Only what changed is
-//! written again. The last column stays empty: terminals disagree about what happens there.
-//! Invariants: the cursor's cell is in the row; what `shown` says is what the terminal shows.
+//! A longer line scrolls sideways, with `<` and `>` marking hidden text. Only changes are redrawn. The last column
+//! stays empty, because terminals differ in how they handle it.
+//! Invariants: the cursor's cell is in the row; `shown` matches the terminal.
 
 use super::terminal_writer::{ERASE_BYTES, MOVE_BYTES_MAX, TerminalWriter};
 use core::ops::Range;
@@ -10,28 +10,28 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{LINE_MAX, PROMPT_MAX};
 use rayos_base::width::{char_cells, text_cells};
 
-/// What a terminal has that does not say how wide it is.
+/// Width assumed for a terminal that does not report its size.
 pub const COLUMNS_ASSUMED: u16 = 80;
-/// Narrower ones are treated as this wide: something must fit.
+/// Narrower terminals are treated as this wide, so that some text fits.
 pub const COLUMNS_MIN: u16 = 12;
 
-/// Cells that a line has at least; a prompt that leaves fewer is not shown.
+/// Minimum cells for the line; a prompt that leaves fewer is hidden.
 const LINE_CELLS_MIN: usize = 8;
 
 const ROW_BYTES_MAX: usize = PROMPT_MAX + LINE_MAX + "<>".len();
 
-/// The most that one `show` writes.
+/// Maximum output of one `show`.
 pub const SHOW_BYTES_MAX: usize =
     "\r".len() + ERASE_BYTES + MOVE_BYTES_MAX + ROW_BYTES_MAX + ERASE_BYTES + MOVE_BYTES_MAX;
 
 #[derive(Debug)]
 pub struct LineDisplay {
     columns: u16,
-    /// What the terminal's row has in it, as far as the editor wrote it.
+    /// The row as the editor last drew it.
     shown: Row,
-    /// The terminal's row has something in it that others wrote.
+    /// Other output may have changed the row.
     is_dirty: bool,
-    /// The byte of the line with which its shown part begins.
+    /// Byte offset of the visible part of the line.
     window_start: usize,
 }
 
@@ -75,12 +75,12 @@ impl LineDisplay {
         self.window_start = 0;
     }
 
-    /// The row may hold anything; the next `show` writes all of it.
+    /// Marks the row's contents as unknown; the next `show` redraws all of it.
     pub fn invalidate(&mut self) {
         self.is_dirty = true;
     }
 
-    /// Empties the row, so that others can write there.
+    /// Erases the row to make way for other output.
     pub fn hide(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.is_dirty || !self.shown.text.is_empty() {
             writer.text("\r");
@@ -90,7 +90,7 @@ impl LineDisplay {
         }
     }
 
-    /// Moves behind the line, for what is written there at its end.
+    /// Moves the cursor to the end of the line, so that text can be appended.
     pub fn move_to_end(&mut self, writer: &mut TerminalWriter<'_>) {
         writer.move_cursor(self.shown.cursor, self.shown.cells);
         self.shown.cursor = self.shown.cells;
@@ -153,8 +153,7 @@ impl LineDisplay {
         }
     }
 
-    /// The part of the line that is shown, and its cells; it stays where it was while the
-    /// cursor is in it.
+    /// The visible range of the line and its width in cells. Scrolls only when the cursor leaves it.
     fn window(&mut self, line: &str, cursor: usize, max_cells: usize) -> (Range<usize>, usize) {
         let (bytes, cells) = fitting_prefix(line, max_cells);
         if bytes == line.len() {
@@ -196,10 +195,9 @@ fn add(text: &mut Text<ROW_BYTES_MAX>, part: &str) {
     );
 }
 
-/// Bytes and cells of the longest beginning of `text` that takes at most `room` cells, with
-/// all that joins its last character.
+/// Bytes and cells of the longest prefix of `text` that fits in `max_cells`, including trailing zero-width characters.
 fn fitting_prefix(text: &str, max_cells: usize) -> (usize, usize) {
-    // With one more byte, to see that nothing joins the last character.
+    // Check one extra byte, in case a zero-width character follows.
     if text.as_bytes()[..text.len().min(max_cells + 1)].is_ascii() {
         let count = text.len().min(max_cells);
         return (count, count);
@@ -215,7 +213,7 @@ fn fitting_prefix(text: &str, max_cells: usize) -> (usize, usize) {
     (text.len(), used)
 }
 
-/// Where the characters begin that end at `from` and take at most `cells`.
+/// Start of the longest run of characters that ends at `from` and fits in `cells`.
 fn go_back(text: &str, from: usize, cells: usize) -> usize {
     let mut used = 0;
     let mut start = from;
@@ -232,7 +230,7 @@ fn go_back(text: &str, from: usize, cells: usize) -> usize {
     start
 }
 
-/// Bytes that both texts begin with, up to where in neither something joins what is before.
+/// Length in bytes of the common prefix, rounded down to a cluster boundary of both texts.
 fn common_prefix_len(old: &str, new: &str) -> usize {
     let same = old.bytes().zip(new.bytes()).take_while(|(a, b)| a == b);
     let mut same = same.count();

@@ -1,9 +1,9 @@
-//! Line editor: keys become a line, with history, search and completion.
+//! Line editor with history, search and completion.
 //!
 //! Limits: a line of `LINE_MAX` bytes; one call writes at most `STEP_OUTPUT_MAX` bytes.
-//! Invariants: the terminal's row shows prompt and line as `line()` and `cursor()` say,
-//! as long as the session gives room for a step and calls `hide` before it writes. Nothing
-//! that is pasted runs before Enter, and no line runs in which something was lost.
+//! Invariants: the terminal row matches the prompt, `line()` and `cursor()`, provided the session leaves output space
+//! for a step and calls `hide` before writing. Pasted text never runs before Enter, and a line that lost input never
+//! runs.
 
 mod bindings;
 mod buffer;
@@ -35,7 +35,7 @@ use recall::Recall;
 use search::HistorySearch;
 use size::SizeDetector;
 
-/// The most that one call of the editor writes: two keys, each with a bell, a list and two rows.
+/// Maximum output of one call: two keys, each with a bell, a candidate list and two rows.
 pub const STEP_OUTPUT_MAX: usize = 2
     * (2 * display::SHOW_BYTES_MAX
         + size::QUERY_BYTES
@@ -44,38 +44,38 @@ pub const STEP_OUTPUT_MAX: usize = 2
         + "\x07^C\r\n".len());
 const _: () = assert!(STEP_OUTPUT_MAX <= SESSION_OUTPUT_BYTES);
 
-/// A paste without its end is over when nothing came for so long.
+/// Idle time after which an unterminated paste ends.
 const PASTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the session has to do; `start` begins the next line where one has ended.
+/// An event for the session to handle. After a line has ended, `start` begins the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EditorEvent {
-    /// `line()` is to be run.
+    /// `line()` is ready to run.
     Line,
-    /// The line is not to be run.
+    /// The line must not run.
     Rejected(LineError),
-    /// Pasted lines are to be run: each `start` is followed by `take_pasted`.
+    /// Pasted lines are ready to run; call `take_pasted` after each `start`.
     Pasted,
-    /// Ctrl-C; the line is gone.
+    /// Ctrl-C; the line was discarded.
     Interrupt,
     /// Ctrl-D on an empty line.
     EndOfInput,
-    /// Ctrl-L; to be answered with an empty screen and `redraw`.
+    /// Ctrl-L; the session should clear the screen and call `redraw`.
     ClearScreen,
 }
 
-/// Why a line is not run.
+/// Why a line was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LineError {
     /// Longer than `LINE_MAX`.
     TooLong,
     /// More than `PASTE_BYTES_MAX`, or a line of it longer than `LINE_MAX`.
     PasteTooLong,
-    /// Bytes were lost on the way or are no text; U+FFFD stands where.
+    /// Bytes were lost in transit or are not valid text; U+FFFD marks the position.
     Damaged,
 }
 
-/// What came in and what was refused since boot.
+/// Input statistics since boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EditorView {
     pub keys: KeysView,
@@ -83,9 +83,9 @@ pub struct EditorView {
     /// Characters that did not fit into a line.
     pub refused_characters: u64,
     pub refused_lines: u64,
-    /// Keys that mean nothing here.
+    /// Keys without a binding.
     pub ignored_keys: u64,
-    /// Output for which the session gave no room.
+    /// Bytes dropped because the output queue was full.
     pub lost_output_bytes: u64,
     pub history_lines: usize,
     pub history_evicted: u64,
@@ -93,7 +93,7 @@ pub struct EditorView {
 
 #[derive(Debug)]
 struct Paste {
-    /// A line ended in the paste; it is kept once more follows.
+    /// A line ended within the paste; it is queued once more text follows.
     has_line_end: bool,
     deadline: Instant,
 }
@@ -114,16 +114,16 @@ pub struct LineEditor {
     size: SizeDetector,
     /// The line has ended and the next one was not started.
     has_ended: bool,
-    /// Characters of this line were refused and no key since then says that the user saw it.
+    /// Characters were dropped from this line, and no later key shows that the user noticed.
     is_overlong: bool,
     /// The last key was a Tab that found several candidates.
     is_list_next: bool,
-    /// The last key rang; a run of refused keys rings once.
+    /// The last key rang the bell; a run of rejected keys rings only once.
     has_rung: bool,
     view: EditorView,
 }
 
-/// Knows nothing: what ends by time never asks for a completion.
+/// Completer for keys produced by a timeout, which never trigger completion.
 struct NoCompletion;
 
 impl Complete for NoCompletion {
@@ -167,18 +167,18 @@ impl LineEditor {
         }
     }
 
-    /// How large the terminal is, where it has said so.
+    /// The terminal size, if known.
     pub const fn size(&self) -> Option<TerminalSize> {
         self.size.size()
     }
 
-    /// For a terminal that need not be asked.
+    /// Sets the size of a terminal that need not be queried.
     pub fn set_size(&mut self, size: TerminalSize) {
         self.size.set(size);
         self.display.set_columns(Some(size.columns));
     }
 
-    /// Begins a line. The cursor of the terminal must stand on a new row.
+    /// Begins a line. The terminal's cursor must be on a new row.
     pub fn start(&mut self, prompt: &str, out: &mut Output) {
         self.prompt.set_truncated(prompt);
         self.display.on_new_row();
@@ -194,12 +194,12 @@ impl LineEditor {
         self.record_lost_output(&writer);
     }
 
-    /// Is there a pasted line to run now?
+    /// Whether a pasted line is ready to run.
     pub const fn has_pasted(&self) -> bool {
         self.pasted.has_next()
     }
 
-    /// Puts the next pasted line behind the prompt, as if it was typed and ended.
+    /// Submits the next pasted line as if it had been typed at the prompt.
     pub fn take_pasted(&mut self, out: &mut Output) -> Option<EditorEvent> {
         let line = self.pasted.next_line()?;
         self.buffer.set(line);
@@ -209,12 +209,12 @@ impl LineEditor {
         Some(event)
     }
 
-    /// Pasted lines that were not run yet are not going to be.
+    /// Discards the pasted lines that have not run yet.
     pub fn drop_pasted(&mut self) {
         self.pasted.clear();
     }
 
-    /// Takes one byte. To be called while `out` has room for `STEP_OUTPUT_MAX`.
+    /// Processes one byte. `out` must have `STEP_OUTPUT_MAX` bytes free.
     pub fn step(
         &mut self,
         now: Instant,
@@ -234,8 +234,8 @@ impl LineEditor {
         event
     }
 
-    /// The keys of a byte, for whoever has the terminal while no line is edited. Whoever gets
-    /// `PasteStart` leaves what follows to the next line.
+    /// Decodes a byte into keys while no line is being edited. After `PasteStart`, the caller must leave further input
+    /// to the next line.
     pub fn keys(&mut self, now: Instant, byte: u8, out: &mut Output) -> Vec<Key, 2> {
         let keys = self.decode(now, byte, &mut TerminalWriter::new(out));
         for key in &keys {
@@ -248,12 +248,12 @@ impl LineEditor {
         keys
     }
 
-    /// The same of a silence: an Escape.
+    /// Like `keys`, for the key produced by a timeout: Escape.
     pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
         self.decoder.on_time(now)
     }
 
-    /// The keys of a byte; what the terminal says of itself is none.
+    /// Decodes a byte into keys, consuming cursor position reports.
     fn decode(&mut self, now: Instant, byte: u8, writer: &mut TerminalWriter<'_>) -> Vec<Key, 2> {
         self.size.on_byte(byte);
         let mut keys = Vec::new();
@@ -273,7 +273,7 @@ impl LineEditor {
         if self.size.on_response(size) {
             self.display.set_columns(Some(size.columns));
             if !self.has_ended {
-                // A terminal that changes its width moves what it shows.
+                // Terminals reflow their contents when the width changes.
                 self.display.invalidate();
                 self.show(writer);
             }
@@ -283,15 +283,15 @@ impl LineEditor {
         }
     }
 
-    /// When `on_time` has something to do.
+    /// When `on_time` is next due.
     pub fn next_deadline(&self) -> Option<Instant> {
         let paste = self.paste.as_ref().map(|paste| paste.deadline);
         let deadlines = [self.decoder.next_deadline(), paste];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Ends what only silence ends. To be called when no received byte is waiting, else a
-    /// sequence that waits for its turn would be taken for the Escape key.
+    /// Handles the escape and paste timeouts. Call only when no input is pending, or a partly processed sequence would
+    /// be mistaken for the Escape key.
     pub fn on_time(&mut self, now: Instant, out: &mut Output) {
         let mut writer = TerminalWriter::new(out);
         if let Some(key) = self.decoder.on_time(now) {
@@ -308,7 +308,7 @@ impl LineEditor {
         self.record_lost_output(&writer);
     }
 
-    /// Takes prompt and line off the terminal, so that others can write there.
+    /// Erases the prompt and line to make way for other output.
     pub fn hide(&mut self, out: &mut Output) {
         let mut writer = TerminalWriter::new(out);
         if !self.has_ended {
@@ -317,7 +317,7 @@ impl LineEditor {
         self.record_lost_output(&writer);
     }
 
-    /// Shows prompt and line again, behind `hide` and what others wrote.
+    /// Draws the prompt and line again after `hide` and any other output.
     pub fn redraw(&mut self, out: &mut Output) {
         let mut writer = TerminalWriter::new(out);
         if !self.has_ended {
@@ -327,12 +327,12 @@ impl LineEditor {
         self.record_lost_output(&writer);
     }
 
-    /// The line as it stands; behind `Event::Line` the one to run, up to the next `start`.
+    /// The current line; from `Event::Line` until the next `start`, the line to run.
     pub fn line(&self) -> &str {
         self.buffer.text()
     }
 
-    /// The byte of `line()` before which the cursor stands.
+    /// Byte offset of the cursor in `line()`.
     pub const fn cursor(&self) -> usize {
         self.buffer.cursor()
     }
@@ -364,7 +364,7 @@ impl LineEditor {
         self.display.show(&prompt, line, cursor, writer);
     }
 
-    /// The prompt, or what stands in its place.
+    /// The prompt as displayed, including any search or paste status.
     fn shown_prompt(&self) -> Text<PROMPT_MAX> {
         match (&self.search, self.pasted.held()) {
             (Some(search), _) => search.prompt(),

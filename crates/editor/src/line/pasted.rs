@@ -1,9 +1,9 @@
-//! Pasted lines: kept until Enter, then run one after the other.
+//! Pasted lines: queued until Enter, then run in order.
 //!
-//! The last line of a paste stands in the editor and can be changed. Those before it are shown
-//! above and wait here.
+//! The last line of a paste stays in the editor and can be changed. Earlier lines are displayed above it and queued
+//! here.
 //!
-//! Limits: `PASTE_BYTES_MAX` of all lines; a paste that has more is refused whole.
+//! Limits: `PASTE_BYTES_MAX` in total; a larger paste is rejected entirely.
 
 use alloc::string::String;
 use rayos_base::limits::PASTE_BYTES_MAX;
@@ -12,12 +12,12 @@ use rayos_base::limits::PASTE_BYTES_MAX;
 pub struct PasteQueue {
     /// Each line ends in a line feed.
     text: String,
-    /// Lines that wait.
+    /// Number of queued lines.
     count: usize,
-    /// Bytes of lines that have been run.
+    /// Offset of the next line to run.
     at: usize,
     is_running: bool,
-    /// Something found no room.
+    /// Part of the paste did not fit.
     is_overlong: bool,
 }
 
@@ -32,12 +32,12 @@ impl PasteQueue {
         }
     }
 
-    /// Lines that wait for Enter.
+    /// Number of lines waiting for Enter.
     pub const fn held(&self) -> usize {
         if self.is_running { 0 } else { self.count }
     }
 
-    /// Is there a line to run now?
+    /// Whether a line is ready to run.
     pub const fn has_next(&self) -> bool {
         self.is_running && self.at < self.text.len()
     }
@@ -50,10 +50,10 @@ impl PasteQueue {
         &self.text
     }
 
-    /// Keeps a line; `is_whole` is false for one that was cut.
+    /// Queues a line; `is_whole` is false if it was truncated.
     pub fn push(&mut self, line: &str, is_whole: bool) {
         if self.is_running {
-            // All of them were run.
+            // The previous paste has finished running.
             self.clear();
         }
         let bytes = line.len() + 1;
@@ -71,7 +71,7 @@ impl PasteQueue {
         self.is_running = true;
     }
 
-    /// The next line to run, once.
+    /// Takes the next line to run.
     pub fn next_line(&mut self) -> Option<&str> {
         let rest = self.text.get(self.at..).filter(|_| self.is_running)?;
         let end = self.at + rest.find('\n')?;

@@ -1,12 +1,12 @@
-//! Up and Down: older and newer lines that begin as the unsaved one did.
+//! Up and Down: history navigation, filtered by the typed prefix.
 
 use super::LineEditor;
 
-/// Which line of the history stands in place of the unsaved one.
+/// The history entry currently replacing the unsaved line.
 #[derive(Debug)]
 pub struct Recall {
     age: usize,
-    /// Bytes of the unsaved line with which recalled ones begin.
+    /// Length of the unsaved line's prefix that recalled lines must share.
     prefix: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Ctrl-R: the newest line of the history that has what is typed in it.
+//! Ctrl-R: reverse incremental history search.
 
 use super::LineEditor;
 use crate::keys::Key;
@@ -35,7 +35,7 @@ impl LineEditor {
         });
     }
 
-    /// Says whether the key ended the search and is to do what it does without one.
+    /// Returns whether the key ended the search and should also be handled normally.
     pub(super) fn on_search_key(&mut self, key: Key) -> bool {
         let Some(search) = &mut self.search else {
             return true;
@@ -74,7 +74,7 @@ impl LineEditor {
         false
     }
 
-    /// Puts the first line that matches and is at least that old in place of the line.
+    /// Loads the newest matching line whose age is at least `from`.
     fn find(&mut self, from: usize) {
         let Some(search) = &mut self.search else {
             return;

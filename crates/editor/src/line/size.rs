@@ -1,22 +1,22 @@
-//! How large the terminal is, asked of the terminal itself.
+//! Terminal size detection, using cursor position reports.
 //!
-//! Nobody waits for the answer: it comes among the keys, or not. A program at the other end is
-//! asked nothing, for only terminals end a line with a carriage return or send escape
-//! sequences; whoever leaves `QUESTIONS_MAX` unanswered is asked no more.
+//! Nothing waits for the response: it arrives among the keys, or never. Programs are not queried; a terminal is
+//! recognised by sending a carriage return or an escape sequence. Querying stops after `QUERIES_MAX` unanswered
+//! queries.
 
 use super::terminal_writer::TerminalWriter;
 use core::ops::RangeInclusive;
 
-/// Moves into the far corner, asks where that is, and goes back.
+/// Moves the cursor to the far corner, requests its position, and restores it.
 const QUERY: &str = "\x1b7\x1b[999;999H\x1b[6n\x1b8";
 const QUERIES_MAX: u8 = 2;
-/// Asks for marks around what is pasted; only a terminal that answers is told so.
+/// Enables bracketed paste; sent only to terminals that respond to the query.
 const ENABLE_BRACKETED_PASTE: &str = "\x1b[?2004h";
 
-/// The most that a question writes.
+/// Maximum output of one query.
 pub const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len();
 
-/// Others are no terminal's: F3 with Shift looks like an answer from the first row.
+/// Plausible sizes. Row 1 is excluded because Shift-F3 looks like a report from it.
 const ROWS: RangeInclusive<u16> = 2..=1000;
 const COLUMNS: RangeInclusive<u16> = 10..=1000;
 
@@ -29,9 +29,9 @@ pub struct TerminalSize {
 #[derive(Debug)]
 pub struct SizeDetector {
     size: Option<TerminalSize>,
-    /// The console knows its size, and shows no other terminal.
+    /// The console supplied the size, so there is no terminal to query.
     is_explicit: bool,
-    /// A terminal has shown itself by what it sends.
+    /// The input shows that the peer is a terminal.
     has_terminal: bool,
     unanswered: u8,
 }
@@ -59,7 +59,7 @@ impl SizeDetector {
         self.has_terminal |= !self.is_explicit && matches!(byte, b'\r' | 0x1b);
     }
 
-    /// Says whether the size is another one now.
+    /// Returns whether the size changed.
     pub fn on_response(&mut self, size: TerminalSize) -> bool {
         if !ROWS.contains(&size.rows) || !COLUMNS.contains(&size.columns) {
             return false;
@@ -68,7 +68,7 @@ impl SizeDetector {
         self.size.replace(size) != Some(size)
     }
 
-    /// Asks anew, for the window may have changed.
+    /// Queries the size again, as the window may have been resized.
     pub fn query(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.has_terminal && self.unanswered < QUERIES_MAX {
             self.unanswered += 1;
@@ -78,13 +78,13 @@ impl SizeDetector {
         }
     }
 
-    /// Somebody wants to see the screen anew: it may be another terminal.
+    /// Resumes querying after a redraw request, which may come from a different terminal.
     pub const fn retry(&mut self) {
         self.unanswered = 0;
     }
 
-    /// Once is enough, but another terminal may have come. The marks stay on while commands
-    /// run, or what is pasted meanwhile would run without Enter.
+    /// Sent repeatedly in case the terminal has changed. The mode stays on while commands run; otherwise text pasted
+    /// meanwhile would run without Enter.
     pub fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.size.is_some() && !self.is_explicit {
             writer.text(ENABLE_BRACKETED_PASTE);

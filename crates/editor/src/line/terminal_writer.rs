@@ -1,13 +1,13 @@
-//! Writes to a terminal in the few sequences that every terminal knows.
+//! Terminal output, using only universally supported control sequences.
 
 use core::fmt::{self, Write};
 use rayos_base::fixed::Queue;
 use rayos_base::limits::SESSION_OUTPUT_BYTES;
 
-/// Where a session holds what its console has not taken yet.
+/// A session's output that its console has not yet consumed.
 pub type Output = Queue<u8, SESSION_OUTPUT_BYTES>;
 
-/// Writes to an output and counts what does not fit.
+/// Writes to an output queue and counts the bytes that do not fit.
 pub struct TerminalWriter<'a> {
     out: &'a mut Output,
     lost: u64,
@@ -15,7 +15,7 @@ pub struct TerminalWriter<'a> {
 
 /// Bytes of the longest cursor movement.
 pub const MOVE_BYTES_MAX: usize = "\x1b[65535G".len();
-/// Bytes of what erases the rest of a row.
+/// Length of the sequence that erases the rest of a row.
 pub const ERASE_BYTES: usize = "\x1b[K".len();
 
 impl<'a> TerminalWriter<'a> {
@@ -32,7 +32,7 @@ impl<'a> TerminalWriter<'a> {
         self.lost += (bytes.len() - taken) as u64;
     }
 
-    /// Text whose lines end in a line feed.
+    /// Writes text, converting LF to CR LF.
     pub fn lines(&mut self, text: &[u8]) {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index > 0 {
@@ -49,7 +49,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     pub fn number(&mut self, number: u64) {
-        // A pen counts what it loses and never fails.
+        // Never fails; overflow is only counted.
         let _ = write!(self, "{number}");
     }
 
@@ -65,7 +65,7 @@ impl<'a> TerminalWriter<'a> {
         self.text("\x1b[K");
     }
 
-    /// Moves within the row, from one cell to another, both counted from 0.
+    /// Moves the cursor between two zero-based cells of the row.
     pub fn move_cursor(&mut self, from: usize, to: usize) {
         if to == from {
             return;
@@ -73,7 +73,7 @@ impl<'a> TerminalWriter<'a> {
         match (to, from.wrapping_sub(to)) {
             (0, _) => self.text("\r"),
             (_, 1) => self.text("\x08"),
-            // An absolute place heals what a terminal measures in another way.
+            // An absolute position corrects for terminals that measure character widths differently.
             _ => {
                 self.text("\x1b[");
                 self.number(to as u64 + 1);

@@ -1,8 +1,7 @@
-//! Pager: shows a long answer page by page, with the keys of `less`.
+//! Pager: shows a long report page by page, with the keys of `less`.
 //!
-//! Limits: the answer stays in its report and is rendered anew to go back, so a pager holds
-//! one chunk of it and no more.
-//! Invariants: what is shown are the lines up to `line`; the last row is the pager's own.
+//! Limits: holds only one chunk of output; scrolling back renders the report again.
+//! Invariants: the screen shows the lines up to `lines.number`; the last row is the status line.
 
 use crate::keys::Key;
 use crate::line::{TerminalSize, TerminalWriter};
@@ -17,26 +16,26 @@ const CHUNK: usize = 256;
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 const REVERSE: &str = "\x1b[7m";
 const PLAIN: &str = "\x1b[m";
-/// Output that one step needs: a chunk of line feeds, or the status row.
+/// Output space needed by one step: a chunk of line feeds, or the status row.
 pub const STEP_OUTPUT_MAX: usize = 2 * CHUNK + SEARCH_MAX;
 
 pub struct Pager {
     rows: usize,
     lines: Lines,
-    /// Lines before this one are passed over.
+    /// Lines before this one are skipped.
     show_from: usize,
-    /// Lines are shown up to here; then the user decides.
+    /// The line at which to stop and wait for a key.
     show_until: usize,
-    /// How many lines there are.
+    /// Total number of lines.
     count: usize,
     is_status_shown: bool,
-    /// What is typed behind `/`.
+    /// The search text being typed after `/`.
     search_input: Option<Text<SEARCH_MAX>>,
     pattern: Text<SEARCH_MAX>,
     is_not_found: bool,
 }
 
-/// What comes of a key.
+/// The result of a key press.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PagerOutcome {
     Continue,
@@ -44,7 +43,7 @@ pub enum PagerOutcome {
 }
 
 impl Pager {
-    /// For an answer that has more lines than the screen has room for; `None` for others.
+    /// Returns `None` if the report fits on the screen.
     pub fn new(report: &Report, mode: RenderMode, size: TerminalSize) -> Option<Self> {
         let rows = usize::from(size.rows) - 1;
         let mut lines = Lines::new(mode);
@@ -62,12 +61,12 @@ impl Pager {
         })
     }
 
-    /// Is there something to show before the next key?
+    /// Whether there is more to draw before the next key.
     pub const fn is_drawing(&self) -> bool {
         self.lines.number < self.show_until || !self.is_status_shown
     }
 
-    /// Shows a piece. To be called while there is room for `STEP_OUTPUT_MAX`.
+    /// Draws one fragment. The output must have `STEP_OUTPUT_MAX` bytes free.
     pub fn draw(&mut self, report: &Report, writer: &mut TerminalWriter<'_>) {
         if self.lines.number >= self.show_until {
             return self.show_status(writer);
@@ -97,7 +96,7 @@ impl Pager {
         }
         let top = self.lines.number.saturating_sub(self.rows);
         match key {
-            // What is pasted is for the prompt.
+            // Pasted text goes to the prompt.
             Key::Char('q' | 'Q') | Key::Escape | Key::Control('c') | Key::PasteStart => {
                 return PagerOutcome::Quit;
             }
@@ -142,7 +141,7 @@ impl Pager {
         self.show_until = (self.lines.number + lines).min(self.count);
     }
 
-    /// Shows the page that begins with a line.
+    /// Shows the page that starts at `line`.
     fn go_to(&mut self, line: usize, writer: &mut TerminalWriter<'_>) {
         let line = line.min(self.count - self.rows);
         self.lines = Lines::new(self.lines.mode);
@@ -181,7 +180,7 @@ impl Pager {
         writer.text(PLAIN);
     }
 
-    /// Gives the row back to the answer.
+    /// Erases the status row.
     fn hide_status(&mut self, writer: &mut TerminalWriter<'_>) {
         if core::mem::take(&mut self.is_status_shown) {
             writer.text("\r");
@@ -190,13 +189,13 @@ impl Pager {
     }
 }
 
-/// The answer as lines, from the first on.
+/// Reads the rendered report line by line.
 struct Lines {
     mode: RenderMode,
     rendering: ReportRenderer,
     chunk: [u8; CHUNK],
     unread: Range<usize>,
-    /// Lines that have ended.
+    /// Number of complete lines read.
     number: usize,
 }
 
@@ -224,14 +223,14 @@ impl Lines {
         Some(&unread[..length]).filter(|fragment| !fragment.is_empty())
     }
 
-    /// The first line from `from` on that has the text.
+    /// The first line at or after `from` that contains `text`.
     fn find(mut self, text: &str, from: usize, report: &Report) -> Option<usize> {
         let mut line = String::new();
         loop {
             let number = self.number;
             let fragment = self.next_fragment(report)?;
             let is_end = fragment.ends_with(b"\n");
-            // A piece may end within a character, which the text does not have then.
+            // A character split between two fragments is replaced and cannot match.
             line.push_str(&String::from_utf8_lossy(fragment));
             if number >= from && line.contains(text) {
                 return Some(number);

@@ -1,4 +1,4 @@
-//! What a person sees of a long answer.
+//! Tests of the pager's keys and output.
 
 use super::*;
 use crate::line::Output;
@@ -27,7 +27,7 @@ impl Reader {
         Self { report, pager }
     }
 
-    /// What a key brings to the terminal.
+    /// Presses a key and returns the terminal output.
     fn press(&mut self, key: Key) -> String {
         let mut out = Box::new(Output::new());
         let mut writer = TerminalWriter::new(&mut out);

@@ -1,11 +1,11 @@
-//! Values as people read them: the unit is the suffix of the key.
+//! Human-readable values; the key's suffix determines the unit.
 
 use core::fmt::{self, Display, Write};
 use rayos_base::report::Value;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::{SUFFIXES, Unit};
 
-/// Headings of keys that JSON has to keep, though their names read badly.
+/// Headings for poorly named keys that must stay unchanged in JSON.
 const HEADINGS: &[(&str, &str)] = &[
     ("acts_in_ns", "next_action_in"),
     ("anchors_that_fit", "anchors_verified"),
@@ -51,7 +51,7 @@ const HEADINGS: &[(&str, &str)] = &[
     ("with_findings", "failed"),
 ];
 
-/// The key without its unit, or its heading where it has another one.
+/// The key's entry in `HEADINGS`, or else the key without its unit suffix.
 pub fn name_of_key(key: &str) -> &str {
     if let Some((_, heading)) = HEADINGS.iter().find(|(shipped, _)| *shipped == key) {
         return heading;
@@ -62,7 +62,7 @@ pub fn name_of_key(key: &str) -> &str {
     name.filter(|name| !name.is_empty()).unwrap_or(key)
 }
 
-/// A key as a heading: without its unit, and with blanks.
+/// Displays a key as a heading: no unit, and spaces for underscores.
 pub struct Heading<'a>(pub &'a str);
 
 impl fmt::Display for Heading<'_> {
@@ -74,7 +74,7 @@ impl fmt::Display for Heading<'_> {
     }
 }
 
-/// A value as a person reads it.
+/// Displays a value in human-readable form.
 pub struct HumanValue<'a> {
     pub unit: Unit,
     pub value: Value<'a>,
@@ -92,7 +92,7 @@ impl fmt::Display for HumanValue<'_> {
                 fmt_number(number.unsigned_abs(), self.unit, f)
             }
             Value::Ratio { of, to } if self.unit == Unit::Ratio => fmt_percent(of, to, f),
-            // Some spans are shorter than what is counted.
+            // Some durations are fractions of a nanosecond.
             Value::Ratio { of, to } if self.unit == Unit::Duration(1) => {
                 fmt_tenths(u128::from(of), u128::from(to), f)?;
                 f.write_str(" ns")
@@ -159,7 +159,7 @@ fn fmt_tenths(of: u128, to: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "{}.{}", tenths / 10, tenths % 10)
 }
 
-/// Text in which control characters are spelled out, so that none reaches a terminal.
+/// Displays text with control characters escaped, so that none reaches a terminal.
 pub struct Escaped<'a>(pub &'a str);
 
 impl fmt::Display for Escaped<'_> {

@@ -1,13 +1,12 @@
-//! The JSON face: one line an answer, as outside programs rely on it.
+//! JSON output: one line per report, a format that clients rely on.
 //!
-//! Numbers are in base units, unknown is `null`; keys, once shipped, stay.
+//! Numbers are in base units and unknown values are `null`. Released keys never change.
 
 use super::ReportPart;
 use core::fmt::{self, Write};
 use rayos_base::json::{Escaping, Quoted};
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 
-/// Writes the part of the answer that stands at `place`.
 pub fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
     match part {
         ReportPart::Start => write_start(report, out),
@@ -115,7 +114,7 @@ fn write_quoted(text: fmt::Arguments<'_>, out: &mut dyn Write) -> fmt::Result {
     out.write_char('"')
 }
 
-/// A decimal number, rounded to six places, without zeros at its end.
+/// Writes a decimal number, rounded to six places, without trailing zeros.
 fn write_ratio(of: u128, to: u128, out: &mut dyn Write) -> fmt::Result {
     const SCALE: u128 = 1_000_000;
     let millionths = (of * SCALE + to / 2) / to;

@@ -1,7 +1,7 @@
-//! The faces of a report: text for people, JSON for programs.
+//! Renders reports as text or JSON.
 //!
-//! A face is rendered piece by piece into the room that there is, and continued
-//! where it stopped: a long report goes out as fast as its console takes it.
+//! Rendering is incremental: each call fills the buffer given and the next resumes from there, so a long report is
+//! produced only as fast as its console consumes it.
 
 mod human;
 mod json;
@@ -16,14 +16,14 @@ use window::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenderMode {
-    /// For people, on a console of so many columns where that is known.
+    /// Human-readable text, with the console's width if known.
     Text {
         columns: Option<u16>,
     },
     Json,
 }
 
-/// The part of a report that is written as one.
+/// A part of a report that is written as a unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReportPart {
     Start,
@@ -65,11 +65,11 @@ impl ReportPart {
     }
 }
 
-/// A face in the middle of being rendered.
+/// Resumable rendering state for one report.
 pub struct ReportRenderer {
     mode: RenderMode,
     part: ReportPart,
-    /// Bytes of the part at `place` that have been given out.
+    /// Bytes of `part` already emitted.
     emitted: usize,
     layout: ColumnLayout,
 }
@@ -88,7 +88,7 @@ impl ReportRenderer {
         self.part == ReportPart::Done
     }
 
-    /// Writes as much as `out` holds and says how much that was.
+    /// Fills `out` as far as possible and returns the number of bytes written.
     ///
     /// The report must not change before `is_done`.
     pub fn render(&mut self, report: &Report, out: &mut [u8]) -> usize {

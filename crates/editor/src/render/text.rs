@@ -1,4 +1,4 @@
-//! The text face: aligned columns and units for people.
+//! Text output with aligned columns and human-readable units.
 //!
 //! Where the console's width is known, long values and lines are wrapped, and a table that is
 //! wider becomes records, a block of named values per row. Nothing is cut off.
@@ -14,22 +14,22 @@ use rayos_base::unit::Unit;
 use rayos_base::width::char_cells;
 
 const GAP: usize = 2;
-/// Texts are wrapped beside their key, or in a table's last column, when this much room is left.
+/// Minimum width for wrapping text beside its key or in a table's last column.
 const WRAP_WIDTH_MIN: usize = 20;
 
 #[derive(Clone, Copy, Default)]
 struct Column {
     width: usize,
-    /// Numbers stand at the right.
+    /// Numbers are right-aligned.
     is_number: bool,
 }
 
-/// How wide the columns of the block are that is being rendered.
+/// Column widths of the block being rendered.
 pub struct ColumnLayout {
     columns: Vec<Column, REPORT_COLUMNS_MAX>,
-    /// The table is too wide: each row is a block of lines, whose names are so wide.
+    /// Width of the names, if the table is too wide and is shown as records.
     record_name_width: Option<usize>,
-    /// Cells of a line, where they are known.
+    /// Console width in cells, if known.
     line_width: Option<usize>,
 }
 
@@ -42,7 +42,7 @@ impl ColumnLayout {
         }
     }
 
-    /// Measures the block that opens at `place`; does nothing inside a block.
+    /// Measures the block that `part` opens; does nothing inside a block.
     pub fn prepare(&mut self, report: &Report, part: ReportPart, console_columns: Option<u16>) {
         self.line_width = console_columns
             .filter(|&columns| columns > 0)
@@ -73,7 +73,7 @@ impl ColumnLayout {
         });
     }
 
-    /// Does a row fit the line, with the text of its last column wrapped if it must be?
+    /// Whether a row fits the line, wrapping the last column if necessary.
     fn fits(&self) -> bool {
         let (Some(line_width), Some((last, others))) = (self.line_width, self.columns.split_last())
         else {
@@ -110,7 +110,7 @@ fn measure_column(block: &BlockView<'_>, column: usize) -> Column {
     measured
 }
 
-/// The cell as it is shown; the key of a field reads like a heading.
+/// A cell as displayed; field keys are formatted like headings.
 enum DisplayCell<'a> {
     Key(Heading<'a>),
     Value(HumanValue<'a>),
@@ -142,7 +142,6 @@ fn width_of(item: &impl fmt::Display) -> usize {
     width.0
 }
 
-/// Writes the part of the answer that stands at `place`.
 pub fn write_part(
     report: &Report,
     part: ReportPart,
@@ -295,7 +294,7 @@ fn write_field(
     write_value(block, row, 1, key_width + GAP, layout, out)
 }
 
-/// Writes a value behind its name, with its further lines below its first.
+/// Writes a value after its name, aligning continuation lines with the first.
 fn write_value(
     block: &BlockView<'_>,
     row: usize,
@@ -340,8 +339,7 @@ fn write_blanks(count: usize, out: &mut dyn Write) -> fmt::Result {
     write!(out, "{:count$}", "")
 }
 
-/// Writes text whose first line begins behind `used` characters and whose further
-/// lines begin behind `indent` blanks; breaks at blanks where it can.
+/// Writes text starting at column `used`, indenting continuation lines by `indent`. Breaks at spaces where possible.
 fn write_wrapped(
     text: &str,
     used: usize,
@@ -372,7 +370,7 @@ fn write_wrapped(
     }
 }
 
-/// As much of the text as takes up to `room` cells when escaped; at least one character.
+/// The longest prefix that fits in `max_cells` once escaped; at least one character.
 fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     let mut width = 0;
     for (at, character) in text.char_indices() {

@@ -1,11 +1,11 @@
-//! A writer that lets a piece of a text pass, so that a text can be continued.
+//! A writer that captures a byte range, for resumable formatting.
 
 use core::fmt;
 use rayos_base::width::text_cells;
 
-/// Passes on what comes after the first `skip` bytes, as far as it fits.
+/// Discards the first `skip` bytes and stores as much of the rest as fits.
 ///
-/// Once it is full it answers an error, so that the writer stops early.
+/// Returns an error once full, so that formatting stops early.
 pub struct Window<'a> {
     skip: usize,
     out: &'a mut [u8],
@@ -41,7 +41,7 @@ impl fmt::Write for Window<'_> {
     }
 }
 
-/// Counts the cells that what is written takes on a screen.
+/// Measures the width of the written text in cells.
 #[derive(Default)]
 pub struct Width(pub usize);
 

@@ -16,7 +16,7 @@ pub fn cell_at(line: &str, at: usize) -> usize {
     line[..at].chars().fold(0, next_cell)
 }
 
-/// The byte of a line that is shown in a cell, or the line's end.
+/// Byte offset of the character displayed in `cell`, or the line's length.
 pub fn offset_at(line: &str, cell: usize) -> usize {
     let mut used = 0;
     for (at, character) in line.char_indices() {
@@ -36,7 +36,7 @@ fn next_cell(cell: usize, character: char) -> usize {
     }
 }
 
-/// The cells from `left` on, as many as a row has.
+/// The `width` cells of a line starting at `left`.
 fn visible(line: &str, left: usize, width: usize) -> String {
     let mut row = String::new();
     let mut cell = 0;
@@ -46,7 +46,7 @@ fn visible(line: &str, left: usize, width: usize) -> String {
             break;
         }
         match character {
-            // A character that begins before the row leaves its rest blank.
+            // A character cut by the left edge is shown as spaces.
             _ if cell < left => (left.max(cell)..next).for_each(|_| row.push(' ')),
             '\t' => (cell..next).for_each(|_| row.push(' ')),
             character if character.is_control() => row.push('?'),
@@ -58,7 +58,7 @@ fn visible(line: &str, left: usize, width: usize) -> String {
 }
 
 impl TextEditor {
-    /// Rows of text; the last one of the screen is the status.
+    /// Number of text rows; the screen's last row is the status line.
     pub(super) fn rows(&self) -> usize {
         usize::from(self.size.rows) - 1
     }
@@ -68,12 +68,12 @@ impl TextEditor {
         usize::from(self.size.columns) - 1
     }
 
-    /// Room that the output must have for `draw`.
+    /// Output space required by `draw`.
     pub fn space_per_row(&self) -> usize {
         4 * usize::from(self.size.columns) + 64
     }
 
-    /// Says whether the size is another one.
+    /// Returns whether the size changed.
     pub fn set_size(&mut self, size: TerminalSize) -> bool {
         let is_new = core::mem::replace(&mut self.size, size) != size;
         if is_new {
@@ -82,13 +82,12 @@ impl TextEditor {
         is_new
     }
 
-    /// The terminal may show anything.
+    /// Forces a full redraw.
     pub fn redraw(&mut self) {
         self.shown.clear();
     }
 
-    /// Writes the next row that is not as it should be, else puts the cursor in its place;
-    /// says whether there may be more.
+    /// Draws the next outdated row, or else positions the cursor. Returns whether there may be more to draw.
     pub fn draw(&mut self, writer: &mut TerminalWriter<'_>) -> bool {
         self.scroll();
         self.shown.resize(self.rows() + 1, None);
@@ -139,7 +138,7 @@ impl TextEditor {
         }
     }
 
-    /// The row and the cell of the screen in which the cursor is.
+    /// The cursor's row and column on the screen.
     fn cursor_position(&self) -> (usize, usize) {
         let line = self.line_start(self.cursor);
         let rows = self.text[self.top..line].matches('\n').count();

@@ -1,8 +1,8 @@
 //! Text editor for small files, with the keys of `nano`.
 //!
 //! Limits: a text of `TEXT_FILE_BYTES_MAX`.
-//! Invariants: the cursor stands between characters of the text and on the screen once all is
-//! drawn; it changes nothing but its own text, the session reads and writes the file.
+//! Invariants: the cursor is on a character boundary, and on screen once drawing is complete. The editor changes only
+//! its own text; the session reads and writes the file.
 
 mod display;
 
@@ -18,27 +18,27 @@ use rayos_base::limits::TEXT_FILE_BYTES_MAX;
 pub struct TextEditor {
     path: Box<str>,
     text: String,
-    /// The byte before which the cursor stands.
+    /// Byte offset of the cursor.
     cursor: usize,
-    /// The cell that Up and Down keep to.
+    /// The column that Up and Down try to preserve.
     column: Option<usize>,
     /// The last line that was cut.
     cut: String,
     /// Lines of the file end in CR LF; those of `text` do not.
     has_carriage_returns: bool,
     is_changed: bool,
-    /// Ctrl-Q was pressed though something is not saved.
+    /// Ctrl-Q was pressed with unsaved changes.
     is_warned: bool,
     message: Text<120>,
     size: TerminalSize,
-    /// The byte with which the first row begins, and the cell.
+    /// Byte offset of the first visible line; `left` is the first visible column.
     top: usize,
     left: usize,
-    /// What the terminal's rows show; `None` where nobody knows.
+    /// The contents of each terminal row; `None` if unknown.
     shown: Vec<Option<String>>,
 }
 
-/// What the session has to do.
+/// An action for the session to perform.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EditorAction {
     Nothing,
@@ -74,7 +74,7 @@ impl TextEditor {
         &self.path
     }
 
-    /// What is to be in the file.
+    /// The text to save, with the file's original line endings.
     pub fn contents(&self) -> Box<str> {
         match self.has_carriage_returns {
             true => self.text.replace('\n', "\r\n").into(),
@@ -166,12 +166,12 @@ impl TextEditor {
         end.map_or(self.text.len(), |end| at + end)
     }
 
-    /// The start of the next line, where there is one.
+    /// The start of the next line, if any.
     fn next_line(&self, at: usize) -> Option<usize> {
         Some(self.line_end(at) + 1).filter(|start| *start <= self.text.len())
     }
 
-    /// Moves by lines and stays in the column from which it began.
+    /// Moves the cursor by `count` lines, preserving its original column.
     fn move_rows(&mut self, count: isize, column: Option<usize>) {
         let mut start = self.line_start(self.cursor);
         let column = column.unwrap_or_else(|| cell_at(&self.text[start..], self.cursor - start));

@@ -1,4 +1,4 @@
-//! What is typed, what the text is then, and what the screen shows.
+//! Tests of the text editor's keys and screen output.
 
 use super::*;
 use crate::line::{Output, TerminalWriter};
@@ -19,7 +19,7 @@ fn press(editor: &mut TextEditor, keys: &[Key]) {
     }
 }
 
-/// What is written to the terminal, with `^` for the escape.
+/// The terminal output, with `^` for ESC.
 fn draw(editor: &mut TextEditor) -> String {
     let mut out = Box::new(Output::new());
     while editor.draw(&mut TerminalWriter::new(&mut out)) {}

@@ -1,8 +1,7 @@
 //! The cache of a file system: lines of several sectors.
 //!
-//! Limits: `FILE_LINES_MAX` of `FILE_LINE_BYTES`; the one not used for longest makes room.
-//! Invariants: a buffer is here or with the disk; what comes back from a disk that was
-//! unmounted meanwhile is not believed.
+//! Limits: `FILE_LINES_MAX` lines of `FILE_LINE_BYTES`; the least recently used is evicted.
+//! Invariants: a buffer is owned by either the cache or the disk; reads that complete after an unmount are discarded.
 
 use crate::Sector;
 use rayos_base::buffer::Buffer;
@@ -16,9 +15,9 @@ pub const LINE_SECTORS: u64 = (FILE_LINE_BYTES / SECTOR_BYTES) as u64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Empty,
-    /// The disk has its buffer.
+    /// A read is in flight.
     Loading(u64),
-    /// The disk has its buffer, and nobody wants what it will bring.
+    /// A read is in flight, and its data will be discarded.
     Abandoned,
     Valid(u64),
 }
@@ -44,7 +43,7 @@ impl SectorCache {
             state: State::Empty,
             used_at: 0,
         };
-        // What is given beyond the capacity is not used.
+        // Buffers beyond the capacity are not used.
         let _ = self.lines.push(line);
     }
 
@@ -57,7 +56,7 @@ impl SectorCache {
         lines.filter(|line| line.state != State::Empty).count()
     }
 
-    /// Forgets everything.
+    /// Invalidates all lines.
     pub fn clear(&mut self) {
         for line in self.lines.iter_mut() {
             line.state = match line.state {
@@ -78,7 +77,7 @@ impl SectorCache {
         lines.any(|line| line.state == State::Loading(number))
     }
 
-    /// A sector of each line that is worth reading ahead, if the lines before this sector were read.
+    /// The first sector of each line to read ahead; none unless the two preceding lines are cached.
     pub fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
         let number = sector / LINE_SECTORS;
         let holds = |number| {
@@ -95,7 +94,7 @@ impl SectorCache {
         ahead.take(count).map(|number| number * LINE_SECTORS)
     }
 
-    /// A sector, when it is here.
+    /// Returns a sector if it is cached.
     pub fn sector(&mut self, sector: u64) -> Option<&Sector> {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
@@ -111,8 +110,8 @@ impl SectorCache {
         line.buffer.as_ref()?.bytes()[at..].first_chunk()
     }
 
-    /// Gives a buffer away for the line of a sector, unless all are on their way. `give`
-    /// hands it back when the disk does not take it.
+    /// Evicts a line and passes its buffer to `submit` to load `sector`. Does nothing if all buffers are in flight. On
+    /// failure, `submit` returns the buffer.
     pub fn load(
         &mut self,
         sector: u64,
@@ -139,7 +138,7 @@ impl SectorCache {
         };
     }
 
-    /// The disk has brought a line, or not; answers the line if somebody may want it.
+    /// Completes a load, successful or not; returns the line number unless the load was abandoned.
     pub fn on_loaded(&mut self, slot: usize, buffer: Buffer, is_read: bool) -> Option<u64> {
         let line = self.lines.get_mut(slot)?;
         line.buffer = Some(buffer);
@@ -160,7 +159,7 @@ impl SectorCache {
         }
     }
 
-    /// What was written to the disk is so here, too.
+    /// Updates the cached copy of a written sector.
     pub fn on_written(&mut self, sector: u64, bytes: &Sector) {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();

@@ -1,4 +1,4 @@
-//! How commands start works and get their answers.
+//! The interface for starting operations and collecting their output.
 
 use super::operation::FileOperation;
 use super::{FileError, FileRequest, Files, State, report};
@@ -13,15 +13,14 @@ impl Files {
     pub const BUSY: &str = "too many file commands are running; try again later";
     pub const CHANGED: &str = "the file was changed meanwhile";
 
-    /// Can one more command start?
+    /// Whether another command can start.
     pub fn has_free_slot(&self) -> bool {
         self.operations[..FILE_WORKS_MAX]
             .iter()
             .any(Option::is_none)
     }
 
-    /// Starts a command. The bell rings whenever `show` has something; a file that comes from
-    /// elsewhere has none.
+    /// Starts an operation. `notifier`, if given, is signalled whenever `show` has output.
     pub fn start(
         &mut self,
         request: FileRequest,
@@ -29,7 +28,7 @@ impl Files {
     ) -> Result<FileId, &'static str> {
         self.drop_abandoned();
         if let State::Failed(_, Some(volume)) = &self.state {
-            // What failed once may be well now.
+            // Retry the mount; the error may have been transient.
             self.state = State::Mounting(*volume);
             self.has_more = true;
         }
@@ -65,13 +64,13 @@ impl Files {
         Ok(id)
     }
 
-    /// Has every command ended that writes?
+    /// Whether all commands that write have finished.
     pub fn is_quiesced(&self) -> bool {
         let mut operations = self.operations[..FILE_WORKS_MAX].iter().flatten();
         operations.all(|operation| operation.is_ended() || operation.request.is_read_only())
     }
 
-    /// Lets go of works whose asker has gone.
+    /// Cancels the operations whose caller has gone.
     pub(super) fn drop_abandoned(&mut self) {
         for operation in self.operations.iter_mut().flatten() {
             if operation
@@ -86,7 +85,7 @@ impl Files {
         self.drop_ended();
     }
 
-    /// Tells those who wait that there is something.
+    /// Notifies the callers whose operations are ready for them.
     pub(super) fn notify_callers(&self) {
         for operation in self
             .operations
@@ -109,7 +108,7 @@ impl Files {
 }
 
 impl Files {
-    /// Adds to the answer what there is by now; true once that was all.
+    /// Appends the output so far to `out`; returns true when it is complete.
     pub fn show(&mut self, id: FileId, out: &mut Report) -> bool {
         let mut stats = self.stats();
         let Some(operation) = self.operation(id) else {

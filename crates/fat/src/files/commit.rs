@@ -1,8 +1,8 @@
 //! Writes a transaction to the disk, stage by stage, with flushes between.
 //!
 //! Limits: `FILE_WRITES_MAX` writes at a time, `FILE_WRITE_BYTES` each.
-//! Invariants: nothing of a stage is asked for before all of the stage before it was
-//! answered and, on a disk with a write cache, made safe.
+//! Invariants: no write of a stage is submitted until the previous stage has completed and, on a disk with a write
+//! cache, been flushed.
 
 use super::overlay::SectorOverlay;
 use super::partition::FatPartition;
@@ -14,7 +14,7 @@ use rayos_base::limits::{FILE_CHANGED_SECTORS_MAX, FILE_WRITE_BYTES, FILE_WRITES
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
-/// The memory of writes, and where it is.
+/// The write buffers; a slot is `None` while its write is in flight.
 #[derive(Default)]
 pub struct WriteBuffers {
     buffers: Vec<Option<Buffer>, FILE_WRITES_MAX>,
@@ -22,7 +22,7 @@ pub struct WriteBuffers {
 
 impl WriteBuffers {
     pub fn add_buffer(&mut self, buffer: Buffer) {
-        // What is given beyond the capacity is not used.
+        // Buffers beyond the capacity are not used.
         let _ = self.buffers.push(Some(buffer));
     }
 
@@ -41,13 +41,13 @@ impl WriteBuffers {
     }
 }
 
-/// What comes next in a stage.
+/// The next step of a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// What was written before is made safe, so that this stage may begin.
+    /// Flushes earlier writes, so that this stage may begin.
     Barrier(CommitStage),
     Write(CommitStage),
-    /// The last: what the asker hears of is safe.
+    /// The final flush, so that the change is durable when the caller is notified.
     Final,
 }
 
@@ -61,7 +61,7 @@ pub struct FatCommit {
     error: Option<IoError>,
 }
 
-/// What a commit is made with.
+/// The resources that a commit uses.
 pub struct CommitContext<'a> {
     pub now: Instant,
     pub io: &'a mut dyn SubmitIo,
@@ -74,7 +74,7 @@ impl FatCommit {
     pub fn new(overlay: &SectorOverlay) -> Self {
         let mut order = Vec::new();
         for slot in 0..overlay.slots().len() {
-            // There is room for as many as the overlay has.
+            // Cannot fail: `order` has the capacity of the overlay.
             let _ = order.push(slot as u8);
         }
         let key = |slot: &u8| {
@@ -94,7 +94,7 @@ impl FatCommit {
         }
     }
 
-    /// Goes on as far as it goes without waiting; says what came of it once it is over.
+    /// Advances without blocking; returns the result when the commit has finished.
     pub fn step(&mut self, cx: &mut CommitContext<'_>) -> Option<Result<(), IoError>> {
         loop {
             if self.error.is_some() && self.in_flight == 0 {
@@ -134,7 +134,7 @@ impl FatCommit {
         self.stage_of(self.next, overlay).map(|(_, stage)| stage)
     }
 
-    /// Asks for the writes of a stage; says whether all were asked for.
+    /// Submits the writes of a stage; returns whether all were submitted.
     fn write(&mut self, stage: CommitStage, cx: &mut CommitContext<'_>) -> bool {
         while self.next_stage(cx.overlay) == Some(stage) {
             let mut slots = cx.writes.buffers.iter_mut().enumerate();
@@ -176,7 +176,7 @@ impl FatCommit {
         true
     }
 
-    /// Copies neighbours into one piece; answers where they go, and how many they are.
+    /// Copies consecutive sectors into `data`; returns the first sector and the count.
     fn fill_run(
         &self,
         stage: CommitStage,

@@ -12,9 +12,9 @@ pub enum FileError {
     Root,
     /// The exchange partition cannot be used, and why.
     NotMounted(FatMountError),
-    /// The disk was unplugged or laid out anew meanwhile.
+    /// The disk was unplugged or reformatted meanwhile.
     DiskGone,
-    /// The caller gave up.
+    /// The caller cancelled the operation.
     Cancelled,
 }
 

@@ -1,4 +1,4 @@
-//! A file that a subsystem reads or writes, a piece in each step.
+//! Polled whole-file reads and writes for subsystems.
 
 use super::{FileAction, FileRequest, Files};
 use alloc::string::{String, ToString};
@@ -12,14 +12,14 @@ pub struct FileTask {
 }
 
 enum Kind {
-    /// What has come, and how much may.
+    /// The data read so far, and the maximum size.
     Read(Vec<u8>, usize),
-    /// What is to be written, and how much of it was taken.
+    /// The data to write, and the number of bytes accepted so far.
     Write(Vec<u8>, usize),
 }
 
 impl FileTask {
-    /// Reads a whole file or directory, if it has at most so many bytes.
+    /// Reads a whole file or directory listing of at most `max` bytes.
     pub fn read(
         files: &mut Files,
         path: &str,
@@ -29,7 +29,7 @@ impl FileTask {
         Self::start(files, path, action, Kind::Read(Vec::new(), max))
     }
 
-    /// Replaces a file, or does something that needs no bytes.
+    /// Replaces a file, or runs an action that needs no data.
     pub fn write(
         files: &mut Files,
         path: &str,
@@ -54,7 +54,7 @@ impl FileTask {
         files.cancel(self.id);
     }
 
-    /// What was read, once it is whole, or nothing, once what was written is safe.
+    /// Returns the contents once a read is complete, or an empty vector once a write is durable.
     pub fn step(&mut self, files: &mut Files) -> Option<Result<Vec<u8>, String>> {
         let result = match &mut self.kind {
             Kind::Read(contents, max) => loop {

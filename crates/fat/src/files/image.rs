@@ -7,14 +7,14 @@ use rayos_block::region::DiskRegion;
 
 const LABEL: &[u8; 11] = b"RAYOS      ";
 
-/// What is still to be written of it.
+/// Generates the sectors of an empty FAT volume.
 pub struct EmptyFatImage {
     format: Option<FatFormat>,
     next: u64,
 }
 
 impl EmptyFatImage {
-    /// For a region of some size; one that suits no volume stays as it is.
+    /// If no FAT volume suits the region's size, nothing is written.
     pub fn new(region: &DiskRegion, serial: u32) -> Self {
         Self {
             format: FatFormat::new(region.sectors, region.first, serial, LABEL),

@@ -1,4 +1,4 @@
-//! Directory entries in the bytes of a buffer, until they are shown.
+//! Encoding of directory listings in an operation's buffer.
 
 use crate::{FatEntry, FatTimestamp};
 use rayos_base::fixed::Text;
@@ -17,7 +17,7 @@ pub struct ListingRow<'a> {
     pub name: &'a str,
 }
 
-/// Puts an entry behind those that are there; `None` when there is no room.
+/// Appends an entry and returns the new length; `None` if it does not fit.
 pub fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<usize> {
     let name = NameText::format(format_args!("{}", item.name));
     let length = u16::try_from(name.len()).ok()?;

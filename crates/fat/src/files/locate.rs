@@ -5,22 +5,22 @@ use crate::{
 };
 use alloc::boxed::Box;
 
-/// Where a path leads.
+/// The result of resolving a path.
 pub enum ResolvedPath {
     Root,
     Entry {
         name: Box<LongName>,
-        /// The directory that it is in, or would be; 0 for the root.
+        /// The parent directory's first cluster; 0 for the root.
         parent: u32,
         found: FatLookupResult,
     },
 }
 
-/// How far a path was followed.
+/// The state of a path resolution.
 #[derive(Default)]
 pub struct PathWalk {
     at: usize,
-    /// The directory of the name that is looked for; `None` for the root.
+    /// The directory being searched; `None` for the root.
     directory: Option<u32>,
     lookup: Option<FatLookup>,
     /// A directory that the path must not lead through; 0 for none.
@@ -28,7 +28,7 @@ pub struct PathWalk {
 }
 
 impl PathWalk {
-    /// For the destination of a directory that moves: it must not end up in itself.
+    /// Resolves the destination of a directory move, which must not be inside `directory`.
     pub fn avoiding(directory: u32) -> Self {
         Self {
             avoided: directory,

@@ -1,12 +1,11 @@
 //! The files of the exchange partition, and the commands on them.
 //!
-//! Works take turns. One that needs a sector which is not cached sleeps until the disk has
-//! read it; while a change is written to the disk all others wait.
+//! Operations run round-robin. One that misses the cache sleeps until the disk has read the sector; while a transaction
+//! is being committed, all others wait.
 //!
-//! Limits: `FILE_WORKS_MAX` commands at a time, and one work of the kernel's own.
-//! Invariants: a work sees the volume as of the last whole change; there is one change at
-//! a time; a power cut leaves the volume as before or after it, and at most clusters that
-//! belong to no file, which `reclaiming` frees.
+//! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation.
+//! Invariants: an operation sees the volume as of the last complete transaction; there is one transaction at a time; a
+//! power cut leaves the volume as before or after it, apart from lost clusters, which `reclaiming` frees.
 
 mod cache;
 mod client;
@@ -52,18 +51,18 @@ use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
 use reclaiming::ReclaimSchedule;
 use tag::FileIoTag;
 
-/// Turns of all works in one step.
+/// Operation steps per call to `Files::step`, in total.
 const STEP_BUDGET: usize = 8;
-/// The commands' works, and behind them the kernel's own.
+/// One slot per command, followed by one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
 enum State {
     /// No disk has an exchange partition.
     NoDisk,
-    /// Its first sector is being read.
+    /// The boot sector is being read.
     Mounting(FatPartition),
     Mounted(Box<Mounted>),
-    /// With the disk, if it may be worth another look.
+    /// Keeps the partition if the mount can be retried.
     Failed(FatMountError, Option<FatPartition>),
 }
 
@@ -71,26 +70,26 @@ struct Mounted {
     volume: FatPartition,
     geometry: FatGeometry,
     search: ClusterSearch,
-    /// Clusters, once they were counted.
+    /// The number of free clusters, once counted.
     free: Option<u32>,
     reclaiming: ReclaimSchedule,
     generation: u64,
-    /// A change on its way, and whose it is.
+    /// The commit in progress and the slot of its operation.
     commit: Option<(Box<FatCommit>, usize)>,
 }
 
 pub struct Files {
-    /// For the times that files bear.
+    /// The source of file timestamps.
     pub clock: WallClock,
     state: State,
     mounts: u32,
     cache: SectorCache,
     overlay: SectorOverlay,
     writes: WriteBuffers,
-    /// Of works that are not there.
+    /// Buffers that no operation is using.
     spare: Vec<Buffer, SLOTS>,
     operations: [Option<Box<FileOperation>>; SLOTS],
-    /// Whose turn is next.
+    /// The slot to run next.
     next_slot: usize,
     has_more: bool,
     counts: Counts,
@@ -136,13 +135,13 @@ impl Default for Files {
 }
 
 impl Files {
-    /// In a box, for it is large.
+    /// Allocates on the heap, because the struct is large.
     #[inline(never)]
     pub fn boxed() -> Box<Self> {
         Box::default()
     }
 
-    /// Takes a partition into use. Its memory is taken at the first time and kept.
+    /// Mounts a partition. Buffers are allocated on the first mount and never freed.
     pub fn mount(&mut self, region: DiskRegion, memory: &mut dyn IoMemory) {
         self.unmount();
         if self.allocate_buffers(memory).is_none() {
@@ -168,7 +167,7 @@ impl Files {
         matches!(self.state, State::Mounting(_))
     }
 
-    /// Lets go of the partition, because its disk is gone or is laid out anew.
+    /// Unmounts the partition, because its disk is gone or is being reformatted.
     pub fn unmount(&mut self) {
         self.state = State::NoDisk;
         self.cache.clear();
@@ -192,13 +191,13 @@ impl Files {
         }
         let running = self.operations.iter().flatten().count();
         for _ in running + self.spare.len()..SLOTS {
-            // There is room for one of each work.
+            // Cannot fail: `spare` holds one buffer per slot.
             let _ = self.spare.push(memory.take_buffer(FILE_WORK_BYTES)?);
         }
         Some(())
     }
 
-    /// Does what can be done without waiting.
+    /// Makes progress without blocking.
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         self.has_more = false;
         self.drop_abandoned();
@@ -222,7 +221,7 @@ impl Files {
         self.has_more = true;
     }
 
-    /// When it wants the next step though no disk has answered.
+    /// The time of the next step, if one is needed without a disk completion.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let mut operations = self.operations.iter().flatten();
         let has_output = operations.any(|operation| operation.needs_notification());
@@ -258,7 +257,7 @@ impl Files {
         }
     }
 
-    /// Asks for the line of a sector; one that is under way is not asked for twice.
+    /// Loads the cache line of `sector`, unless it is already being loaded.
     fn fetch(&mut self, now: Instant, volume: &FatPartition, sector: u64, io: &mut dyn SubmitIo) {
         if self.cache.is_loading_sector(sector) || io.space(volume.region.disk) == 0 {
             return;
@@ -284,7 +283,7 @@ impl Files {
         }
     }
 
-    /// A line cannot be read: whoever waits for it waits in vain.
+    /// Fails the mount or the operations that wait for a cache line that cannot be read.
     fn on_read_error(&mut self, line: u64, error: IoError) {
         self.counts.failures += 1;
         if let State::Mounting(volume) = self.state {
@@ -304,7 +303,7 @@ impl Files {
         self.has_more = true;
     }
 
-    /// Works that were taken on before it was known that nothing can be done.
+    /// Fails the operations that were accepted before the mount failed.
     fn fail_operations(&mut self) {
         if let State::Failed(reason, _) = self.state {
             for operation in self.operations.iter_mut().flatten() {
@@ -315,7 +314,7 @@ impl Files {
         self.drop_ended();
     }
 
-    /// The disk has answered.
+    /// Handles a completed disk request.
     pub fn on_done(&mut self, _now: Instant, done: IoDone) {
         let Some((tag, mount)) = FileIoTag::parse(done.request.tag.number) else {
             self.counts.answers_ignored += 1;
@@ -356,12 +355,12 @@ impl Files {
         }
     }
 
-    /// Goes on with the change that is on its way.
+    /// Advances the commit in progress.
     fn step_commit(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let State::Mounted(mounted) = &mut self.state else {
             return;
         };
-        // Reads and writes of the same sectors would meet on the way.
+        // Wait for reads in flight; they could race with writes to the same sectors.
         let Some((commit, operation)) =
             mounted.commit.as_mut().filter(|_| !self.cache.is_loading())
         else {
@@ -399,7 +398,7 @@ impl Files {
         mounted.generation += u64::from(is_visible || result.is_err());
         self.overlay.clear();
         if result.is_err() {
-            // Nobody knows what of it is on the disk.
+            // It is unknown which sectors reached the disk.
             self.counts.failures += 1;
             self.cache.clear();
             mounted.free = None;
@@ -410,7 +409,7 @@ impl Files {
         self.drop_ended();
     }
 
-    /// Gives one work its turn; says whether there may be more to do now.
+    /// Steps one operation; returns whether there may be more to do.
     fn step_operations(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
         let is_reclaiming = self.operations[reclaiming::SLOT].is_some();
         for offset in 0..SLOTS {
@@ -467,7 +466,7 @@ impl Files {
                     let (volume, is_streaming) =
                         (mounted.volume, operation.request.action == FileAction::Send);
                     self.fetch(now, &volume, sector, io);
-                    // With other works, it could push out the lines that they wait for.
+                    // Read ahead only when alone: it could evict lines that other operations wait for.
                     if is_streaming && self.operations.iter().flatten().count() == 1 {
                         for sector in self.cache.read_ahead(sector, volume.region.sectors) {
                             self.fetch(now, &volume, sector, io);
@@ -487,7 +486,7 @@ impl Files {
         false
     }
 
-    /// Works that have ended and that nobody waits for give their places back.
+    /// Frees the slots of finished operations that no caller waits for.
     fn drop_ended(&mut self) {
         for slot in &mut self.operations {
             if slot
@@ -495,7 +494,7 @@ impl Files {
                 .is_some_and(|operation| operation.is_ended() && operation.id.is_none())
                 && let Some(operation) = slot.take()
             {
-                // There is room for one of each work.
+                // Cannot fail: `spare` holds one buffer per slot.
                 let _ = self.spare.push(operation.buffer);
             }
         }

@@ -1,8 +1,8 @@
 //! The sectors that a transaction has changed, with their stages.
 //!
 //! Limits: `FILE_CHANGED_SECTORS_MAX` sectors.
-//! Invariants: a sector is here once, in the latest of the stages that were asked for;
-//! nothing of it is on the disk before the change has come through.
+//! Invariants: each sector appears once, with the latest stage requested for it; nothing is written to the disk until
+//! the transaction has succeeded.
 
 use super::cache::SectorCache;
 use crate::{CommitStage, FatAbort, FatError, FatTimestamp, Sector, Sectors};
@@ -18,7 +18,7 @@ pub const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;
 pub struct SectorOverlay {
     /// `None` before the first mount.
     buffer: Option<Buffer>,
-    /// What lies where in the buffer.
+    /// Sector number and commit stage of each buffer slot.
     slots: Table<(u64, CommitStage), FILE_CHANGED_SECTORS_MAX>,
 }
 
@@ -61,7 +61,7 @@ impl SectorOverlay {
         self.slots.iter().position(|(at, _)| *at == sector)
     }
 
-    /// The slot of a sector: the one that it has, or a new one with what is in `bytes`.
+    /// Returns the sector's slot, creating it from `bytes` if there is none.
     fn slot(&mut self, sector: u64, stage: CommitStage, bytes: &Sector) -> Result<usize, FatAbort> {
         if let Some(slot) = self.find(sector) {
             let stored = &mut self.slots[slot].1;
@@ -79,7 +79,7 @@ impl SectorOverlay {
     }
 }
 
-/// The sectors of the volume as a change sees them.
+/// The volume as a transaction sees it: the overlay on top of the cache.
 pub struct OverlayView<'a> {
     pub cache: &'a mut SectorCache,
     pub overlay: &'a mut SectorOverlay,

@@ -8,19 +8,19 @@ use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
-/// What is known of the disk.
+/// The mounted partition and the properties of its disk.
 #[derive(Clone, Copy, Debug)]
 pub struct FatPartition {
     pub region: DiskRegion,
-    /// Counts mounts.
+    /// Incremented on each mount.
     pub mount: u32,
     pub transfer_bytes_max: usize,
     pub has_write_cache: bool,
-    /// Something was written that no flush has made safe.
+    /// Whether there are unflushed writes.
     pub needs_flush: bool,
 }
 
-/// A request that has to be named before it goes out.
+/// A disk request, to be tagged and then submitted.
 pub struct FileIoBuilder {
     volume: FatPartition,
     operation: DiskOperation,
@@ -31,7 +31,7 @@ pub struct FileIoBuilder {
 }
 
 impl FatPartition {
-    /// `sector` is counted from the volume's first.
+    /// `sector` is relative to the start of the partition.
     pub const fn request(
         &self,
         operation: DiskOperation,
@@ -55,7 +55,7 @@ impl FileIoBuilder {
         Self { tag, ..self }
     }
 
-    /// Puts it into the disk's queue. What is refused gives its buffer back.
+    /// Queues the request; returns the buffer on failure.
     pub fn submit(
         self,
         now: Instant,

@@ -1,8 +1,7 @@
-//! When lost clusters are freed: after each mount, and after a failed change.
+//! Schedules freeing of lost clusters after a mount or a failed commit.
 //!
-//! It is a work like others, but nobody else may change the volume meanwhile, or have
-//! clusters that no directory leads to yet. Behind a mount it goes first, for a second at
-//! most; later it gives way to every command that changes files.
+//! Reclaiming is an ordinary operation, except that no other may change the volume or hold unpublished clusters
+//! meanwhile. After a mount it has priority for at most a second; later it yields to every command that changes files.
 
 use super::operation::FileOperation;
 use super::{FileAction, FileRequest, Files, Mounted, State};
@@ -11,18 +10,18 @@ use alloc::boxed::Box;
 use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Its place among the works.
+/// The slot of the reclaim operation.
 pub const SLOT: usize = FILE_WORKS_MAX;
-/// So long commands wait for it behind a mount.
+/// How long commands wait for reclaiming after a mount.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
 pub struct ReclaimSchedule {
     is_due: bool,
-    /// No command has done anything yet, so none has to end first.
+    /// No command has run yet, so none has to finish first.
     is_fresh: bool,
-    /// Until then others wait for it.
+    /// Commands that write wait for reclaiming until this time.
     priority_until: Instant,
-    /// What it found last; `None` when it has not come to its end.
+    /// The result of the last completed run, if any.
     pub last_result: Option<ReclaimedClusters>,
 }
 
@@ -42,13 +41,13 @@ impl ReclaimSchedule {
 }
 
 impl Files {
-    /// Does a command wait or work that does more than look?
+    /// Whether a command that is not read-only is waiting or running.
     fn has_writers(&self) -> bool {
         let mut commands = self.operations[..SLOT].iter().flatten();
         commands.any(|operation| !operation.request.is_read_only())
     }
 
-    /// Can it begin now?
+    /// Whether reclaiming can start now.
     pub(super) fn may_reclaim(&self) -> bool {
         let State::Mounted(mounted) = &self.state else {
             return false;
@@ -60,7 +59,7 @@ impl Files {
         reclaiming.is_due && is_quiet && commit.is_none() && self.operations[SLOT].is_none()
     }
 
-    /// Begins it when it is due, or gives it up when others have waited long enough.
+    /// Starts reclaiming when it is due, or aborts it when commands have waited long enough.
     pub(super) fn maybe_reclaim(&mut self, now: Instant) {
         let (may_begin, has_writers) = (self.may_reclaim(), self.has_writers());
         let State::Mounted(mounted) = &mut self.state else {

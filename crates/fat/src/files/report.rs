@@ -1,4 +1,4 @@
-//! The answers of commands on files.
+//! The output of file commands.
 
 use super::error::FileError;
 use super::listing;
@@ -12,7 +12,7 @@ use rayos_base::report::{Report, Value};
 /// Bytes of a binary file that are shown.
 const DUMPED_BYTES: usize = 256;
 
-/// What a work answers in the end.
+/// Reports the final result of an operation.
 pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut Report) {
     let path = match operation.path() {
         "" => "/",
@@ -30,7 +30,7 @@ pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut R
         false => "",
     };
     match operation.request.action {
-        // It was shown already.
+        // The output was already streamed.
         FileAction::List | FileAction::Show => {}
         FileAction::Sum => sum(operation, report),
         FileAction::Script => script(
@@ -65,7 +65,7 @@ pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut R
     }
 }
 
-/// Takes what a listing or a file has so far, and ends it once there is no more room.
+/// Moves buffered output into the report; ends the operation when the report is full.
 pub fn show(operation: &mut FileOperation, report: &mut Report) {
     if operation.take_stale() {
         report.clear();
@@ -92,7 +92,7 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
     report.text("").line(text);
 }
 
-/// Answers how many bytes it has taken: all.
+/// Returns the number of bytes consumed, which is all of them.
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     let mut table = report.continue_table("files", &listing::COLUMNS);
     for row in listing::rows(bytes) {
@@ -106,11 +106,11 @@ fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     Some(bytes.len())
 }
 
-/// The part of a text that is whole, if it is text.
+/// Returns the complete characters of `bytes`, or `None` for binary data.
 fn text_of(bytes: &[u8], is_all: bool) -> Option<&str> {
     let text = match core::str::from_utf8(bytes) {
         Ok(text) => text,
-        // A letter may have been cut in two at the end.
+        // The last character may be incomplete.
         Err(error) if !is_all && error.error_len().is_none() => {
             core::str::from_utf8(&bytes[..error.valid_up_to()]).ok()?
         }
@@ -120,7 +120,7 @@ fn text_of(bytes: &[u8], is_all: bool) -> Option<&str> {
     text.chars().all(is_shown).then_some(text)
 }
 
-/// Answers how many bytes it has taken: whole lines; `None` when the rest is no text.
+/// Consumes whole lines and returns their length in bytes; `None` if the rest is binary.
 fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
     let bytes = &operation.buffer.bytes()[..operation.filled];
     let is_last = operation.is_ended();
@@ -148,7 +148,7 @@ fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
     Some(whole)
 }
 
-/// The text of a script, whole; whoever runs it takes it from the report.
+/// Puts a whole script into the report, from which the caller runs it.
 fn script(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
     if bytes.len() as u64 != size {
         return report.fail(format_args!(
@@ -159,7 +159,7 @@ fn script(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
     match text_of(bytes, true) {
         Some(text) => {
             let mut lines = report.text("");
-            // Some editors begin a text with a mark that is no part of its first line.
+            // Some editors start a file with a byte order mark.
             for text in text.trim_start_matches('\u{feff}').lines() {
                 lines.line(text);
             }
@@ -168,7 +168,7 @@ fn script(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
     }
 }
 
-/// A text in one piece, with its own line ends.
+/// Reports the whole text as one value, preserving its line endings.
 fn edited(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
     let max = bytes.len();
     match text_of(bytes, true) {

@@ -1,11 +1,11 @@
-//! Commands on files as requests.
+//! Requests for file operations.
 
 use super::error::FileError;
 use crate::path_components;
 use alloc::boxed::Box;
 use rayos_base::time::Duration;
 
-/// A large file on a slow disk takes a while; then the command is given up.
+/// Command timeout; long enough for a large file on a slow disk.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,11 +18,11 @@ pub struct FileRequest {
 pub enum FileAction {
     List,
     Show,
-    /// Reads all of it and answers its SHA-256.
+    /// Computes the file's SHA-256.
     Sum,
-    /// Its lines are to be run: all of it, or nothing.
+    /// Reads a script to run; fails unless all of it fits.
     Script,
-    /// Its text as it is, nothing for a file that is not there yet.
+    /// Reads the text verbatim; a missing file counts as empty.
     Edit,
     Put {
         text: Box<str>,
@@ -30,9 +30,9 @@ pub enum FileAction {
     Append {
         text: Box<str>,
     },
-    /// The contents come later, from elsewhere in the kernel.
+    /// Writes contents that the caller streams in.
     Receive,
-    /// The contents go elsewhere in the kernel.
+    /// Streams the contents to the caller.
     Send,
     Copy {
         to: Box<str>,
@@ -44,7 +44,7 @@ pub enum FileAction {
     MakeDirectory,
     /// Counts the free clusters.
     CountFree,
-    /// The kernel's own: frees clusters that belong to no file.
+    /// Internal: frees clusters that belong to no file.
     Reclaim,
 }
 
@@ -61,7 +61,7 @@ impl FileRequest {
         Ok(Self { path, action })
     }
 
-    /// What is to be written, when it comes with the request.
+    /// The text to write, if it is part of the request.
     pub fn text(&self) -> Option<&str> {
         match &self.action {
             FileAction::Put { text } | FileAction::Append { text } => Some(text),
@@ -77,7 +77,7 @@ impl FileRequest {
         }
     }
 
-    /// Does it only read files and directories?
+    /// Whether the request only reads files and directories.
     pub const fn is_read_only(&self) -> bool {
         matches!(
             self.action,

@@ -1,4 +1,4 @@
-//! Files whose contents come from elsewhere in the kernel, or go there.
+//! Streams file contents to and from other parts of the kernel.
 
 use super::Files;
 use alloc::vec::Vec;
@@ -50,8 +50,8 @@ impl FileSink for Files {
 }
 
 impl Files {
-    /// What was read of a file since the last call, maybe nothing; `None` behind its end. The bell rings when there is
-    /// more.
+    /// Returns the bytes read since the last call, possibly none; `None` at the end of the file. The caller is notified
+    /// when there are more.
     pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, SinkError>> {
         let Some(operation) = self.operation(id) else {
             return Some(Err(SinkError::truncated("the file was given up")));

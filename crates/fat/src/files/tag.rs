@@ -1,6 +1,6 @@
 //! The tags of disk requests for files.
 
-/// Bits of the place; above them stands the kind, and above that the mount.
+/// From the low bits up, a tag holds the slot, the kind and the mount number.
 const SLOT_BITS: u32 = 16;
 const MOUNT_SHIFT: u32 = 24;
 
@@ -8,13 +8,13 @@ const MOUNT_SHIFT: u32 = 24;
 pub enum FileIoTag {
     /// A line of the cache.
     Line(usize),
-    /// A buffer of writes.
+    /// A write buffer.
     Write(usize),
     Flush,
 }
 
 impl FileIoTag {
-    /// `mount` tells requests of an earlier mount apart.
+    /// `mount` distinguishes requests of earlier mounts.
     pub const fn number(self, mount: u32) -> u64 {
         let (kind, slot) = match self {
             Self::Line(slot) => (0, slot),
@@ -24,7 +24,7 @@ impl FileIoTag {
         (mount as u64) << MOUNT_SHIFT | kind << SLOT_BITS | slot as u64 & 0xffff
     }
 
-    /// The tag and its mount; `None` for a number that none has.
+    /// Decodes the tag and its mount number; `None` if invalid.
     pub const fn parse(number: u64) -> Option<(Self, u32)> {
         let slot = (number & 0xffff) as usize;
         let tag = match number >> SLOT_BITS & 0xff {

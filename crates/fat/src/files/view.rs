@@ -18,7 +18,7 @@ pub enum FilesState {
     Failed(FatMountError),
 }
 
-/// A volume that is mounted.
+/// Size and usage of a mounted volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FatStats {
     pub region: DiskRegion,
@@ -26,9 +26,9 @@ pub struct FatStats {
     pub label: [u8; 11],
     pub cluster_bytes: u32,
     pub clusters: u32,
-    /// Clusters, once they were counted.
+    /// The number of free clusters, once counted.
     pub free: Option<u32>,
-    /// Clusters that belonged to no file and were freed; `None` as long as that is not known.
+    /// The number of lost clusters freed; `None` until reclaiming has finished.
     pub reclaimed: Option<u32>,
 }
 
@@ -36,10 +36,9 @@ pub struct FatStats {
 pub struct FilesView {
     pub state: FilesState,
     pub operations: usize,
-    /// Sectors that were here when they were wanted, and that were not.
     pub cache_hits: u64,
     pub cache_misses: u64,
-    /// Changes that are on the disk, and requests that it failed.
+    /// Committed transactions, and failed reads and commits.
     pub changes: u64,
     pub failures: u64,
     pub answers_ignored: u64,
@@ -131,7 +130,7 @@ impl Files {
         ));
         visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());
         visit(&self.overlay.usage());
-        // All of them in use is how a large file is written.
+        // Large writes use every slot, so a full table is normal.
         visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).ring());
     }
 }

@@ -7,7 +7,7 @@ use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Direction::{In, Out};
 use rayos_socket::packet::{PacketFacts, protocol};
 
-/// Decides about a segment of a connection that TCP has.
+/// Whether a segment passes, given that TCP has its connection.
 fn passes_connected(firewall: &mut Firewall, facts: &PacketFacts) -> bool {
     firewall.check(at(1_000), facts, || true) == Verdict::Allow
 }
@@ -23,7 +23,7 @@ fn a_flow_expires_after_ten_idle_minutes_and_is_recreated() {
         (firewall.flows().used(), firewall.next_deadline()),
         (0, None)
     );
-    // To an open port anything may come, and our answer begins the flow again.
+    // Any segment may reach an open port, and our reply recreates the flow.
     let data = with_remote(tcp(In, 5, 80, ACK), 1);
     assert!(passes(&mut firewall, at(700), &data));
     let answer = with_remote(tcp(Out, 5, 80, ACK), 1);
@@ -37,7 +37,7 @@ fn an_outbound_connection_resumes_from_either_side() {
         let mut firewall = firewall(1);
         rules.iter().for_each(|rule| add(&mut firewall, rule));
         let (data, own) = (tcp(In, 443, 40_000, ACK), tcp(Out, 443, 40_000, ACK));
-        // TCP knows nothing of it: a stranger's invention.
+        // Without a TCP connection the segment counts as forged.
         assert!(!passes(&mut firewall, at(1_000), &data));
         assert!(!passes_connected(&mut firewall, &tcp(In, 443, 40_000, SYN)));
         assert_eq!(firewall.flows().used(), 0);
@@ -71,7 +71,7 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     add(&mut firewall, "deny out tcp to 198.51.0.11");
     assert_eq!(firewall.flows().used(), 4);
     assert_eq!(firewall.flows().counts().ended, 2);
-    // What TCP still sends to the host does not open the way back.
+    // Outbound segments to the denied host do not reopen the inbound path.
     let data = with_remote(tcp(In, 5, 80, ACK), 2);
     assert!(passes_connected(
         &mut firewall,
@@ -81,7 +81,7 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     let out = with_remote(tcp(Out, 80, 50_000, ACK), 11);
     assert!(!passes_connected(&mut firewall, &out));
     assert_eq!(firewall.flows().used(), 4);
-    // The others are not touched.
+    // Other flows are unaffected.
     assert!(passes(
         &mut firewall,
         at(1),

@@ -1,4 +1,4 @@
-//! A rule for everything leaves alone what IP cannot work without.
+//! Catch-all rules do not block traffic that is essential to IP.
 
 use super::rig::*;
 use crate::flow::{ACK, SYN};
@@ -17,7 +17,7 @@ fn neighbour(direction: Direction, icmp_type: u8) -> PacketFacts {
     }
 }
 
-/// From router solicitations to neighbour advertisements, both ways.
+/// Whether router and neighbour solicitations and advertisements pass both ways.
 fn discovery_passes(firewall: &mut Firewall) -> bool {
     let mut types = 133..=136;
     types.all(|icmp_type| {
@@ -34,7 +34,7 @@ fn neighbours_are_found_unless_a_rule_names_icmpv6() {
     add(&mut firewall, "deny any");
     add(&mut firewall, "deny from fe80::/10");
     assert!(discovery_passes(&mut firewall));
-    // Pings are not needed.
+    // Pings are not essential.
     assert!(!passes(&mut firewall, at(0), &neighbour(In, 128)));
     add(&mut firewall, "deny in icmpv6");
     assert!(!passes(&mut firewall, at(0), &neighbour(In, 134)));

@@ -1,4 +1,4 @@
-//! A new flow always finds room, and it is the greedy who make it.
+//! A new flow always gets a slot, at the expense of the heaviest user.
 
 use super::rig::*;
 use crate::flow::{ACK, SYN};
@@ -44,13 +44,13 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
         connect_in(&mut firewall, at(0), ATTACKER, port);
     }
     assert_eq!(firewall.flows().used(), FLOWS as usize);
-    // Other hosts come, and we ask others ourselves.
+    // Add inbound flows from other hosts, and outbound flows.
     for number in 100..300 {
         connect_in(&mut firewall, at(1), number, 5_000);
         connect_out(&mut firewall, at(1), 1_000 + number, 50_000);
     }
     assert_eq!(flows_of(&firewall, ATTACKER), FLOWS as usize - 400);
-    // They stay, whatever the attacker opens.
+    // These survive however many connections the attacker opens.
     for port in 0..3 * FLOWS as u16 {
         connect_in(&mut firewall, at(2), ATTACKER, port);
     }
@@ -58,7 +58,7 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
         assert_eq!(flows_of(&firewall, number), 1);
         assert_eq!(flows_of(&firewall, 1_000 + number), 1);
     }
-    // The silent ones are gone after ten minutes.
+    // Idle flows expire after ten minutes.
     firewall.step(at(602));
     assert_eq!(firewall.flows().used(), 0);
 }
@@ -113,7 +113,7 @@ fn inbound_flows_do_not_evict_outbound_ones() {
     for port in 40_000..40_100 {
         assert!(passes(&mut firewall, at(0), &udp(Out, 53, port)));
     }
-    // Each from another address, so that each has fewer flows than the name server.
+    // Each source is different, so each has fewer flows than the name server.
     for number in 0..20 * FLOWS {
         let query = with_remote(udp(In, 5, 9), number);
         assert!(passes(&mut firewall, at(1), &query));
@@ -138,7 +138,7 @@ fn a_tenant_is_limited_to_its_flow_quota() {
     assert_eq!(firewall.flows().used(), 1 + FLOWS_TENANT_MAX);
     let pushed_out = firewall.flows().counts().pushed_out_for_tenant;
     assert_eq!(pushed_out, 5_000 - FLOWS_TENANT_MAX as u64);
-    // Strangers who talk to a tenant do not take its share.
+    // Inbound flows do not count towards a tenant's quota.
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();
     for number in 0..500 {
         let inbound = PacketFacts {

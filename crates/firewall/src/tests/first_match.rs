@@ -1,4 +1,4 @@
-//! The first rule that means a packet decides, whichever way it is found.
+//! The first matching rule decides, on every lookup path.
 
 use super::rig::*;
 use crate::rules::Rules;
@@ -8,7 +8,7 @@ use rayos_base::prng::Prng;
 use rayos_socket::packet::{Direction, PacketFacts};
 use std::vec::Vec;
 
-/// What the list means, written down without any thought of speed.
+/// A simple reference implementation of rule matching.
 fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
     rules.iter().position(|rule| {
         let prefix_fits = |side: &EndpointMatch, address: core::net::IpAddr| match side.prefix {
@@ -58,7 +58,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
             assert_eq!(rules.add(rule, Some(index)), Ok(index));
             list.insert(index, rule);
         }
-        // Half of the packets come again and again, as those of a flow do.
+        // Half of the packets recur, like those of a flow.
         let known: Vec<_> = (0..150).map(|_| any_packet(&mut prng)).collect();
         for round in 0..6_200 {
             if round % 1_500 == 1_499 && !list.is_empty() {
@@ -81,7 +81,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
         }
     }
     assert!(checks > 1_000_000, "{checks}");
-    // All ways and both answers were taken often enough to mean something.
+    // All paths and both outcomes must be well covered.
     assert!(decided.iter().all(|count| *count > 100_000), "{decided:?}");
     assert!(paths.iter().all(|count| *count > 5_000), "{paths:?}");
 }
@@ -110,7 +110,7 @@ fn the_deny_list_respects_earlier_allow_rules() {
     }
     assert_eq!(firewall.paths().deny_list, 10);
     assert_eq!(firewall.rules()[2].hits.packets, 10);
-    // Without the rule before it, the second host goes the short way, too.
+    // With the earlier rule removed, this host is on the deny list too.
     assert!(firewall.remove(1).is_some());
     assert_eq!(check(&mut firewall, at(0), &denied), Verdict::Deny);
     assert_eq!(firewall.paths().deny_list, 11);

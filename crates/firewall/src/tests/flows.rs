@@ -1,4 +1,4 @@
-//! Answers pass, and strangers do not.
+//! Replies pass; unsolicited packets do not.
 
 use super::rig::*;
 use crate::flow::{ACK, FIN, RST, SYN};
@@ -85,7 +85,7 @@ fn a_port_is_open_while_it_has_a_listener() {
     assert!(passes(&mut firewall, at(0), &tcp(Out, 5, 80, ACK)));
     firewall.close_port(tenant, protocol::TCP, 80);
     firewall.close_port(tenant, protocol::TCP, 80);
-    // The connection that began before goes on, a new one does not begin.
+    // The existing connection continues, but new ones are denied.
     assert!(passes(&mut firewall, at(0), &tcp(In, 5, 80, ACK)));
     assert!(!passes(&mut firewall, at(0), &tcp(In, 6, 80, SYN)));
 }
@@ -100,7 +100,7 @@ fn two_fins_or_a_reset_close_a_flow_and_a_syn_reopens_it() {
     assert!(passes(&mut firewall, at(2), &packet(In, ACK)));
     assert!(passes(&mut firewall, at(2), &packet(In, FIN | ACK)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
-    // The last acknowledgement may be asked for again.
+    // The FIN may be retransmitted if the last ACK was lost.
     assert!(passes(&mut firewall, at(30), &packet(In, FIN | ACK)));
     assert!(passes(&mut firewall, at(40), &packet(Out, SYN)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Opening), 1);
@@ -143,7 +143,7 @@ fn related_icmp_errors_pass_and_forged_ones_do_not() {
         source_port: local,
         destination_port: 53,
     };
-    // A router on the way says it, not the end.
+    // The error comes from a router on the path, not from the peer.
     let error = |icmp_type, local| PacketFacts {
         source: "203.0.113.1".parse().unwrap(),
         quoted: Some(quoted(local)),
@@ -162,7 +162,7 @@ fn a_thousand_pings_a_second_are_answered_and_no_more() {
     let mut answered = 0;
     for step in 0..100_000 {
         let now = Instant::ZERO + Duration::from_micros(step * 20);
-        // Each from somebody else: none belongs to a flow.
+        // Each ping has a different source, so none belongs to a flow.
         let ping = with_remote(icmp(In, 8, step as u16), step as u32);
         answered += u64::from(passes(&mut firewall, now, &ping));
     }
@@ -228,7 +228,7 @@ fn random_traffic_keeps_the_tables_consistent() {
             facts.quoted = prng.one_in(9).then_some(quoted);
             let expected = firewall.explain(now, &facts);
             let verdict = check(&mut firewall, now, &facts);
-            // Only limits of rate and room make a difference to what was explained.
+            // Only rate and capacity limits make `check` differ from `explain`.
             if verdict != expected.verdict {
                 assert_eq!(
                     verdict,

@@ -1,4 +1,4 @@
-//! Rules are read as they are typed, and errors name the word.
+//! Tests of rule parsing, display and error messages.
 
 use super::rig::any_rule;
 use crate::parser::{RuleSyntax, complete, parse_packet, parse_rule};
@@ -56,7 +56,7 @@ fn displayed_rules_parse_back() {
     let mut read = 0;
     for _ in 0..2_000 {
         let rule = any_rule(&mut prng);
-        // Rules that no packet can match are not taken from a person.
+        // The parser rejects rules that no packet can match.
         if let Ok(new) = parse_rule(&args(&rule.to_string())) {
             assert_eq!(new.rule, rule);
             read += 1;

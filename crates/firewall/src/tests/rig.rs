@@ -12,14 +12,14 @@ use rayos_socket::packet::{Direction, PacketFacts, protocol};
 pub const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 pub const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
-/// The firewall of the smallest machine, which follows `FLOWS` flows.
+/// A firewall for the smallest machine, which tracks `FLOWS` flows.
 pub fn firewall(seed: u64) -> Firewall {
     Firewall::new(seed, 0)
 }
 
 pub const FLOWS: u32 = 1_024;
 
-/// Decides about a packet of which TCP knows nothing.
+/// Checks a packet that belongs to no TCP connection.
 pub fn check(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> Verdict {
     firewall.check(now, facts, || false)
 }
@@ -28,7 +28,7 @@ pub fn at(secs: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(secs)
 }
 
-/// A TCP segment with these flags, to or from port `local` of ours.
+/// A TCP segment between the ports `remote` and `local`.
 pub fn tcp(direction: Direction, remote: u16, local: u16, tcp_flags: u8) -> PacketFacts {
     PacketFacts {
         tcp_flags,
@@ -68,7 +68,7 @@ pub fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> Pa
     }
 }
 
-/// The same packet to or from a neighbour of the other one.
+/// The same packet with the numbered test host as its remote address.
 pub fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
     let remote = IpAddr::V4(Ipv4Addr::from_bits(0xc633_0000 + number));
     match facts.direction {
@@ -89,7 +89,7 @@ pub fn add(firewall: &mut Firewall, line: &str) {
     firewall.add(new.rule, new.number).unwrap();
 }
 
-/// Addresses, ports and the rest come from few values, so that rules and packets meet.
+/// A random rule. Values come from small sets, so that packets often match.
 pub fn any_rule(prng: &mut Prng) -> Rule {
     let is_ipv6 = prng.one_in(3);
     // A fifth are rules for all packets of one host, as on a deny list.
@@ -154,7 +154,7 @@ fn any_address(prng: &mut Prng, is_ipv6: bool) -> IpAddr {
     );
     let low = low + prng.below(4) as u32;
     match is_ipv6 {
-        // The first of these is what an IPv4 address would look like in 128 bits.
+        // The first prefix collides with IPv4 addresses widened to 128 bits.
         true => {
             let high: u128 = any_of(prng, &[0, 0xfd00 << 112, 0xfe80 << 112]);
             Ipv6Addr::from_bits(high | u128::from(low)).into()
@@ -193,7 +193,7 @@ pub fn passes(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> boo
     check(firewall, now, facts) == Verdict::Allow
 }
 
-/// A firewall behind which somebody listens on that TCP port.
+/// A firewall with one open TCP port.
 pub fn with_open_port(port: u16) -> Firewall {
     let mut firewall = firewall(9);
     firewall
@@ -202,7 +202,7 @@ pub fn with_open_port(port: u16) -> Firewall {
     firewall
 }
 
-/// We open a connection to port 80 of a host, and it is established then.
+/// Completes an outbound handshake to port 80 of a host.
 pub fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u16) {
     for (direction, flags) in [
         (Direction::Out, SYN),
@@ -214,7 +214,7 @@ pub fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u1
     }
 }
 
-/// A host opens a connection to our port 80 and sends something.
+/// Completes an inbound handshake to port 80, and acknowledges the first data.
 pub fn connect_in(firewall: &mut Firewall, now: Instant, remote: u32, port: u16) {
     for (direction, flags) in [
         (Direction::In, SYN),

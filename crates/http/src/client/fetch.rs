@@ -1,7 +1,7 @@
-//! One fetch: resolves, connects, sends the request, reads the answer.
+//! One fetch: resolves, connects, sends the request, reads the response.
 //!
-//! Limits: `REDIRECTS_MAX`, `HTTP_HEADER_BYTES_MAX` of a head; of a text the first
-//! `HTTP_FETCH_SHOWN_BYTES` are kept, everything else is counted and dropped.
+//! Limits: `REDIRECTS_MAX`, `HTTP_HEADER_BYTES_MAX` per head. The first `HTTP_FETCH_SHOWN_BYTES` of a text body are
+//! retained; the rest is counted and dropped.
 
 use super::FetchContext as Around;
 use super::fetch_error::FetchError;
@@ -25,20 +25,20 @@ const CONNECT_TIMED_OUT: &str = "connection timed out";
 const TRUNCATED_HEAD: &str = "the server closed the connection in the middle of its answer";
 const LONG_HEAD: &str = "the headers of the server's answer are too long";
 const REDIRECTS_MAX: usize = 5;
-/// How long a server is waited for that sends nothing.
+/// Time to wait for a server that sends nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Pieces of a body that are read in one step.
+/// Maximum number of reads in one step.
 const READS_PER_STEP: usize = 64;
 
 enum Phase {
-    /// The name of the address is to be looked up, or there is none.
+    /// The host name, if any, has yet to be resolved.
     Start,
     Resolving(HostLookup),
     Connecting(StreamId),
     Sending(StreamId, OutgoingRequest),
     Head(StreamId),
     Body(StreamId, BodyEnd),
-    /// All is here, and the file is not safe on its disk yet.
+    /// The body is complete, but the file is not durable yet.
     Saving(FileId),
     Done(Result<(), FetchError>),
 }
@@ -48,14 +48,14 @@ pub struct Fetch {
     began: Instant,
     last_progress: Instant,
     has_preview: bool,
-    /// What it sends, unless it only asks.
+    /// `None` for a GET.
     post_body: Option<PostBody>,
-    /// More lines of the request's head, each with its end.
+    /// Extra request header lines, each ending in CRLF.
     headers: String,
-    /// Where the body goes, when it is to be a file.
+    /// The file that receives the body, if any.
     file: Option<FileId>,
     file_error: Option<SinkError>,
-    /// `WWW-Authenticate` of a 401 from the server that was asked first.
+    /// `WWW-Authenticate` of a 401 received before any redirect.
     pub challenge: Option<Box<str>>,
     summary: FetchSummary,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,
@@ -80,7 +80,7 @@ impl Fetch {
         }
     }
 
-    /// It is a POST that sends this.
+    /// Makes the request a POST with this body.
     pub fn with_body(self, post_body: PostBody) -> Self {
         Self {
             post_body: Some(post_body),
@@ -92,7 +92,7 @@ impl Fetch {
         Self { headers, ..self }
     }
 
-    /// Its body becomes the file of that number.
+    /// Saves the response body to the given file.
     pub fn into_file(self, file: FileId) -> Self {
         Self {
             file: Some(file),
@@ -100,7 +100,7 @@ impl Fetch {
         }
     }
 
-    /// What is fetched: the address given, or the last one that a server sent us to.
+    /// The original URL, or the target of the latest redirect.
     pub const fn url(&self) -> &Url {
         &self.summary.url
     }
@@ -114,7 +114,7 @@ impl Fetch {
         self.file.is_some()
     }
 
-    /// What came of it, once it is over.
+    /// Returns `None` while the fetch is running.
     pub fn result(&self) -> Option<Result<&FetchSummary, FetchError>> {
         match self.phase {
             Phase::Done(result) => Some(result.map(|()| &self.summary)),
@@ -122,7 +122,7 @@ impl Fetch {
         }
     }
 
-    /// The first bytes of the body, where it is text.
+    /// The first bytes of a text body.
     pub fn preview(&self) -> &[u8] {
         &self.preview
     }
@@ -134,7 +134,7 @@ impl Fetch {
         }
     }
 
-    /// Goes on as far as it goes without waiting; says whether there is more to do now.
+    /// Advances without blocking. Returns whether more work is ready.
     pub fn step(&mut self, cx: &mut Around<'_>) -> bool {
         for _ in 0..READS_PER_STEP {
             match self.advance(cx) {
@@ -159,7 +159,7 @@ impl Fetch {
         true
     }
 
-    /// Gives back what it holds.
+    /// Cancels the fetch and releases its resources.
     pub fn abort(&mut self, cx: &mut Around<'_>) {
         if self.result().is_none() {
             self.finish(Err(FetchError::TimedOut), cx);
@@ -170,7 +170,7 @@ impl Fetch {
         if let Some(file) = self.file
             && !matches!(self.phase, Phase::Saving(_) | Phase::Done(_))
         {
-            // What cannot be saved is not worth being waited for.
+            // Fail early if the file cannot be written.
             self.poll_file(file, cx)?;
         }
         match self.phase {
@@ -263,7 +263,7 @@ impl Fetch {
         };
         let stream = *stream;
         let written = request.write(stream, cx.streams);
-        // Whoever answers before all has come does not want the rest.
+        // A server that responds early does not want the rest of the request.
         let is_over = request.is_sent() || !cx.streams.readable(stream).is_empty();
         if is_over {
             self.phase = Phase::Head(stream);
@@ -297,7 +297,7 @@ impl Fetch {
         invariant!(appended.is_ok(), "a head outgrew the room that was checked");
         let head = match response::parse(&self.head) {
             Ok(Some(head)) => head,
-            // A head that fills all the room has no end.
+            // `count` is 0 once the buffer is full.
             Ok(None) if count > 0 => {
                 cx.streams.consume(stream, count);
                 return Ok(true);
@@ -306,7 +306,7 @@ impl Fetch {
             Err(_) => return Err(FetchError::NotHttp),
         };
         let (status, length) = (head.status, head.length);
-        // What stands behind the head stays in the stream.
+        // Bytes after the head stay in the stream.
         cx.streams.consume(stream, length - before);
         if (100..200).contains(&status) {
             self.head.clear();
@@ -316,7 +316,7 @@ impl Fetch {
             let next = self.summary.url.join(location);
             let next = next.map_err(FetchError::BadRedirect)?;
             if status == 303 {
-                // What was sent is dealt with; the answer is elsewhere (RFC 9110, 15.4.4).
+                // The POST was processed; fetch the result with GET (RFC 9110, 15.4.4).
                 self.post_body = None;
             }
             return self.follow(next, stream, cx);
@@ -349,7 +349,7 @@ impl Fetch {
         cx.streams.abort(stream);
         cx.streams.release(stream);
         self.summary.redirects += 1;
-        // A token is meant for one server.
+        // Do not leak credentials to another server.
         if (&next.host, next.port) != (&self.summary.url.host, self.summary.url.port) {
             let lines = self.headers.split_inclusive('\n');
             self.headers = lines
@@ -394,7 +394,7 @@ impl Fetch {
             None => arrived,
         };
         if arrived.is_empty() {
-            // The disk is what is slow, not the server.
+            // The disk is slow, not the server.
             self.last_progress = cx.now;
             return Ok(false);
         }
@@ -402,7 +402,7 @@ impl Fetch {
             BodyEnd::Length(left) => {
                 let data = (arrived.len() as u64).min(*left);
                 *left -= data;
-                // Not more than has arrived.
+                // Bounded by `arrived.len()`.
                 (0, data as usize)
             }
             BodyEnd::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,
@@ -427,7 +427,7 @@ impl Fetch {
         Ok(true)
     }
 
-    /// All has come; a file that it becomes may take a moment more.
+    /// Finishes the fetch, or starts waiting for its file to be saved.
     fn on_body_end(&mut self, stream: StreamId, cx: &mut Around<'_>) -> bool {
         let Some(file) = self.file else {
             self.finish(Ok(()), cx);
@@ -440,7 +440,7 @@ impl Fetch {
         true
     }
 
-    /// Is the file safe? One that cannot be written ends the fetch.
+    /// Returns whether the file is durable. A write error fails the fetch.
     fn poll_file(&mut self, file: FileId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
         match cx.files.outcome(file) {
             None => Ok(false),

@@ -1,4 +1,4 @@
-//! Why something was not fetched, in the words of `curl`.
+//! Fetch errors, worded like those of `curl`.
 
 use core::fmt;
 use rayos_dns::DnsError;
@@ -7,19 +7,19 @@ use rayos_dns::DnsError;
 pub enum FetchError {
     /// The host's name was not resolved.
     Name(DnsError),
-    /// There is no connection to the server; why.
+    /// Connecting failed for the given reason.
     NotConnected(&'static str),
     ConnectionsFull,
-    /// The connection ended; why, where that is known.
+    /// The connection ended prematurely.
     Broken(&'static str),
     /// The server sent nothing for too long.
     TimedOut,
     NotHttp,
     TooManyRedirects,
     BadRedirect(&'static str),
-    /// There is nothing to be saved; what the server said instead.
+    /// The server returned this non-2xx status, so there is nothing to save.
     BadStatus(u16),
-    /// The file cannot be written; `refusal` says why.
+    /// The file cannot be written; see `Fetch::file_error`.
     NotSaved,
 }
 

@@ -19,13 +19,13 @@ use rayos_base::time::Instant;
 use rayos_dns::{LookupId, Resolver};
 use rayos_socket::stream::Streams;
 
-/// What a fetch needs from around it.
+/// Resources that a fetch borrows for one step.
 pub struct FetchContext<'a> {
     pub now: Instant,
     pub streams: &'a mut dyn Streams,
     pub resolver: &'a mut Resolver,
-    /// Where bodies become files.
+    /// Saves response bodies as files.
     pub files: &'a mut dyn FileSink,
-    /// Lookups that nobody waits for any more.
+    /// Called for each lookup that is no longer needed.
     pub released: &'a mut dyn FnMut(LookupId),
 }

@@ -1,4 +1,4 @@
-//! The request of a fetch, which goes out as fast as the stream takes it.
+//! Serialises a request and writes it to a stream.
 
 use super::url::{Authority, Url};
 use alloc::boxed::Box;
@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use core::fmt::Write;
 use rayos_socket::stream::{StreamId, Streams};
 
-/// What a POST sends.
 pub struct PostBody {
     pub content_type: &'static str,
     pub body: Box<[u8]>,
@@ -42,7 +41,7 @@ impl OutgoingRequest {
         Self { bytes, sent: 0 }
     }
 
-    /// Writes as many bytes as there is room for, and says how many.
+    /// Writes as much as the stream accepts. Returns the number of bytes written.
     pub fn write(&mut self, stream: StreamId, streams: &mut dyn Streams) -> usize {
         let count = streams.write(stream, &self.bytes[self.sent..]);
         self.sent += count;

@@ -1,4 +1,4 @@
-//! What a server answers, and what is told of it.
+//! Response head parser, and the summary of a fetch.
 
 use super::url::Url;
 use crate::chunked::ChunkedDecoder;
@@ -8,7 +8,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::HTTP_HEADERS_MAX;
 use rayos_base::time::Duration;
 
-/// What has been fetched and how long that took.
+/// Result and timings of a fetch.
 #[derive(Clone, Debug)]
 pub struct FetchSummary {
     pub url: Url,
@@ -17,11 +17,11 @@ pub struct FetchSummary {
     pub status: u16,
     pub reason: Text<48>,
     pub content_type: Option<Text<64>>,
-    /// When the server wants to be asked again.
+    /// The `Retry-After` header.
     pub retry_after: Option<Duration>,
     pub head_bytes: u64,
     pub body_bytes: u64,
-    /// All from the start of the last connection on.
+    /// These times are measured from the start of the last connection.
     pub looked_up: Duration,
     pub connected: Duration,
     pub first_byte: Duration,
@@ -64,12 +64,12 @@ pub struct ResponseHead<'a> {
     pub challenge: Option<&'a str>,
     pub retry_after: Option<Duration>,
     pub end: BodyEnd,
-    /// Bytes of the head.
+    /// Length of the head in bytes.
     pub length: usize,
 }
 
 impl ResponseHead<'_> {
-    /// Something that a terminal can show.
+    /// Whether the content type is printable on a terminal.
     pub fn is_text(&self) -> bool {
         let Some(content_type) = self.content_type else {
             return false;
@@ -87,7 +87,7 @@ impl ResponseHead<'_> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadResponse;
 
-/// `None` as long as the head is not there whole.
+/// Returns `None` while the head is incomplete.
 pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
     let mut headers = [const { MaybeUninit::uninit() }; HTTP_HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
@@ -110,7 +110,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         } else if is("www-authenticate") {
             challenge = text;
         } else if is("retry-after") {
-            // A date instead says no more than that there is a wait (RFC 9110, 10.2.3).
+            // The date form is ignored (RFC 9110, 10.2.3).
             let seconds = text.and_then(|text| text.parse().ok());
             retry_after = seconds.map(Duration::from_secs);
         } else if is("transfer-encoding") {

@@ -11,7 +11,7 @@ use rayos_socket::stream::{StreamId, Streams};
 use std::format;
 use std::string::String;
 
-/// A file that has as much room as a test gives it.
+/// A file sink whose free space the test controls.
 #[derive(Default)]
 struct FakeFile {
     bytes: std::vec::Vec<u8>,
@@ -76,7 +76,7 @@ impl Rig {
         while self.fetch.step(&mut cx) {}
     }
 
-    /// The server's end of the next connection, with the request.
+    /// Accepts the next connection; returns the server's stream and the request.
     fn accept(&mut self, port: u16) -> (StreamId, String) {
         self.step();
         let stream = self.streams.accept(port).expect("nobody has connected");
@@ -92,7 +92,7 @@ impl Rig {
     }
 }
 
-/// What one answer, sent in pieces and ended or not, is taken for.
+/// Fetches `response`, delivered in segments and optionally followed by EOF.
 fn fetch(
     response: &str,
     segment: usize,
@@ -128,7 +128,7 @@ fn request_has_the_expected_wire_format() {
     assert!(request.starts_with("GET / HTTP/1.1\r\nHost: localhost\r\n"));
 }
 
-/// A POST of that body.
+/// Starts a POST of `body`.
 fn posting(body: &[u8]) -> Rig {
     let mut rig = Rig::new("http://192.0.2.1/a");
     let url = Url::parse("http://192.0.2.1/a").unwrap();
@@ -353,7 +353,7 @@ fn urls_are_parsed_and_normalised() {
     }
 }
 
-/// A fetch into a file, with its answer on the way.
+/// Starts a fetch into a file and queues the response.
 fn saving(response: &str) -> (Rig, StreamId) {
     let mut rig = Rig::new("http://10.0.0.1/x");
     rig.fetch =
@@ -427,7 +427,7 @@ fn file_error_is_reported_before_the_server_responds() {
     assert!(rig.result().is_none());
     rig.files.outcome = file_error();
     assert_eq!(rig.result().map(|result| result.err()), not_saved);
-    // Not even a connection is wanted for it.
+    // Fails even before connecting.
     let mut rig = Rig::new("http://10.0.0.1/x");
     let url = Url::parse("http://10.0.0.1/x").unwrap();
     rig.fetch = Fetch::new(Instant::ZERO, url).into_file(FileId(1));

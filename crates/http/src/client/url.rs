@@ -21,12 +21,12 @@ pub struct Url {
     pub is_http3: bool,
     pub host: Host,
     pub port: u16,
-    /// With the query; begins with a slash.
+    /// Begins with a slash and includes the query.
     pub path: Box<str>,
 }
 
 impl Url {
-    /// Reads a URL as people type it: `http://` may be missing.
+    /// Parses a URL; `http://` may be omitted.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.len() > HTTP_URL_MAX {
             return Err("the URL is longer than 1024 bytes");
@@ -72,7 +72,6 @@ impl Url {
         }
     }
 
-    /// How the connection to its server is protected.
     pub fn tls_mode(&self) -> Protection {
         match &self.host {
             _ if !self.is_https => Protection::None,
@@ -89,7 +88,7 @@ impl Url {
         }
     }
 
-    /// Where an answer sends its receiver (RFC 9110, 10.2.2).
+    /// Resolves a `Location` header against this URL (RFC 9110, 10.2.2).
     pub fn join(&self, location: &str) -> Result<Self, &'static str> {
         if location.contains("://") {
             let next = Self::parse(location)?;
@@ -131,7 +130,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// Host and port, as the header `Host` has them.
+/// Formats host and port for the `Host` header.
 pub struct Authority<'a>(pub &'a Url);
 
 impl fmt::Display for Authority<'_> {

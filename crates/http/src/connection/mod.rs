@@ -1,7 +1,7 @@
-//! One connection of the server: a request, its answer, and the next request.
+//! State machine of one server connection.
 //!
-//! Invariants: at most one request is being answered, so answers keep the order of the
-//! requests; what belongs to the next request stays in the stream until then.
+//! Invariants: at most one request is handled at a time, so responses are in request order; pipelined requests stay in
+//! the stream until then.
 
 mod receive;
 mod respond;
@@ -22,24 +22,24 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// From a request's first byte to the end of its head, however slowly it drips.
+/// Time allowed from a request's first byte to the end of its head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body gets this much, and a second more for every `BODY_BYTES_A_SECOND` that have come.
+/// Time allowed for a body, plus one second per `BODY_BYTES_PER_SECOND` received.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_PER_SECOND: usize = 256;
-/// In which a client says something, or is let go.
+/// An idle connection is closed after this time.
 pub const IDLE_TIME: Duration = Duration::from_secs(30);
-/// Until somebody can answer.
+/// Time that a request may wait for a worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
-/// In which a client must take something of its answer.
+/// Time allowed for a client to read any part of its response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Without progress for so long a client gives way when others wait.
+/// A client without progress for this long is evicted if others are waiting.
 const SLOW_TIME: Duration = Duration::from_secs(2);
-/// The same for a client that holds more than those who wait.
+/// As `SLOW_TIME`, for a client that holds more connections than the waiting ones.
 const GREEDY_TIME: Duration = Duration::from_millis(250);
-/// What the client still sends is read and dropped so long, lest the answer be lost with it.
+/// Input is drained for this long before closing, so that the client does not lose the response.
 const LINGER_TIME: Duration = Duration::from_secs(2);
-/// Changes of phase in one step, so that no client holds up the others.
+/// Bounds one step, so that no client starves the others.
 const TRANSITIONS_PER_STEP: usize = 48;
 
 type RequestBytes = Vec<u8, { HTTP_HEADER_BYTES_MAX + HTTP_BODY_BYTES_MAX }>;
@@ -48,22 +48,22 @@ type RequestBytes = Vec<u8, { HTTP_HEADER_BYTES_MAX + HTTP_BODY_BYTES_MAX }>;
 enum Phase {
     /// Between two requests.
     Idle,
-    /// The next request has arrived, but the client has not read the last answers. Nobody
-    /// begins an answer that might have to wait for such a client.
+    /// The next request has arrived, but the client has not read earlier responses. No new response is started, as it
+    /// might block on this client.
     Unread,
     Head,
     Body(Framing),
-    /// The request is whole, and nobody can answer it yet.
+    /// The request is complete, but no worker is free.
     Waiting,
-    /// A job answers; how its end is found stands there once its header was written.
+    /// A job produces the response. The framing is set once the header is written.
     Working(HttpJobId, Option<ResponseFraming>),
-    /// The service goes on with the stream once the head of its answer is out.
+    /// The service takes over the stream once the response head is sent.
     Opening(HttpJobId),
     Sending,
     Lingering,
 }
 
-/// What a step needs from around the connection.
+/// Resources that a connection borrows for one step.
 pub struct ConnectionContext<'a> {
     pub now: Instant,
     pub date: &'a str,
@@ -74,7 +74,7 @@ pub struct ConnectionContext<'a> {
     pub spans: &'a mut SpanRecorder,
 }
 
-/// The request that is being answered, as far as its answer depends on it.
+/// The parts of the current request that its response depends on.
 struct Exchange {
     began: Instant,
     method: Option<Method>,
@@ -84,11 +84,11 @@ struct Exchange {
     alt_svc: Option<AltSvc>,
     status: StatusCode,
     sent_bytes: u64,
-    /// From its head to the end of its answer.
+    /// Spans from the request head to the end of the response.
     span: Option<OpenSpan>,
-    /// The client has named its trace, and is told the part that this is.
+    /// The client sent a trace context, so the response identifies this span.
     echoes_trace: bool,
-    /// Bytes of a file that are still to come; the job that answers takes them.
+    /// Upload bytes still to be received and passed to the job.
     upload_left: usize,
     expects_continue: bool,
 }
@@ -96,18 +96,18 @@ struct Exchange {
 pub struct Connection {
     stream: StreamId,
     peer: IpAddr,
-    /// Which of our ports it came to.
+    /// The local port.
     port: u16,
     client: ClientKey,
     pub is_encrypted: bool,
-    /// Bytes that the stream took when the connection began.
+    /// The stream's write space when the connection began.
     send_capacity: usize,
     phase: Phase,
-    /// The last progress that the clock of the phase counts from.
+    /// Time of the last progress; the phase's timeout counts from here.
     since: Instant,
-    /// A request that did not come in one piece: its head, then its body without marks.
+    /// Buffer for a fragmented request: the head, then the decoded body.
     request: RequestBytes,
-    /// Bytes of `request` in which the head does not end.
+    /// Bytes of `request` already searched for the end of the head.
     scanned: usize,
     head_length: usize,
     chunked: ChunkedDecoder,
@@ -118,34 +118,34 @@ pub struct Connection {
     body_sent: usize,
 }
 
-/// What a turn has come to.
+/// Result of one state transition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Transition {
     /// There may be more to do now.
     Again,
-    /// Nothing to do before something arrives or time passes.
+    /// Blocked until data arrives or time passes.
     Pending,
-    /// The stream is the service's now.
+    /// The service now owns the stream.
     HandedOver,
     Closed,
 }
 
-/// What is left to do after a step.
+/// State of the connection after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionPoll {
     Pending,
-    /// It could go on at once.
+    /// More work is ready.
     More,
-    /// The client has nothing to say for now; its place can serve others.
+    /// The client is idle; its slot can serve others.
     Idle,
-    /// Somebody else goes on with the stream; the place is free.
+    /// The service has taken over the stream; the slot is free.
     HandedOver,
-    /// The connection is over and its place free.
+    /// The connection is closed; the slot is free.
     Closed,
 }
 
 impl Connection {
-    /// Memory for a connection that `begin` begins.
+    /// Allocates an unused connection, to be initialised by `begin`.
     pub fn spare() -> Box<Self> {
         Box::new(Self {
             stream: StreamId::INVALID,
@@ -168,7 +168,7 @@ impl Connection {
         })
     }
 
-    /// Makes it the connection of a stream.
+    /// Attaches the connection to a stream.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -196,27 +196,27 @@ impl Connection {
         self.client
     }
 
-    /// Since when there was no progress.
+    /// Time of the last progress.
     pub const fn since(&self) -> Instant {
         self.since
     }
 
-    /// Its request is whole and waits for somebody to answer it.
+    /// Whether a complete request is waiting for a worker.
     pub fn is_waiting(&self) -> bool {
         self.phase == Phase::Waiting
     }
 
-    /// It waits for the rest of a request, or for the client to close.
+    /// Whether the connection awaits the rest of a request, or the client's close.
     pub const fn is_incomplete(&self) -> bool {
         matches!(self.phase, Phase::Head | Phase::Body(_) | Phase::Lingering)
     }
 
-    /// Somebody is busy with its answer.
+    /// Whether a job is producing the response.
     pub const fn has_job(&self) -> bool {
         matches!(self.phase, Phase::Working(..))
     }
 
-    /// Has the client kept us waiting for longer than it may when others wait?
+    /// Whether the client is slow enough to be evicted when others are waiting.
     pub fn is_slow(&self, now: Instant, is_greedy: bool) -> bool {
         let awaits_client = !matches!(
             self.phase,
@@ -229,7 +229,7 @@ impl Connection {
         awaits_client && now.since(self.since) >= span
     }
 
-    /// Has it waited for a while, and for nobody but the client?
+    /// Whether the connection has been blocked on the client alone for `GREEDY_TIME`.
     pub fn is_stalled(&self, now: Instant) -> bool {
         let needs_only_client = matches!(
             self.phase,
@@ -238,7 +238,8 @@ impl Connection {
         needs_only_client && now.since(self.since) >= GREEDY_TIME
     }
 
-    /// Has the client closed its side while a job works for it? It may still want the answer, but others come first.
+    /// Whether the client has half-closed while its job is running. It may still want the response, but other clients
+    /// take priority.
     pub fn is_abandoned(&self, now: Instant, streams: &dyn Streams) -> bool {
         matches!(self.phase, Phase::Working(_, None))
             && streams.state(self.stream) == StreamState::Ended
@@ -269,7 +270,7 @@ impl Connection {
                 return Some(self.since + BODY_TIMEOUT + Duration::from_secs(seconds as u64));
             }
             Phase::Waiting => WORKER_TIMEOUT,
-            // As long as the job has said nothing, the client is not the one who is late.
+            // The client cannot time out before the job has produced output.
             Phase::Idle | Phase::Working(_, None) => return None,
             Phase::Unread | Phase::Working(_, Some(_)) | Phase::Opening(_) | Phase::Sending => {
                 STALL_TIMEOUT
@@ -279,7 +280,7 @@ impl Connection {
         Some(self.since + span)
     }
 
-    /// Ends it in the middle to make room for another.
+    /// Aborts the connection to free its slot for another.
     pub fn evict(&mut self, cx: &mut ConnectionContext<'_>) {
         if self.phase != Phase::Lingering {
             cx.streams.abort(self.stream);
@@ -338,7 +339,7 @@ impl Connection {
         }
     }
 
-    /// The time of the phase is up.
+    /// Handles the timeout of the current phase.
     fn on_timeout(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         match self.phase {
             Phase::Head => {

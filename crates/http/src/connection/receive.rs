@@ -1,4 +1,4 @@
-//! The receiving half: from the stream's bytes to a request that is offered.
+//! Reads requests from the stream and dispatches them to the service.
 
 use super::{Connection, ConnectionContext, Exchange, Phase, Transition};
 use crate::AltSvc;
@@ -25,18 +25,18 @@ pub const BODY_TOO_SLOW: HttpError = HttpError {
 };
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// What reading a head has come to.
+/// Result of reading a request head.
 enum HeadOutcome {
-    /// The whole request, and how many bytes it had; what was said to it.
+    /// A complete request: its length and the service's decision.
     Request(usize, HttpAction),
-    /// A head of so many bytes, whose body is to follow.
+    /// A head whose body follows: its length, the framing, and `Expect: 100-continue`.
     Head(usize, Framing, bool),
     Partial,
     Invalid(HttpError),
 }
 
 impl Connection {
-    /// Reads a head where it lies; only one that is not there whole is copied.
+    /// Parses a head in place; a partial head is copied to the buffer.
     pub(super) fn receive_head(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         if self.request.is_empty() {
             self.skip_empty_lines(cx);
@@ -83,7 +83,7 @@ impl Connection {
         Transition::Again
     }
 
-    /// Joins what has arrived to the part of the head that is here.
+    /// Appends new bytes to the buffered partial head.
     fn continue_head(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         let before = self.request.len();
         let arrived = cx.streams.readable(self.stream);
@@ -103,7 +103,7 @@ impl Connection {
             (cx.service, cx.spans),
             &mut self.exchange,
         );
-        // What stands behind the head is left in the stream.
+        // Bytes after the head stay in the stream.
         let end = match read {
             HeadOutcome::Request(length, _) | HeadOutcome::Head(length, ..) => length,
             HeadOutcome::Partial | HeadOutcome::Invalid(_) => before + count,
@@ -156,7 +156,7 @@ impl Connection {
         Transition::Again
     }
 
-    /// Asks the service for an answer to the request that is here whole.
+    /// Passes the buffered, complete request to the service.
     pub(super) fn dispatch(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         let (head, body) = self.request.split_at(self.head_length);
         let head = match head::parse(head) {
@@ -188,13 +188,13 @@ impl Connection {
         if self.phase == Phase::Idle || self.phase == Phase::Head {
             self.exchange = Exchange::none(cx.now);
         }
-        // Where the next request would begin is not known.
+        // The start of the next request is unknown.
         self.exchange.keeps_alive = false;
         self.respond(HttpAction::Response(HttpResponse::from_error(error)), cx);
         Transition::Again
     }
 
-    /// Nobody had time for the request.
+    /// Responds with 503 because no worker became free.
     pub(super) fn reject_busy(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         let busy = HttpResponse {
             retry_after_secs: Some(1),
@@ -219,7 +219,7 @@ impl Connection {
         self.maybe_send_continue(expects_continue, cx);
     }
 
-    /// Some clients send a body only when they are told to.
+    /// Sends `100 Continue` if the client is waiting for it.
     fn maybe_send_continue(&self, expects_continue: bool, cx: &mut ConnectionContext<'_>) {
         let is_waiting = expects_continue && cx.streams.readable(self.stream).is_empty();
         if is_waiting && cx.streams.write_space(self.stream) >= CONTINUE.len() {
@@ -227,7 +227,7 @@ impl Connection {
         }
     }
 
-    /// Hands what has come of a file to the job.
+    /// Passes received upload bytes to the job.
     pub(super) fn forward_upload(&mut self, job: HttpJobId, cx: &mut ConnectionContext<'_>) {
         let expects_continue = core::mem::take(&mut self.exchange.expects_continue);
         self.maybe_send_continue(expects_continue, cx);
@@ -243,7 +243,7 @@ impl Connection {
         }
     }
 
-    /// Nothing has arrived, and nothing will when the client has said its last word.
+    /// Waits for more input, or closes at EOF.
     fn on_no_input(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         if cx.streams.state(self.stream) != StreamState::Ended {
             return Transition::Pending;
@@ -252,7 +252,7 @@ impl Connection {
         Transition::Closed
     }
 
-    /// Some clients end a body with a line end that they did not announce (RFC 9112, 2.2).
+    /// Some clients send an extra CRLF after a body (RFC 9112, 2.2).
     fn skip_empty_lines(&mut self, cx: &mut ConnectionContext<'_>) {
         let arrived = cx.streams.readable(self.stream).iter();
         let blank = arrived
@@ -276,7 +276,7 @@ impl Connection {
     }
 }
 
-/// Finds and reads a head; a request without a body is offered at once.
+/// Finds and parses a head. A request without a body is dispatched at once.
 fn read(
     bytes: &[u8],
     scanned: usize,
@@ -295,7 +295,7 @@ fn read(
         Err(error) => return HeadOutcome::Invalid(error),
     };
     exchange.begin(&head, now, spans);
-    // A file goes to the job that answers; other bodies are a part of the question.
+    // Uploads are streamed to the job; other bodies are buffered with the request.
     if head.framing != Framing::None && head.method != Method::Put {
         return HeadOutcome::Head(end, head.framing, head.expects_continue);
     }
@@ -319,12 +319,12 @@ fn without_arguments(path: &str) -> &str {
 }
 
 impl Exchange {
-    /// Where a file was not taken whole, nobody knows the beginning of the next request.
+    /// After a partly read upload, the start of the next request is unknown.
     pub(super) const fn keeps_alive(&self) -> bool {
         self.keeps_alive && self.upload_left == 0
     }
 
-    /// Also a second time, when its body has come or somebody can answer it.
+    /// Called again for the same request when its body arrives or a worker becomes free.
     fn begin(&mut self, head: &RequestHead<'_>, now: Instant, spans: &mut SpanRecorder) {
         self.began = now;
         self.method = Some(head.method);

@@ -1,4 +1,4 @@
-//! The answering half: header and body go out as the stream takes them.
+//! Writes a response's header and body to the stream.
 
 use super::{Connection, ConnectionContext, Phase, Transition};
 use crate::request::Method;
@@ -13,9 +13,9 @@ use rayos_base::span::TraceContext;
 use rayos_socket::stream::StreamState;
 
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
-/// Room for a chunk's size, the ends of its lines, and the last chunk.
+/// Bytes reserved for a chunk's size, its CRLFs and the last chunk.
 const CHUNK_OVERHEAD: usize = 16;
-/// A chunk is not made smaller than this for want of room.
+/// Minimum chunk size when write space is short.
 const CHUNK_BYTES_MIN: usize = 256;
 const CHUNK_BYTES_MAX: usize = 0xffff;
 
@@ -76,7 +76,7 @@ impl Connection {
         self.enter_phase(Phase::Sending, cx.now);
     }
 
-    /// Sends what there is of an answer that lies in memory whole.
+    /// Continues sending an in-memory response.
     pub(super) fn send(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         if !self.send_header(cx) {
             return Transition::Pending;
@@ -94,7 +94,7 @@ impl Connection {
         self.end_exchange(cx)
     }
 
-    /// Passes on what a job has to say.
+    /// Forwards a job's output to the client.
     pub(super) fn poll_job(
         &mut self,
         job: HttpJobId,
@@ -134,13 +134,13 @@ impl Connection {
             return Transition::Again;
         }
         if cx.streams.write_space(self.stream) > CHUNK_OVERHEAD + CHUNK_BYTES_MIN {
-            // It is the job that is slow, not the client.
+            // The job is slow, not the client.
             self.since = cx.now;
         }
         Transition::Pending
     }
 
-    /// Hands the stream to the service that has more to say on it.
+    /// Sends the header, then hands the stream over to the service.
     pub(super) fn open(&mut self, job: HttpJobId, cx: &mut ConnectionContext<'_>) -> Transition {
         if !self.send_header(cx) {
             return Transition::Pending;
@@ -199,7 +199,7 @@ impl Connection {
         written += cx.streams.write(self.stream, &output.bytes[..length]);
         written += cx.streams.write(self.stream, b"\r\n");
         if written != size.len() + length + 2 {
-            // The stream did not keep its word, and the client cannot know where it is.
+            // A short write despite `write_space` has corrupted the framing.
             cx.streams.abort(self.stream);
         }
         cx.service.consume(job, length);
@@ -253,7 +253,7 @@ impl Connection {
         });
     }
 
-    /// The answer is written; what comes next?
+    /// Records the exchange, then awaits the next request or closes.
     fn end_exchange(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         self.record(cx);
         self.clear_request();
@@ -274,7 +274,7 @@ impl Connection {
         self.header_sent = 0;
     }
 
-    /// Says whether all of the header is out.
+    /// Returns whether the whole header has been sent.
     fn send_header(&mut self, cx: &mut ConnectionContext<'_>) -> bool {
         let rest = &self.header[self.header_sent..];
         let taken = cx.streams.write(self.stream, rest);

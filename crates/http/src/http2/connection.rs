@@ -1,8 +1,8 @@
 //! One HTTP/2 connection, as server or as client, and its streams.
 //!
-//! A stream has a `key` in the id that the layer above knows, and a `number` on the wire. They differ because a client
-//! must number its streams in the order in which it sends their heads.
-//! Invariant: `open` has the streams that the protocol counts; `streams` also has those that wait for their release.
+//! A stream has a `key`, part of the id used by the layer above, and a `number` on the wire. They differ because a
+//! client must number its streams in the order in which it sends their heads.
+//! Invariant: `open` holds the streams that are open in the protocol; `streams` also holds those awaiting release.
 
 use super::frame::{self, Http2Reason, WINDOW_DEFAULT, emit};
 use super::head::RequestTraits;
@@ -17,18 +17,18 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// What a connection and a stream are charged beside their buffers.
+/// Memory charged per connection and per stream, excluding buffers.
 pub const CONNECTION_BYTES: usize = 4096;
 pub const STREAM_BYTES: usize = 1024;
-/// The receive window of a stream doubles from the first size to the second while its data is read.
+/// A stream's receive window doubles from this size up to `WINDOW_LARGEST` as its data is read.
 pub const WINDOW_INITIAL: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
-/// nginx closes a connection after so many requests, and drops those that are on their way.
+/// nginx closes a connection after this many requests and drops those in flight.
 const REQUESTS_MAX: u32 = 1000;
-/// If a request is given up and the server has been silent this long, the connection may be dead.
+/// If a request is aborted and the server has been silent this long, the connection may be dead.
 const SUSPECT_AFTER: Duration = Duration::from_secs(5);
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection without streams is kept. Few servers close theirs earlier than we do.
+/// Idle timeouts of a connection without streams. Few servers close earlier than our client does.
 const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
 const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
 
@@ -44,13 +44,13 @@ pub struct Stream {
     pub request: RequestTraits,
     pub incoming: IncomingMessage,
     pub outgoing: OutgoingMessage,
-    /// What we may send, less the peer's initial window, which can change.
+    /// The send window minus the peer's initial window, which can change.
     pub send_credit: i64,
     pub receive_window: i64,
     pub window_size: usize,
-    /// What it may still send in this round.
+    /// Bytes that the stream may still send in this round.
     pub quota: usize,
-    /// A write was cut short, and the writer waits for news.
+    /// A write was short, and the writer awaits a readiness event.
     pub is_blocked: bool,
     pub account: PeerAccount,
     pub charged: usize,
@@ -66,7 +66,7 @@ pub struct Connection {
     pub receiver: FrameReceiver,
     pub out: Vec<u8>,
     pub streams: BTreeMap<u32, Box<Stream>>,
-    /// Keys by numbers.
+    /// Maps stream numbers to keys.
     pub open: BTreeMap<u32, u32>,
     last_key: u32,
     pub last_number: u32,
@@ -75,12 +75,12 @@ pub struct Connection {
     pub send_window: i64,
     pub peer_initial_window: i64,
     pub peer_streams_max: usize,
-    /// The next header block must confirm a new table size (RFC 7541, 4.2).
+    /// The next header block must acknowledge a new table size (RFC 7541, 4.2).
     pub owes_table_size: bool,
-    /// It takes no new requests.
+    /// No new requests are accepted.
     pub is_draining: bool,
     pub has_blocked: bool,
-    /// When it started, or last released a stream.
+    /// When the connection started or last released a stream.
     used_at: Instant,
     pub received_at: Instant,
     charged: usize,
@@ -157,7 +157,7 @@ impl Connection {
         !self.is_draining && self.streams.len() < self.peer_streams_max.max(1)
     }
 
-    /// Adds a stream for which `charged` bytes have been taken, and returns its key.
+    /// Adds a stream for which `charged` bytes are already reserved, and returns its key.
     pub fn add_stream(&mut self, account: PeerAccount, charged: usize) -> (u32, &mut Stream) {
         self.last_key += 1;
         self.is_draining |= self.role == Role::Client && self.last_key >= REQUESTS_MAX;
@@ -172,7 +172,7 @@ impl Connection {
             send_credit: 0,
             receive_window: WINDOW_INITIAL as i64,
             window_size: WINDOW_INITIAL,
-            // A round must end, however many streams come.
+            // New streams must not prolong a round indefinitely.
             quota: if self.has_blocked { 0 } else { self.quota() },
             is_blocked: false,
             account,
@@ -275,7 +275,7 @@ impl Connection {
         }
     }
 
-    /// Nothing more goes over the wire. A response that has arrived completely stays valid.
+    /// Ends the stream without sending anything. A completely received response stays valid.
     pub fn fail(&mut self, key: u32, message: &'static str, shared: &mut Shared) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
@@ -299,7 +299,7 @@ impl Connection {
         }
     }
 
-    /// Sends what has been collected, pays for what stays buffered, and wakes writers that can go on.
+    /// Flushes the output, charges for the remaining buffers, and wakes unblocked writers.
     pub fn end_step(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
         if self.transport.is_none() {
             return;
@@ -335,7 +335,7 @@ impl Connection {
         now.since(self.used_at) >= timeout
     }
 
-    /// Tells the peer why, and closes.
+    /// Sends GOAWAY and closes the connection.
     pub fn go_away(&mut self, reason: Http2Reason, below: &mut dyn Streams, shared: &mut Shared) {
         reason.count(&mut shared.counters);
         let (code, message) = reason.code_and_message();

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const HEADER_BYTES: usize = 9;
-/// Every peer takes this much; more is neither sent nor allowed.
+/// The size that every peer must accept; larger frames are neither sent nor allowed.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
 pub const WINDOW_DEFAULT: i64 = 65_535;
 pub const WINDOW_MAX: i64 = 0x7fff_ffff;
@@ -39,7 +39,7 @@ pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 pub enum Http2Reason {
     Done,
     Cancelled,
-    /// The layer above broke off its response.
+    /// The layer above aborted its response.
     Broken,
     TooManyStreams,
     /// Before any of the request was processed.
@@ -58,7 +58,7 @@ pub enum Http2Reason {
 }
 
 impl Http2Reason {
-    /// The error code of RFC 9113, 7, and a sentence for people.
+    /// Returns the error code (RFC 9113, 7) and a human-readable message.
     pub const fn code_and_message(self) -> (u32, &'static str) {
         match self {
             Self::Done => (0, "connection closed"),
@@ -111,7 +111,7 @@ pub struct Http2Frame<'a> {
 }
 
 impl<'a> Http2Frame<'a> {
-    /// `None` until all of it has arrived. Checks that its length and its stream suit its kind.
+    /// Parses a frame and validates its length and stream number. Returns `None` while it is incomplete.
     pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Http2Reason> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);

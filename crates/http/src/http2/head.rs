@@ -15,18 +15,18 @@ pub const CONNECTION_HEADERS: [&str; 5] = [
     "upgrade",
 ];
 
-/// What a response's framing depends on.
+/// Properties of a request that affect its translation and that of its response.
 #[derive(Clone, Copy, Default)]
 pub struct RequestTraits {
     pub is_head: bool,
     pub is_version_1_0: bool,
-    /// It goes to a server over TLS.
+    /// The request is sent over TLS.
     pub is_https: bool,
 }
 
 pub struct Http1Head {
     pub text: Vec<u8>,
-    /// What the DATA frames must add up to.
+    /// Expected total length of the DATA frames.
     pub length: Option<u64>,
     pub is_chunked: bool,
     /// A 1xx response: another head follows.
@@ -154,7 +154,7 @@ pub fn response(
     })
 }
 
-/// Their lines, and the empty one behind them.
+/// Formats trailer lines, including the final empty line.
 pub fn trailers(fields: &HeaderFields) -> Option<Vec<u8>> {
     check(fields, []).filter(|it| it.host.is_none() && it.length.is_none())?;
     let mut text = Vec::new();
@@ -173,7 +173,7 @@ fn write_fields(fields: &HeaderFields, is_chunked: bool, text: &mut Vec<u8>) {
         }
     }
     if !cookies.is_empty() {
-        // HTTP/1.1 has them in one line (8.2.3).
+        // HTTP/1.1 requires a single cookie line (8.2.3).
         append(text, &[b"cookie: ", &cookies.join(&b"; "[..]), b"\r\n"]);
     }
     if is_chunked {

@@ -10,7 +10,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 const TABLE_BYTES_MAX: usize = 4096;
-/// What a field counts beside its name and its value (4.1).
+/// Added to the lengths of name and value in a field's size (4.1).
 const FIELD_OVERHEAD: usize = 32;
 /// Sets the size of the dynamic table to 0 (6.3).
 pub const NO_TABLE: u8 = 0x20;
@@ -106,7 +106,7 @@ impl HeaderFields {
 }
 
 pub struct HpackDecoder {
-    /// The newest first: name and value in one piece, and the length of the name.
+    /// Newest first: name and value concatenated, and the length of the name.
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
     size_max: usize,
@@ -188,7 +188,7 @@ impl HpackDecoder {
     }
 }
 
-/// `prefix` is the mask of its bits in the first byte (5.1).
+/// Reads a prefixed integer; `prefix` masks its bits in the first byte (5.1).
 pub fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
     let mut value = usize::from(block.split_off_first()? & prefix);
     if value < usize::from(prefix) {
@@ -204,7 +204,7 @@ pub fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
     None
 }
 
-/// The bit above `prefix` says whether it has the Huffman code.
+/// Reads a string literal; the bit above `prefix` is the Huffman flag.
 pub fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<()> {
     let is_huffman = block.first()? & (prefix + 1) != 0;
     let length = read_integer(block, prefix)?;

@@ -10,12 +10,12 @@ use alloc::vec::Vec;
 
 #[derive(Default)]
 pub struct IncomingMessage {
-    /// Comes before `data`: a head, or the marks between chunks.
+    /// Read before `data`: a head, or chunk framing.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
-    /// What is still missing of the announced length.
+    /// Bytes of the announced length not yet received.
     missing: Option<u64>,
-    /// Unread bytes of the current chunk; `None` without chunks, and behind the last one.
+    /// Unread bytes of the current chunk; `None` if not chunked, or after the last chunk.
     chunk: Option<usize>,
     trailers: Option<Vec<u8>>,
     pub has_head: bool,
@@ -74,7 +74,8 @@ impl IncomingMessage {
             + self.trailers.as_ref().map_or(0, Vec::capacity)
     }
 
-    /// What an ended message did not need of its window. One with a length may not have reserved a whole window.
+    /// Unused part of an ended message's window. 0 for a message with a length, which may not have reserved a whole
+    /// window.
     pub fn unused_window(&self, window_size: usize) -> usize {
         match self.missing {
             Some(_) => 0,

@@ -1,6 +1,6 @@
-//! The memory of HTTP/2 or QUIC, and how much of it one peer may have.
+//! Memory accounting for HTTP/2 or QUIC, with a fair share per peer.
 //!
-//! A receive window counts from the moment it is offered, so data that a peer may send always has room.
+//! A receive window is charged when it is advertised, so data that a peer may send always fits.
 //! Invariant: `used` is the sum of all accounts, and at most `limit`.
 
 use alloc::collections::BTreeMap;
@@ -10,7 +10,7 @@ use rayos_socket::fairness::ClientKey;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerAccount {
     Client(ClientKey),
-    /// With its port.
+    /// A server's address and port.
     Server(ClientKey, u16),
 }
 
@@ -26,7 +26,7 @@ pub enum ReservePurpose {
 
 pub struct HttpMemory {
     limit: usize,
-    /// The limit for now; lower while the heap is short.
+    /// The effective limit; lower under memory pressure.
     allowed: usize,
     used: usize,
     high_water: usize,
@@ -69,7 +69,7 @@ impl HttpMemory {
         self.allowed.saturating_sub(self.used)
     }
 
-    /// What is promised here may not be allocated yet, so all of it has to fit into what the heap can spare.
+    /// Caps the limit at the spare heap, as reserved memory may not have been allocated yet.
     pub fn set_spare(&mut self, bytes: usize) {
         self.allowed = self.limit.min(bytes);
     }

@@ -1,8 +1,8 @@
 //! HTTP/2 (RFC 9113) as a layer over `Streams`, for users of HTTP/1.1.
 //!
-//! Each HTTP/2 stream appears above as a connection of its own that carries one HTTP/1.1 request and its response, with
-//! trailers behind the last chunk. Connections that do not start with the preface pass through untouched.
-//! Limits: `HTTP2_STREAMS_MAX` and `HTTP2_HEADER_BYTES_MAX` for each connection, and one `Memory` for all.
+//! Each HTTP/2 stream appears to the layer above as a separate connection that carries one HTTP/1.1 request and its
+//! response, with trailers after the last chunk. Connections that do not start with the preface pass through untouched.
+//! Limits: `HTTP2_STREAMS_MAX` and `HTTP2_HEADER_BYTES_MAX` per connection, and one `HttpMemory` for all.
 
 mod connection;
 mod frame;
@@ -37,7 +37,7 @@ limits! {
     HTTP2_MEMORY_BYTES_MAX = 256 << 20;
 }
 
-/// The `failure` of a request that the server did not look at, because it was closing the connection.
+/// The `failure` of a request that the server did not process because it was closing the connection.
 pub const UNPROCESSED: &str = "the server is closing the connection";
 
 counters! {
@@ -70,19 +70,19 @@ counters! {
     }
 }
 
-/// What all connections use.
+/// State shared by all connections.
 struct Shared {
     now: Instant,
     counters: Counters,
     memory: HttpMemory,
-    /// For `next_news`.
+    /// Streams with a pending readiness event.
     events: VecDeque<StreamId>,
-    /// For `accept`, with their ports.
+    /// New streams and their ports, queued for `accept`.
     requests: VecDeque<(u16, StreamId)>,
 }
 
 pub struct Http2 {
-    /// By their serial numbers, as in the fields below.
+    /// Keyed by serial number, which the fields below also use.
     connections: BTreeMap<u32, Box<Connection>>,
     by_transport: BTreeMap<StreamId, u32>,
     to_servers: BTreeMap<u32, Endpoint>,
@@ -115,7 +115,7 @@ impl Http2 {
         }
     }
 
-    /// Reads what has arrived, and returns the streams for one step. Dropping them sends what was written.
+    /// Processes input and returns the streams for one step. Dropping them flushes the output.
     pub fn over<'a>(&'a mut self, now: Instant, below: &'a mut dyn Streams) -> impl Streams + 'a {
         self.shared.now = now;
         Http2Streams::new(self, below)
@@ -146,7 +146,7 @@ impl Http2 {
         usage.refused(self.shared.counters.out_of_memory)
     }
 
-    /// Streams in memory have no news.
+    /// Polls every connection, as in-memory streams raise no events.
     #[cfg(not(target_os = "none"))]
     pub fn wake_all(&mut self) {
         self.unread.extend(self.connections.keys());

@@ -12,18 +12,18 @@ use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;
 const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 
-// A block is at most a few bytes a field longer than its text, so it never needs CONTINUATION.
+// A block exceeds its text by at most a few bytes per field, so it never needs CONTINUATION.
 const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
 
-/// Appends a field to a block, as HPACK or QPACK has it.
+/// Appends a field to an HPACK or QPACK block.
 pub type FieldEncoder = fn(&str, &[u8], &mut Vec<u8>);
 
 pub enum OutgoingMessage {
-    /// With what has been written of the head.
+    /// Holds the head written so far.
     Request(Vec<u8>),
     Response(Vec<u8>),
     Length(u64),
-    /// With what has been written of the trailers.
+    /// Holds the trailers written so far.
     Chunks(ChunkedDecoder, Vec<u8>),
     UntilFinish,
     Ended,
@@ -40,7 +40,7 @@ impl OutgoingMessage {
         matches!(self, Self::Ended)
     }
 
-    /// Is the next byte subject to flow control?
+    /// Whether the next byte is subject to flow control.
     pub fn is_in_data(&self) -> bool {
         match self {
             Self::Length(_) | Self::UntilFinish => true,
@@ -49,7 +49,7 @@ impl OutgoingMessage {
         }
     }
 
-    /// Takes at least one of the bytes; says how many, and what to send. `None` if they are not HTTP.
+    /// Consumes at least one byte. Returns the count and the part to send, or `None` if the input is not HTTP.
     pub fn next<'a>(
         &mut self,
         bytes: &'a [u8],
@@ -111,7 +111,7 @@ impl OutgoingMessage {
     }
 }
 
-/// The length of a complete head, and what follows it.
+/// The length of a complete head, and the next state.
 type Parsed = Status<(usize, OutgoingMessage)>;
 
 fn encode_request(
@@ -183,7 +183,7 @@ fn encode_trailers(text: &[u8], encode: FieldEncoder) -> Option<MessagePart<'sta
     }
 }
 
-/// Returns the body that they announce.
+/// Returns the body framing that the headers announce.
 fn encode_headers(
     headers: &[Header<'_>],
     encode: FieldEncoder,

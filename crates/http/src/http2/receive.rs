@@ -14,9 +14,9 @@ use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
 
-/// The windows of the streams bound the memory. This one never closes, so a stalled stream stalls no other.
+/// Stream windows bound the memory. The connection window never closes, so a stalled stream blocks no other.
 pub const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Bytes that are read or decompressed before other connections have their turn, and what a frame counts on top.
+/// Bytes read or decompressed before yielding to other connections. Each frame adds `FRAME_COST`.
 const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
 const CONTINUATIONS_MAX: usize = 16;
@@ -39,17 +39,17 @@ struct PartialBlock {
 }
 
 pub struct FrameReceiver {
-    /// What is still missing of it.
+    /// The part of the preface not yet received.
     preface: &'static [u8],
     input: Vec<u8>,
     block: Option<PartialBlock>,
     decoder: HpackDecoder,
     pub has_settings: bool,
-    /// The peer has confirmed our settings.
+    /// The peer has acknowledged our settings.
     is_acknowledged: bool,
     /// Data since the connection's last window update.
     received: u32,
-    /// Towards `TURN_BYTES`.
+    /// Counts towards `STEP_BYTES`.
     work: usize,
     resets: TokenBucket,
     control_frames: TokenBucket,
@@ -75,7 +75,7 @@ impl FrameReceiver {
         }
     }
 
-    /// Its memory on the heap.
+    /// Heap usage in bytes.
     pub fn size(&self) -> usize {
         let block = self.block.as_ref().map_or(0, |it| it.bytes.capacity());
         self.input.capacity() + block + self.decoder.size()
@@ -95,7 +95,7 @@ impl FrameReceiver {
 }
 
 impl Connection {
-    /// Reads frames for one turn. Are there more?
+    /// Reads frames up to the step's budget. Returns whether more may be pending.
     pub fn receive(&mut self, below: &mut dyn Streams, shared: &mut Shared) -> bool {
         let Some(transport) = self.transport else {
             return false;
@@ -134,7 +134,7 @@ impl Connection {
         has_more
     }
 
-    /// Says how many it has used.
+    /// Returns the number of bytes consumed.
     fn on_bytes(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<usize, Http2Reason> {
         let mut used = bytes.len().min(self.receiver.preface.len());
         let missing = self.receiver.preface.strip_prefix(&bytes[..used]);
@@ -194,7 +194,7 @@ impl Connection {
         require(taken.is_ok(), Http2Reason::ControlFlood)
     }
 
-    /// A server can only reset what we have started.
+    /// Not enforced as a client: a server can only reset streams that we started.
     fn count_reset(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.resets.take(shared.now, 1);
         require(
@@ -263,7 +263,7 @@ impl Connection {
         let stream = stream.ok_or(Http2Reason::StreamClosed)?;
         stream.receive_window -= frame.payload.len() as i64;
         if stream.receive_window < 0 && !frame.payload.is_empty() {
-            // Until it has our settings, the peer goes by the default window (RFC 9113, 6.9.3).
+            // The peer uses the default window until it receives our settings (RFC 9113, 6.9.3).
             let is_within_default = stream.receive_window >= WINDOW_INITIAL as i64 - WINDOW_DEFAULT;
             require(
                 is_within_default && !self.receiver.is_acknowledged,
@@ -287,7 +287,7 @@ impl Connection {
             shared.memory.release(stream.account, spare);
             self.close_if_complete(key);
         } else if frame.has(frame::PADDED) {
-            // Nobody reads padding, but it has used up window.
+            // Padding is never read, but counts against the window.
             self.consume(key, 0, shared);
         }
         self.notify(key, shared);
@@ -384,7 +384,7 @@ impl Connection {
         } else {
             head.length.unwrap_or(u64::MAX)
         };
-        // The layer above keeps two copies of the head: as it has read it, and as it passes it on.
+        // The layer above holds two copies of the head: as received and as forwarded.
         let charged = STREAM_BYTES + 3 * fields.size() + body.min(WINDOW_INITIAL as u64) as usize;
         let mut incoming = IncomingMessage::default();
         incoming.on_head(head);
@@ -405,7 +405,7 @@ impl Connection {
         Ok(key)
     }
 
-    /// The head of a response, or trailers.
+    /// Handles a response head or trailers.
     fn take_fields(
         &mut self,
         key: u32,
@@ -505,7 +505,7 @@ impl Connection {
     fn on_go_away(&mut self, payload: &[u8], shared: &mut Shared) {
         let last = read_u31(payload);
         self.is_draining = true;
-        // A server that has taken nothing would not take it on the next connection either.
+        // A server that processed no stream would also refuse a retry on a new connection.
         let message = if last == 0 {
             "it refuses requests"
         } else {

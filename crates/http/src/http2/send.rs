@@ -1,4 +1,4 @@
-//! Decides which stream may send how much: flow control and fair turns.
+//! Flow control and fair scheduling of outgoing streams.
 
 use super::Shared;
 use super::connection::{Connection, Stream};
@@ -10,9 +10,9 @@ use rayos_socket::stream::{StreamState, Streams};
 
 /// Frames are collected up to this size, or until the end of the step.
 const FLUSH_BYTES: usize = 4096;
-/// Data that is taken even if the transport is full: only a write that it refuses makes it report room.
+/// Accepted beyond the transport's write space, because it signals writability only after a short write.
 const OVERFLOW_BYTES: usize = 1024;
-/// Streams take turns: they share this much in each round.
+/// Bytes that all streams share in one round.
 const ROUND_BYTES: usize = 256 * 1024;
 
 impl Connection {
@@ -20,7 +20,7 @@ impl Connection {
         (ROUND_BYTES / self.streams.len().max(1)).max(FLUSH_BYTES)
     }
 
-    /// What the peer allows a stream to send next.
+    /// Bytes that the peer allows the stream to send next.
     fn allowance(&self, stream: &Stream) -> usize {
         let cannot_open = !self.receiver.has_settings || self.open.len() >= self.peer_streams_max;
         if stream.failure.is_some() || stream.number == 0 && cannot_open {

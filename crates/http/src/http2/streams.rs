@@ -13,14 +13,14 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 /// The slot in a stream's id is the serial number of its connection. No layer below has slots in this range.
 const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
-/// The start of the preface, a method that is reserved for it. Clients send it in one piece.
+/// The reserved method that starts the preface. Clients do not split it across segments.
 const PREFACE_METHOD: &[u8] = b"PRI ";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Http2Streams<'a> {
     http2: &'a mut Http2,
     below: &'a mut dyn Streams,
-    /// Streams and plain connections take turns in `accept`.
+    /// `accept` alternates between streams and plain connections.
     prefers_stream: bool,
 }
 
@@ -68,7 +68,7 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// Lets a connection read and send, and forgets it when it is closed and has no streams.
+    /// Polls a connection, and removes it once it is closed and has no streams.
     fn serve(&mut self, serial: u32, reads: bool) {
         let http2 = &mut *self.http2;
         let Some(connection) = http2.connections.get_mut(&serial) else {
@@ -155,7 +155,7 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// A connection to the server that takes another request.
+    /// Finds or opens a connection to the server that accepts another request.
     fn connection_to(
         &mut self,
         remote: Endpoint,
@@ -197,7 +197,7 @@ impl<'a> Http2Streams<'a> {
         Some((connection, connection.streams.get(&id.generation())?))
     }
 
-    /// The connection below that carries it.
+    /// The underlying connection of a stream.
     fn transport(&self, id: StreamId) -> Option<StreamId> {
         match is_plain(id) {
             true => Some(id),
@@ -205,7 +205,7 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// Calls `act` with the stream's connection and key. Kept apart so that plain connections pay only for a jump.
+    /// Calls `act` with the stream's connection and key. Not inlined, so that plain connections pay only for a jump.
     #[inline(never)]
     fn with_stream<T: Default>(
         &mut self,
@@ -276,7 +276,7 @@ impl Streams for Http2Streams<'_> {
     ) -> Result<StreamId, ConnectError> {
         const BYTES: usize = STREAM_BYTES + WINDOW_INITIAL;
         let account = PeerAccount::Server(ClientKey::of(remote.address), remote.port);
-        // A server that never answers must leave memory for others, however many clients ask it.
+        // An unresponsive server must leave memory for others, however many clients use it.
         if self.streams_to(remote) * BYTES > 3 * self.http2.shared.memory.free() {
             self.http2.shared.counters.out_of_memory += 1;
             return Err(ConnectError::Full);
@@ -352,7 +352,7 @@ impl Streams for Http2Streams<'_> {
         }
     }
 
-    /// Of a stream: those of its whole connection.
+    /// For an HTTP/2 stream, the count covers its whole connection.
     fn unacknowledged(&self, id: StreamId) -> usize {
         self.transport(id)
             .map_or(0, |it| self.below.unacknowledged(it))

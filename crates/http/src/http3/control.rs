@@ -1,4 +1,4 @@
-//! The control stream, and those of QPACK (RFC 9114, 6.2).
+//! The control and QPACK streams (RFC 9114, 6.2).
 
 use super::HTTP3_HEADER_BYTES_MAX;
 use super::frame::{self, FramePart, Http3FrameReader};
@@ -21,12 +21,12 @@ const NO_TABLE: u8 = 0x20;
 
 #[derive(Default)]
 pub struct ControlStreams {
-    /// Ours.
+    /// Id of our control stream.
     local_stream: Option<u64>,
-    /// The peer's, each with its type once that has come.
+    /// The peer's unidirectional streams, each with its type once received.
     streams: BTreeMap<u64, (Option<u64>, Http3FrameReader)>,
     has_settings: bool,
-    /// Of the frame that is being read.
+    /// Bytes read of the current frame.
     frame_bytes: usize,
 }
 
@@ -104,7 +104,7 @@ impl ControlStreams {
         self.frame_bytes = 0;
         let rest = &mut &payload[..];
         match (kind, core::mem::replace(&mut self.has_settings, true)) {
-            // We send no more than every peer takes, so only their form matters.
+            // We stay within what every peer accepts, so settings are only validated.
             (frame::SETTINGS, false) => {
                 while !rest.is_empty() {
                     let (name, _) = read_varint(rest)

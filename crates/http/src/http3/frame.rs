@@ -27,25 +27,25 @@ pub const MALFORMED: QuicError = QuicError(0x10e, "malformed HTTP/3 message");
 pub const COMPRESSION: QuicError = QuicError(0x200, "invalid or oversized QPACK block");
 pub const BAD_ENCODER: QuicError = QuicError(0x201, "invalid QPACK instruction");
 
-/// Is it one of HTTP/3, or one of HTTP/2 that is forbidden here? All others are ignored.
+/// Whether the type is an HTTP/3 frame or a forbidden HTTP/2 one. All others are ignored.
 pub const fn is_known(kind: u64) -> bool {
     matches!(kind, 0..=9 | MAX_PUSH_ID)
 }
 
 pub enum FramePart<'a> {
     Nothing,
-    /// Of a DATA frame.
+    /// Part of a DATA frame's payload.
     Data(&'a [u8]),
-    /// Any other frame; an unknown one has no payload here.
+    /// Any other frame. The payload of an unknown one is dropped.
     Whole(u64, Vec<u8>),
 }
 
-/// Takes a stream apart, in whatever pieces it comes.
+/// Incrementally splits a stream into frames.
 #[derive(Default)]
 pub struct Http3FrameReader {
-    /// The start of a frame's header, or of its payload.
+    /// A partial frame header or payload.
     buffer: Vec<u8>,
-    /// The type of the current frame, and how much of it is missing.
+    /// Type and remaining length of the current frame.
     current: Option<(u64, u64)>,
 }
 
@@ -54,13 +54,13 @@ impl Http3FrameReader {
         self.current.is_none() && self.buffer.is_empty()
     }
 
-    /// Takes one byte of an integer; `Some` with its last.
+    /// Feeds one byte of a varint; returns the value once it is complete.
     pub fn next_varint(&mut self, byte: u8) -> Option<u64> {
         self.buffer.push(byte);
         read_varint(&mut &self.buffer[..]).inspect(|_| self.buffer.clear())
     }
 
-    /// Takes at least one of the bytes, and says how many.
+    /// Consumes at least one byte, and returns the count.
     pub fn next<'a>(&mut self, bytes: &'a [u8]) -> Result<(usize, FramePart<'a>), QuicError> {
         let mut used = 0;
         let (kind, missing) = loop {

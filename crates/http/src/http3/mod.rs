@@ -1,7 +1,7 @@
 //! HTTP/3 (RFC 9114) as a layer over `Streams`, for users of HTTP/1.1.
 //!
-//! As with HTTP/2, whose translation it uses, each request appears above as a connection of its own. A QUIC port hands
-//! its requests to the service of a TCP port. As a client, each request has a QUIC connection to itself.
+//! Reuses the HTTP/2 translation: each request appears to the layer above as a separate connection. A QUIC port passes
+//! its requests to the service of a TCP port. The client opens one QUIC connection per request.
 //! Limits: `HTTP3_HEADER_BYTES_MAX`, and those of QUIC.
 
 mod control;
@@ -41,11 +41,11 @@ counters! {
     }
 }
 
-/// What HTTP/3 knows of a connection.
+/// HTTP/3 state of one connection.
 #[derive(Default)]
 struct Session {
     control: ControlStreams,
-    /// By their stream's id, without its two lowest bits.
+    /// Keyed by stream id without its two lowest bits.
     requests: BTreeMap<u32, Box<RequestStream>>,
 }
 
@@ -56,7 +56,7 @@ pub struct Http3 {
     pub quic: Quic,
     pub counters: Counters,
     sessions: BTreeMap<u32, Session>,
-    /// By the QUIC port.
+    /// Keyed by QUIC port.
     backlogs: BTreeMap<u16, Backlog>,
     events: BTreeSet<(SocketOwner, StreamId)>,
 }
@@ -72,14 +72,14 @@ impl Http3 {
         }
     }
 
-    /// Requests to the UDP `port` are accepted at the TCP port `service`; a client may have so many open.
+    /// Delivers requests on UDP `port` to TCP port `service`. A client may have `requests` open at once.
     pub fn listen(&mut self, port: u16, service: u16, requests: u64) {
         self.quic.listeners.insert(port, requests);
         self.backlogs
             .insert(port, Backlog(service, VecDeque::new()));
     }
 
-    /// A service has ended. Requests that it has accepted stay.
+    /// Stops listening for a service. Accepted requests are unaffected.
     pub fn unlisten(&mut self, service: u16) {
         let found = self.backlogs.extract_if(.., |_, it| it.0 == service).next();
         if let Some((port, Backlog(_, waiting))) = found {
@@ -88,7 +88,7 @@ impl Http3 {
         }
     }
 
-    /// Reads what has arrived, before the services run.
+    /// Processes input; called before the services run.
     pub fn step(&mut self) {
         self.quic.step();
         while let Some(serial) = self.quic.woken.pop_first() {
@@ -127,7 +127,7 @@ impl Http3 {
         }
     }
 
-    /// Reads a stream, and tells its owner.
+    /// Reads a stream and notifies its owner.
     fn serve(&mut self, serial: u32, id: u64) {
         let (Some((connection, shared)), Some(session)) =
             (self.quic.touch(serial), self.sessions.get_mut(&serial))
@@ -182,7 +182,7 @@ impl Http3 {
         Some((request, self.quic.get(serial)?))
     }
 
-    /// Kept apart so that TCP connections pay only for a jump.
+    /// Not inlined, so that TCP connections pay only for a jump.
     #[inline(never)]
     fn with_request<T: Default>(
         &mut self,

@@ -120,7 +120,7 @@ static STATIC_TABLE: [(&str, &str); 99] = [
     ("x-frame-options", "sameorigin"),
 ];
 
-/// `None` if the block is invalid, or its fields are larger than `most`.
+/// Returns `None` if the block is invalid or its fields exceed `size_max`.
 pub fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let block = &mut block;
     read_integer(block, 0xff).filter(|required| *required == 0)?;

@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamState;
 
-/// Of a body that is taken from the transport before it is read.
+/// Body bytes that are read ahead from the transport.
 const BODY_BYTES: usize = 8 * 1024;
-/// Room that is not promised to writers, for the headers of frames.
+/// Write space reserved for frame headers.
 const SLACK_BYTES: usize = 256;
 
 const _: () = assert!(HTTP3_HEADER_BYTES_MAX + 2 * BODY_BYTES <= READER_BYTES);
@@ -58,7 +58,7 @@ impl RequestStream {
     }
 
     pub fn state(&self, connection: &QuicConnection) -> StreamState {
-        // To a server of HTTP/1.1, the end of a connection would mean that the client has left.
+        // An HTTP/1.1 server would take an early EOF to mean that the client has left.
         let is_over =
             self.incoming.has_ended && (connection.is_client || self.outgoing.has_ended());
         if self.failure.is_some() {
@@ -72,7 +72,7 @@ impl RequestStream {
         }
     }
 
-    /// Takes what has arrived. An error ends the whole connection, unless it is `MALFORMED`.
+    /// Processes input. Any error but `MALFORMED` ends the whole connection.
     pub fn receive(
         &mut self,
         connection: &mut QuicConnection,
@@ -102,7 +102,7 @@ impl RequestStream {
                 return Ok(());
             } else if let (false, bytes @ [_, ..]) = (self.is_full(), stream.readable()) {
                 let (used, part) = self.reader.next(&bytes[..bytes.len().min(BODY_BYTES)])?;
-                // A request without a body is known as such if its stream ends with its head.
+                // A request has no body if its stream ends with its head.
                 self.on_part(part, stream.ends_after(used), is_client)?;
                 connection.streams.consume(self.id, used, shared);
             } else {
@@ -143,7 +143,7 @@ impl RequestStream {
             let head = head::response(&fields, is_last, self.traits);
             self.incoming.on_head(head.ok_or(frame::MALFORMED)?);
         } else {
-            // The end of the stream may come in a later packet, but these methods have no body unless they say so.
+            // FIN may come in a later packet, but these methods have no body unless they announce one.
             let has = |name: &[u8], values: &[&[u8]]| {
                 let mut all = fields.iter();
                 all.any(|(it, value)| it == name && values.contains(&value))
@@ -157,7 +157,7 @@ impl RequestStream {
         Ok(())
     }
 
-    /// Nothing more goes over the wire, except a response that is complete.
+    /// Releases the stream. Only a complete response is still transmitted.
     pub fn fail(
         &mut self,
         QuicError(code, reason): QuicError,

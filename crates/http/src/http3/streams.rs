@@ -11,12 +11,12 @@ use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
-/// Lives for one step of those who use streams.
+/// Borrows the HTTP/3 layer for one step of a stream user.
 pub struct Http3Streams<'a, Below> {
     http3: &'a mut Http3,
     below: Below,
     owner: SocketOwner,
-    /// Requests and other connections take turns in `accept`.
+    /// `accept` alternates between requests and other connections.
     prefers_request: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Datagrams of no connection: new clients, Retry, versions and resets.
+//! Datagrams without a connection: new clients, Retry, versions, resets.
 //!
 //! Invariant: a reply without a connection is shorter than the datagram that caused it.
 
@@ -12,14 +12,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_tls::quic::{Level, Secret};
 
-/// Replies that wait for the end of a tick.
+/// Maximum number of stateless replies queued in one tick.
 const REPLIES_MAX: usize = 32;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
 /// A reset is shorter than its cause, so two servers cannot reset each other for ever.
 const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 impl Quic {
-    /// Returns the new connection that the datagram is for.
+    /// Returns the serial of the connection that the datagram opens, if any.
     pub(super) fn admit(
         &mut self,
         path: QuicPath,
@@ -134,7 +134,7 @@ impl QuicShared {
         self.secret.tag(b'R', &[id])
     }
 
-    /// Proves that the client gets what is sent to its address. With the id that it must come to, and its first one.
+    /// Builds an address validation token, bound to the retry id and the original id.
     fn token(&self, at: Instant, path: QuicPath, [id, original_id]: [&[u8]; 2]) -> Vec<u8> {
         let (time, client) = (at.as_nanos().to_be_bytes(), path.remote.to_string());
         let lengths = [client.len() as u8, id.len() as u8];
@@ -144,7 +144,7 @@ impl QuicShared {
         [&time[..], &tag, original_id].concat()
     }
 
-    /// The client's first id, if the token is ours and still valid.
+    /// Returns the original connection id if the token is ours and has not expired.
     fn validate_token(&self, path: QuicPath, header: &QuicHeader<'_>) -> Option<ConnectionId> {
         let mut rest = header.token;
         let at = Instant::from_nanos(u64::from_be_bytes(read_array(&mut rest)?));

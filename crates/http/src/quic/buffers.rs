@@ -1,10 +1,10 @@
-//! The bytes of a stream on their way in and out, in any order.
+//! Reassembly and retransmission buffers of a stream.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Gaps in what has arrived or was acknowledged. A peer that makes more has to fill some first.
+/// Limit on disjoint received or acknowledged ranges. At the limit, the peer must fill a gap first.
 const GAPS_MAX: usize = 128;
 
 /// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.
@@ -49,7 +49,7 @@ impl RangeSet {
             .map_or(0, |it| it.end)
     }
 
-    /// The number behind the largest one.
+    /// One past the largest number.
     pub fn end(&self) -> u64 {
         self.0.last().map_or(0, |it| it.end)
     }
@@ -57,14 +57,14 @@ impl RangeSet {
 
 #[derive(Default)]
 pub struct QuicReceiveBuffer {
-    /// From `read` on, with zeros in the gaps.
+    /// Starts at offset `read`; gaps are zero-filled.
     data: VecDeque<u8>,
     pub read: u64,
     arrived: RangeSet,
 }
 
 impl QuicReceiveBuffer {
-    /// Says whether it took the bytes. The caller has checked them against its window.
+    /// Returns whether the bytes were accepted. The caller has checked them against its window.
     pub fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
         if end <= contiguous_end || bytes.is_empty() {
@@ -93,7 +93,7 @@ impl QuicReceiveBuffer {
         true
     }
 
-    /// The oldest bytes that lie in one run.
+    /// The next contiguous unread bytes.
     pub fn readable(&self) -> &[u8] {
         let run = self.data.as_slices().0;
         &run[..run
@@ -114,7 +114,7 @@ impl QuicReceiveBuffer {
 
 #[derive(Default)]
 pub struct QuicSendBuffer {
-    /// From the first byte that is not acknowledged on.
+    /// Starts at the first unacknowledged byte.
     data: VecDeque<u8>,
     /// The first byte that was never sent.
     pub sent: u64,
@@ -133,12 +133,12 @@ impl QuicSendBuffer {
         self.data.len()
     }
 
-    /// All bytes that were ever written.
+    /// Total number of bytes written.
     pub fn written(&self) -> u64 {
         self.acknowledged.contiguous_end() + self.data.len() as u64
     }
 
-    /// What to send next: lost bytes, or else new ones below `limit`. It may be empty.
+    /// Returns the range to send next: lost bytes, or else new ones below `limit`. It may be empty.
     pub fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
         let next = match self.lost.0.first() {
             Some(lost) => lost.clone(),
@@ -151,7 +151,7 @@ impl QuicSendBuffer {
         next
     }
 
-    /// Appends what `take` has named.
+    /// Appends the bytes of a range returned by `take`.
     pub fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
         let (start, (front, back)) = (self.acknowledged.contiguous_end(), self.data.as_slices());
         let range = (range.start - start) as usize..(range.end - start) as usize;
@@ -168,7 +168,7 @@ impl QuicSendBuffer {
             .drain(..(self.acknowledged.contiguous_end() - before) as usize);
     }
 
-    /// Another packet may have brought some of these bytes.
+    /// Queues a range for retransmission, except for bytes acknowledged through another packet.
     pub fn on_lost(&mut self, range: Range<u64>) {
         self.lost.insert(range.clone());
         for known in self
@@ -182,7 +182,7 @@ impl QuicSendBuffer {
     }
 }
 
-/// The parts of a range before and behind a seam, each counted from its own start.
+/// Splits a range at `mid`; the second part is relative to `mid`.
 fn split(range: Range<usize>, mid: usize) -> (Range<usize>, Range<usize>) {
     let after = range.start.saturating_sub(mid)..range.end.saturating_sub(mid);
     (range.start.min(mid)..range.end.min(mid), after)

@@ -17,14 +17,14 @@ use rayos_tls::Config;
 use rayos_tls::quic::{Alert, Handshake, KeyPair, Level, Progress};
 
 pub const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Application];
-/// What a connection takes for itself, and in addition until its handshake is done.
+/// Memory charged per connection. `HANDSHAKE_BYTES` is added until the handshake completes.
 pub const CONNECTION_BYTES: usize = 24 * 1024;
 pub const HANDSHAKE_BYTES: usize = 64 * 1024;
-/// Streams with one direction that a peer may have open; HTTP/3 needs three.
+/// Unidirectional streams that a peer may have open; HTTP/3 needs three.
 const UNI_STREAMS_MAX: u64 = 8;
-/// Without a packet from the peer. It is also the time for a handshake.
+/// Maximum time without a packet from the peer; also the handshake timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Without a request, whatever else the peer sends.
+/// Maximum time without a request, whatever else the peer sends.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next step of a handshake, for a worker.
@@ -40,15 +40,15 @@ impl QuicHandshakeJob {
 
 pub(super) struct Closing {
     pub reason: &'static str,
-    /// What the peer is told, and whether the code is one of the application.
+    /// The CONNECTION_CLOSE code, and whether it is an application code.
     pub close: Option<(u64, bool)>,
     pub owes_close: bool,
-    /// Datagrams that have arrived since.
+    /// Datagrams received since closing.
     pub arrivals: u32,
     pub until: Instant,
 }
 
-/// An id under which the peer takes packets.
+/// A connection id issued by the peer.
 #[derive(Clone, Copy)]
 pub(super) struct PeerId {
     pub id: ConnectionId,
@@ -58,29 +58,29 @@ pub(super) struct PeerId {
 pub struct QuicConnection {
     pub is_client: bool,
     pub path: QuicPath,
-    /// The last address at which the peer has shown that it gets packets; only this one may be trusted.
+    /// The peer's latest validated address; no other may be trusted.
     pub validated_remote: Endpoint,
     pub streams: StreamTable,
-    /// Requests that the layer above holds. While there are any, the connection is kept alive, and kept after its end.
+    /// Number of requests that the layer above holds. They keep the connection alive, and allocated after it closes.
     pub users: usize,
     pub used_at: Instant,
     pub(super) local_id: ConnectionId,
-    /// Where the client sent its first packet, and where a Retry sent it.
+    /// Destination id of the client's first packet; `retry_id` replaces it after a Retry.
     pub(super) original_id: ConnectionId,
     pub(super) retry_id: Option<ConnectionId>,
     pub(super) token: Vec<u8>,
-    /// By their sequence numbers; the first one is in use. Empty until the peer has been heard.
+    /// Keyed by sequence number; the first is in use. Empty until a packet is received.
     pub(super) peer_ids: BTreeMap<u64, PeerId>,
     pub(super) retired_below: u64,
     pub(super) peer: TransportParameters,
     pub(super) spaces: [PacketSpace; 3],
-    /// `None` while a worker has it, and afterwards.
+    /// `None` while on a worker, and after the handshake.
     handshake: Option<Box<Handshake>>,
     pending_keys: Option<KeyPair>,
     /// Packets that came before their keys.
     pub(super) early_packets: Vec<Vec<u8>>,
     pub(super) is_confirmed: bool,
-    /// What may be sent to an address that is not validated yet (RFC 9000, 8).
+    /// Bytes that may be sent to an address that is not validated yet (RFC 9000, 8).
     pub(super) amplification_credit: Option<usize>,
     pub(super) challenge: Option<[u8; 8]>,
     pub(super) response: Option<[u8; 8]>,
@@ -89,17 +89,17 @@ pub struct QuicConnection {
     /// Probe timeouts in a row.
     pub(super) pto_count: u32,
     pub(super) decrypt_failures: u64,
-    /// The last packet that must be acknowledged.
+    /// When the last ack-eliciting packet was sent.
     pub(super) sent_at: Option<Instant>,
     pub(super) received_at: Instant,
     pub(super) has_pinged: bool,
     pub(super) closing: Option<Closing>,
-    /// Beside what the streams have taken.
+    /// Memory charged, excluding that of the streams.
     pub(super) charged: usize,
 }
 
 impl QuicConnection {
-    /// `own` has our ids, and the number of requests that the peer may send at once. A client has a `server_name`.
+    /// `own` holds our ids and the peer's limit of concurrent requests. Only a client has a `server_name`.
     pub(super) fn new(
         now: Instant,
         (path, account): (QuicPath, PeerAccount),
@@ -156,12 +156,12 @@ impl QuicConnection {
         self.spaces[Level::Application as usize].keys.is_some()
     }
 
-    /// Why it is over.
+    /// The reason why the connection closed, if it has.
     pub fn failure(&self) -> Option<&'static str> {
         self.closing.as_ref().map(|it| it.reason)
     }
 
-    /// The id that the client's Initial packets go to until the server has answered.
+    /// Destination id of the client's Initial packets until the server replies.
     pub(super) fn first_id(&self) -> ConnectionId {
         self.retry_id.unwrap_or(self.original_id)
     }
@@ -245,7 +245,7 @@ impl QuicConnection {
         Ok(())
     }
 
-    /// The ids in them prove that nobody has changed those in the first packets (RFC 9000, 7.3).
+    /// Applies the peer's parameters, which authenticate the ids of the first packets (RFC 9000, 7.3).
     fn on_parameters(&mut self, bytes: &[u8]) -> Option<()> {
         self.peer = TransportParameters::parse(bytes, self.is_client)?;
         self.streams.on_parameters(&self.peer);
@@ -269,7 +269,7 @@ impl QuicConnection {
         }
     }
 
-    /// Ends it with a code of the application.
+    /// Closes the connection with an application error code.
     pub fn close(&mut self, QuicError(code, reason): QuicError, shared: &QuicShared) {
         self.stop(reason, Some((code, true)), shared);
     }
@@ -280,7 +280,7 @@ impl QuicConnection {
         self.stop(reason, Some((code, false)), shared);
     }
 
-    /// It stays for a while, so that late packets start nothing new (RFC 9000, 10.2).
+    /// Enters the closing or draining state, so that late packets open no new connection (RFC 9000, 10.2).
     pub(super) fn stop(
         &mut self,
         reason: &'static str,
@@ -324,7 +324,7 @@ impl QuicConnection {
         (self.users == 0).then(|| self.used_at + UNUSED_TIMEOUT)
     }
 
-    /// A request may wait longer for its answer than a connection may be silent.
+    /// Time of the next keep-alive; a response may take longer than the idle timeout.
     fn ping_at(&self) -> Option<Instant> {
         let is_wanted = self.users > 0 && self.is_established() && !self.has_pinged;
         is_wanted
@@ -356,13 +356,13 @@ impl QuicConnection {
         }
     }
 
-    /// Asked when it has sent all that it could.
+    /// Called once the connection has sent all that it can.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if let Some(closing) = &self.closing {
             return (self.users == 0).then_some(closing.until);
         }
         let paced = self.has_unsent().then_some(self.congestion.next_at);
-        // What is due and was not sent waits for the peer, not for the time.
+        // An overdue send is blocked on the peer, not on a timer.
         let sends = [paced, self.spaces[Level::Application as usize].ack_at]
             .map(|it| it.filter(|at| *at > now));
         let recovery = self.recovery_deadline().map(|(at, _)| at);

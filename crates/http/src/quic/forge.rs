@@ -5,7 +5,7 @@ use super::wire::OutgoingHeader;
 use rayos_tls::quic::Level;
 
 impl Quic {
-    /// An authentic packet of the first connection, with any frames.
+    /// Seals arbitrary frames into a valid packet of the first connection.
     pub fn forge(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let connection = &mut self.slots.values_mut().next()?.connection;
         let space = &mut connection.spaces[Level::Application as usize];

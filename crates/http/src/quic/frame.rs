@@ -12,11 +12,11 @@ pub const RESET_STREAM: u64 = 0x04;
 pub const STOP_SENDING: u64 = 0x05;
 pub const CRYPTO: u64 = 0x06;
 const NEW_TOKEN: u64 = 0x07;
-/// With offset and length; the lowest bit says that the stream ends.
+/// With the OFF and LEN bits set; the lowest bit is FIN.
 pub const STREAM: u64 = 0x0e;
 const MAX_DATA: u64 = 0x10;
 pub const MAX_STREAM_DATA: u64 = 0x11;
-/// The next type is for streams with one direction.
+/// Bidirectional; add 1 for unidirectional streams.
 pub const MAX_STREAMS: u64 = 0x12;
 const DATA_BLOCKED: u64 = 0x14;
 const STREAM_DATA_BLOCKED: u64 = 0x15;
@@ -30,7 +30,7 @@ pub const HANDSHAKE_DONE: u64 = 0x1e;
 
 pub const STREAMS_MAX: u64 = 1 << 60;
 
-/// An error code for the peer, and a sentence for people.
+/// An error code for the peer, and a human-readable message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuicError(pub u64, pub &'static str);
 
@@ -45,11 +45,11 @@ impl QuicError {
     pub const PARAMETERS: Self = Self(8, "invalid QUIC transport parameters");
     pub const ID_LIMIT: Self = Self(9, "too many QUIC connection ids");
     pub const PROTOCOL: Self = Self(10, "QUIC protocol error");
-    /// Stands for an error of HTTP/3 before the handshake is done.
+    /// Replaces an HTTP/3 error code before the handshake completes.
     pub const APPLICATION: u64 = 12;
     pub const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
     pub const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
-    /// Plus the number of a TLS alert.
+    /// Base code, to which the TLS alert number is added.
     pub const TLS: u64 = 0x100;
 
     pub const fn unless(self, holds: bool) -> Result<(), Self> {
@@ -108,7 +108,7 @@ pub enum QuicFrame<'a> {
     HandshakeDone,
 }
 
-/// The packet numbers that have arrived; as an iterator, from the highest range down.
+/// An ACK frame. Iterates over the acknowledged ranges, highest first.
 #[derive(Clone)]
 pub struct Ack<'a> {
     pub largest: u64,
@@ -228,12 +228,11 @@ impl<'a> QuicFrame<'a> {
         })
     }
 
-    /// Must its packet be acknowledged?
     pub const fn elicits_ack(&self) -> bool {
         !matches!(self, Self::Padding | Self::Ack(_) | Self::Close { .. })
     }
 
-    /// A packet that has only these tries a path, and does not move the connection to it (9.1).
+    /// A packet with only probing frames does not migrate the connection (9.1).
     pub const fn is_probing(&self) -> bool {
         matches!(
             self,
@@ -244,7 +243,7 @@ impl<'a> QuicFrame<'a> {
         )
     }
 
-    /// May it come before the handshake is done (12.4)?
+    /// Whether the frame is allowed in Initial and Handshake packets (12.4).
     pub const fn is_allowed_in_handshake(&self) -> bool {
         matches!(
             self,

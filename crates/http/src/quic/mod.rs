@@ -1,7 +1,7 @@
 //! QUIC version 1 (RFC 9000 to 9002): the table of connections.
 //!
-//! It is given datagrams and the time, and hands out datagrams and the jobs of handshakes. It allocates nothing before
-//! the first packet. A connection is looked at only when something has happened to it.
+//! Takes datagrams and the time; produces datagrams and handshake jobs. Nothing is allocated before the first packet,
+//! and a connection is polled only after an event.
 //! Limits: `QUIC_MEMORY_BYTES_MAX`, `QUIC_UNVALIDATED_MAX`, `QUIC_DATAGRAMS_A_TICK`.
 
 mod admission;
@@ -47,12 +47,12 @@ limits! {
     QUIC_DATAGRAMS_A_TICK = 64;
 }
 
-/// The numbers of connections. As slots of stream ids, they are used by neither TCP nor HTTP/2.
+/// Connection serial numbers. Neither TCP nor HTTP/2 uses this range for stream id slots.
 pub const SERIALS: Range<u32> = 1 << 31..u32::MAX;
-/// What every path must carry. We send nothing larger.
+/// The size that every path must support. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
 const DATAGRAMS_PER_BURST: usize = 8;
-/// Half of what a key of AES-GCM may protect (RFC 9001, 6.6).
+/// Half the confidentiality limit of AES-GCM (RFC 9001, 6.6).
 const PACKETS_PER_KEY: u64 = 1 << 22;
 
 counters! {
@@ -89,14 +89,14 @@ counters! {
     }
 }
 
-/// The two ends of a datagram. A client's own address is unspecified until it has been answered.
+/// The endpoints of a datagram. A client's local address is unspecified until the first reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuicPath {
     pub local: Endpoint,
     pub remote: Endpoint,
 }
 
-/// What all connections use.
+/// State shared by all connections.
 pub struct QuicShared {
     pub now: Instant,
     pub counters: Counters,
@@ -120,18 +120,18 @@ struct Slot {
 
 pub struct Quic {
     pub shared: QuicShared,
-    /// The ports that take clients, each with the number of requests that one of them may have open.
+    /// Listening ports, each with its limit of concurrent requests per connection.
     pub listeners: BTreeMap<u16, u64>,
-    /// Connections of which the layer above has news; they may be gone.
+    /// Connections with events for the layer above; they may have been removed.
     pub woken: BTreeSet<u32>,
     slots: BTreeMap<u32, Box<Slot>>,
     by_id: BTreeMap<ConnectionId, u32>,
     timers: BTreeSet<(Instant, u32)>,
-    /// Connections that may have something to send, and the one whose turn it was.
+    /// Connections that may have something to send; served round-robin after `last_sent`.
     dirty: BTreeSet<u32>,
     last_sent: u32,
     unvalidated: BTreeSet<u32>,
-    /// Handshakes that wait for a worker. Addresses take turns.
+    /// Handshakes that wait for a worker; served round-robin by address.
     waiting: BTreeSet<(ClientKey, u32)>,
     last_served: Option<ClientKey>,
     replies: Vec<(QuicPath, Vec<u8>)>,
@@ -169,7 +169,7 @@ impl Quic {
         self.slots.get(&serial).map(|it| &it.connection)
     }
 
-    /// To change a connection; it gets a turn to send.
+    /// Borrows a connection mutably and schedules it for sending.
     pub fn touch(&mut self, serial: u32) -> Option<(&mut QuicConnection, &mut QuicShared)> {
         let slot = self.slots.get_mut(&serial)?;
         self.dirty.insert(serial);
@@ -181,7 +181,7 @@ impl Quic {
         self.touch(serial)
     }
 
-    /// The server must have a certificate for the name. `None` without memory.
+    /// Connects to a server, whose certificate must match `name`. Returns `None` if out of memory.
     pub fn connect(&mut self, path: QuicPath, name: Box<str>) -> Option<u32> {
         let own = TransportParameters {
             source_id: Some(self.shared.new_id()),
@@ -248,7 +248,7 @@ impl Quic {
             .release(streams.account, connection.charged + streams.charged);
     }
 
-    /// Keeps the lists of handshakes up to date.
+    /// Updates `waiting` and `unvalidated` for a connection.
     fn track_handshake(&mut self, serial: u32) {
         let Some(Slot { connection, .. }) = self.slots.get(&serial).map(|it| &**it) else {
             return;
@@ -279,14 +279,14 @@ impl Quic {
             return;
         };
         connection.receive(path, datagram, shared);
-        // What could not be decrypted leaves nothing behind.
+        // An undecryptable first packet must leave no state.
         match known.is_none() && connection.peer_ids.is_empty() {
             true => self.remove(serial),
             false => self.track_handshake(serial),
         }
     }
 
-    /// Does what is due at `shared.now`.
+    /// Fires the timers that are due at `shared.now`.
     pub fn step(&mut self) {
         while let Some(&(_, serial)) = self.timers.first().filter(|(at, _)| *at <= self.shared.now)
         {
@@ -301,7 +301,7 @@ impl Quic {
         !self.waiting.is_empty()
     }
 
-    /// Its result goes to `on_computed`.
+    /// Returns the next handshake job; pass its result to `on_job_done`.
     pub fn next_job(&mut self) -> Option<(u32, QuicHandshakeJob)> {
         loop {
             let next = self
@@ -332,7 +332,7 @@ impl Quic {
         }
     }
 
-    /// A datagram that `send` cannot get rid of is lost like any other.
+    /// Sends pending datagrams. One that `send` drops counts as ordinary loss.
     pub fn transmit(&mut self, send: &mut dyn FnMut(QuicPath, &[u8])) {
         for (path, reply) in core::mem::take(&mut self.replies) {
             self.shared.counters.datagrams_sent += 1;
@@ -364,7 +364,7 @@ impl Quic {
         }
     }
 
-    /// It has nothing more to send now: sets its timer, or forgets it.
+    /// Arms the timer of a connection with nothing to send, or removes it if it has expired.
     fn park(&mut self, serial: u32) {
         self.dirty.remove(&serial);
         let (now, Some(slot)) = (self.shared.now, self.slots.get_mut(&serial)) else {

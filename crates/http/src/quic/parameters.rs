@@ -9,9 +9,9 @@ const IDLE_MS: u64 = 0x01;
 const RESET_TOKEN: u64 = 0x02;
 const DATAGRAM_BYTES: u64 = 0x03;
 const MAX_DATA: u64 = 0x04;
-/// And the two that follow.
+/// The first of the three `initial_max_stream_data_*` ids.
 const WINDOWS: u64 = 0x05;
-/// And the one that follows.
+/// The first of the two `initial_max_streams_*` ids.
 const STREAMS: u64 = 0x08;
 const DELAY_EXPONENT: u64 = 0x0a;
 const ACK_DELAY_MS: u64 = 0x0b;
@@ -21,7 +21,7 @@ const ID_LIMIT: u64 = 0x0e;
 const SOURCE_ID: u64 = 0x0f;
 const RETRY_ID: u64 = 0x10;
 
-/// Of one side.
+/// The transport parameters of one endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransportParameters {
     pub source_id: Option<ConnectionId>,
@@ -31,16 +31,16 @@ pub struct TransportParameters {
     pub reset_token: Option<[u8; 16]>,
     pub idle_ms: u64,
     pub max_data: u64,
-    /// What it takes at first on its own streams, on those of its peer, and on those with one direction.
+    /// Initial stream windows: bidirectional local, bidirectional remote, unidirectional.
     pub windows: [u64; 3],
-    /// How many streams its peer may open: with two directions, and with one.
+    /// Streams that the other endpoint may open: bidirectional, unidirectional.
     pub streams: [u64; 2],
     pub delay_exponent: u64,
     pub ack_delay_ms: u64,
 }
 
 impl TransportParameters {
-    /// What holds unless something else is said.
+    /// Values of absent parameters.
     pub const DEFAULT: Self = Self {
         source_id: None,
         original_id: None,
@@ -92,7 +92,7 @@ impl TransportParameters {
         Some(all)
     }
 
-    /// The delays of acknowledgements are left at their defaults.
+    /// Encodes the parameters. The ACK delay parameters keep their defaults.
     pub fn emit(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut add = |kind, value: &[u8]| {

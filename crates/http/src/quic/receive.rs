@@ -1,4 +1,4 @@
-//! What arrives at a connection: packets, and the frames in them.
+//! Processes a connection's received packets and frames.
 
 use super::connection::{PeerId, QuicConnection};
 use super::frame::{QuicError, QuicFrame};
@@ -9,16 +9,16 @@ use super::{DATAGRAM_BYTES, QuicPath, QuicShared};
 use alloc::vec::Vec;
 use rayos_tls::quic::{KeyPair, Level, Secret, retry_tag};
 
-/// An address that is not validated gets at most so many times what it has sent (RFC 9000, 8.1).
+/// An unvalidated address is sent at most this multiple of the bytes received from it (RFC 9000, 8.1).
 const AMPLIFICATION: usize = 3;
 const EARLY_PACKETS_MAX: usize = 8;
-/// Of the handshake, ahead of what was processed.
+/// CRYPTO bytes that may be buffered beyond those already processed.
 const CRYPTO_WINDOW: u64 = 16 * 1024;
 /// The default of `active_connection_id_limit`.
 const PEER_IDS_MAX: usize = 2;
-/// Ids whose retirement has not been sent yet.
+/// Maximum number of unsent RETIRE_CONNECTION_ID frames.
 const RETIRING_MAX: usize = 16;
-/// Leaves room for the hello in an Initial packet.
+/// Leaves space for the ClientHello in an Initial packet.
 const TOKEN_BYTES_MAX: usize = 512;
 /// The lowest integrity limit of our ciphers (RFC 9001, 6.6).
 const INTEGRITY_LIMIT: u64 = 1 << 36;
@@ -105,7 +105,7 @@ impl QuicConnection {
         }
     }
 
-    /// Says whether it took the packet.
+    /// Returns whether the packet was accepted.
     fn on_packet(
         &mut self,
         (level, path, source): (Level, QuicPath, ConnectionId),
@@ -162,7 +162,7 @@ impl QuicConnection {
                 .unless(level == Level::Application || frame.is_allowed_in_handshake())?;
             elicits_ack |= frame.elicits_ack();
             is_probing &= frame.is_probing();
-            // Without an acknowledgement, the peer sends it again.
+            // The packet is not acknowledged, so the peer retransmits the frame.
             if !self.on_frame(level, frame, shared)? {
                 return Ok(false);
             }
@@ -174,7 +174,7 @@ impl QuicConnection {
         Ok(true)
     }
 
-    /// The client has another address, as after a NAT has forgotten it (RFC 9000, 9.3).
+    /// Switches to the client's new address, for example after NAT rebinding (RFC 9000, 9.3).
     fn migrate(&mut self, path: QuicPath, received_bytes: usize, shared: &mut QuicShared) {
         if path.remote.address != self.path.remote.address {
             self.congestion = Congestion::new();
@@ -185,7 +185,7 @@ impl QuicConnection {
         shared.counters.address_changes += 1;
     }
 
-    /// Says whether it took the frame.
+    /// Returns whether the frame was accepted.
     fn on_frame(
         &mut self,
         level: Level,
@@ -197,11 +197,11 @@ impl QuicConnection {
             QuicFrame::NewToken | QuicFrame::HandshakeDone if !self.is_client => {
                 return Err(QuicError::PROTOCOL);
             }
-            // We have only the id to which this packet came.
+            // We issue only one id, and this packet uses it.
             QuicFrame::RetireConnectionId => return Err(QuicError::PROTOCOL),
             QuicFrame::Padding | QuicFrame::Ping | QuicFrame::Blocked | QuicFrame::NewToken => {}
             QuicFrame::Ack(ack) => self.on_ack(level, ack, shared)?,
-            // Session tickets are not used, and a client has nothing more to say.
+            // Session tickets are ignored, and a client sends no post-handshake messages.
             QuicFrame::Crypto { .. } if level == Level::Application => {
                 QuicError::PROTOCOL.unless(self.is_client)?
             }
@@ -282,7 +282,7 @@ impl QuicConnection {
         QuicError::ID_LIMIT.unless(self.peer_ids.len() <= PEER_IDS_MAX && retiring <= RETIRING_MAX)
     }
 
-    /// Does the datagram say that the peer has forgotten the connection (RFC 9000, 10.3)?
+    /// Whether the datagram is a stateless reset (RFC 9000, 10.3).
     pub(super) fn is_reset_by(&self, datagram: &[u8]) -> bool {
         let token = self.peer_ids.values().next().and_then(|it| it.reset_token);
         let both = token.zip(datagram.last_chunk::<16>());

@@ -1,4 +1,4 @@
-//! Finds lost packets and decides how fast to send (RFC 9002).
+//! Loss detection, congestion control and pacing (RFC 9002).
 
 use super::connection::{LEVELS, QuicConnection};
 use super::frame::{Ack, QuicError};
@@ -9,17 +9,17 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
 use rayos_tls::quic::Level;
 
-/// Of timers, in nanoseconds like the other times of `Pace`.
+/// Timer granularity, in nanoseconds like the other times in `Congestion`.
 const GRANULARITY: u64 = 1_000_000;
 const INITIAL_RTT: u64 = 333_000_000;
-/// A packet is lost once so many later ones have arrived.
+/// A packet is lost once one this many numbers later is acknowledged.
 const PACKET_THRESHOLD: u64 = 3;
-/// Packets that may leave without a pause.
+/// Packets that may be sent without pacing.
 const BURST: u64 = 10;
-/// So many probes without an answer mean persistent congestion (7.6).
+/// This many consecutive probe timeouts mean persistent congestion (7.6).
 const PERSISTENT_CONGESTION_THRESHOLD: u32 = 3;
 
-/// What is known of the path.
+/// RTT estimate, congestion window and pacer of a path.
 pub struct Congestion {
     cubic: Cubic,
     /// `None` until a round trip was measured.
@@ -27,10 +27,10 @@ pub struct Congestion {
     latest_rtt: u64,
     smoothed_rtt: u64,
     rtt_variation: u64,
-    /// The loss of a packet that left before it is no news.
+    /// Start of the recovery period. Losing an older packet is no new congestion event.
     recovery_since: Option<Instant>,
     round_since: Instant,
-    /// When the next packet may leave.
+    /// When the pacer allows the next packet.
     pub next_at: Instant,
 }
 
@@ -82,7 +82,7 @@ impl Congestion {
 }
 
 impl QuicConnection {
-    /// How long an acknowledgement may take.
+    /// The probe timeout (PTO), without backoff.
     pub(super) fn probe_timeout(&self, level: Level) -> Duration {
         let delay = if level == Level::Application {
             self.peer.ack_delay_ms
@@ -180,7 +180,7 @@ impl QuicConnection {
         }
     }
 
-    /// Says whether the congestion window has shrunk.
+    /// Returns whether the congestion window was reduced.
     fn detect_losses(&mut self, level: Level, shared: &mut QuicShared) -> bool {
         let delay =
             (self.congestion.smoothed_rtt.max(self.congestion.latest_rtt) * 9 / 8).max(GRANULARITY);

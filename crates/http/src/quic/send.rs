@@ -9,22 +9,22 @@ use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_tls::quic::Level;
 
-/// The longest control frame, and the longest start of a CRYPTO frame.
+/// Upper bound on a control frame, and on the header of a CRYPTO frame.
 const CONTROL_BYTES_MAX: usize = 25;
-/// A peer that takes tiny pieces gets no more packets at once than its memory pays for.
+/// Charged memory needed per packet in flight. Limits a peer that forces tiny packets.
 const BYTES_PER_PACKET: usize = 512;
 
 /// The content of a packet.
 struct PendingPacket {
     level: Level,
     payload: Vec<u8>,
-    /// Empty unless it must be acknowledged.
+    /// Empty unless the packet is ack-eliciting.
     frames: Vec<SentFrame>,
     needs_padding: bool,
 }
 
 impl QuicConnection {
-    /// May there be something that waits for its turn?
+    /// Whether data may be waiting to be sent.
     pub(super) fn has_unsent(&self) -> bool {
         self.streams.may_send() || !self.is_confirmed
     }

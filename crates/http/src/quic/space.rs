@@ -1,4 +1,4 @@
-//! The keys and packets of one level (RFC 9000, 12.3 and 13).
+//! A packet number space and its keys (RFC 9000, 12.3 and 13).
 
 use super::buffers::{QuicReceiveBuffer, QuicSendBuffer, RangeSet};
 use super::frame;
@@ -10,7 +10,7 @@ use core::ops::Range;
 use rayos_base::time::{Duration, Instant};
 use rayos_tls::quic::{KeyPair, PacketKey};
 
-/// Ranges of packet numbers that are remembered; what is older counts as a duplicate.
+/// Received ranges that are tracked; older packets count as duplicates.
 const RANGES_MAX: usize = 24;
 /// A little less than the 25 ms that peers expect.
 const ACK_DELAY: Duration = Duration::from_millis(20);
@@ -31,12 +31,12 @@ pub enum ControlFrame {
 #[derive(Clone, Debug)]
 pub enum SentFrame {
     Crypto(Range<u64>),
-    /// With its id, and whether it ends here.
+    /// Stream id, byte range and FIN flag.
     Stream(u64, Range<u64>, bool),
     Control(ControlFrame),
 }
 
-/// A packet that must be acknowledged.
+/// An ack-eliciting packet in flight.
 pub struct SentPacket {
     pub at: Instant,
     pub bytes: usize,
@@ -55,12 +55,12 @@ pub struct PacketSpace {
     pub largest_acknowledged: Option<u64>,
     /// When the oldest packet that was overtaken counts as lost.
     pub loss_at: Option<Instant>,
-    /// Packets that may leave whatever the congestion window says.
+    /// Probe packets that may be sent regardless of the congestion window.
     pub probes: u8,
     received: RangeSet,
     forgotten_below: u64,
     largest_at: Instant,
-    /// When an acknowledgement must leave.
+    /// When an acknowledgement is due.
     pub ack_at: Option<Instant>,
 }
 
@@ -103,7 +103,7 @@ impl PacketSpace {
         self.received.end()
     }
 
-    /// The payload if it is authentic, and whether the peer has updated its keys with it.
+    /// Decrypts a packet. Returns the payload and whether it started a key update.
     pub fn open<'a>(&mut self, packet: UnmaskedPacket<'a>) -> Option<(&'a [u8], bool)> {
         let (number, current) = (packet.number, &self.keys.as_ref()?.remote.packet);
         let (payload, is_update) = match &self.update {
@@ -128,7 +128,7 @@ impl PacketSpace {
 
     pub fn on_received(&mut self, now: Instant, number: u64, elicits_ack: bool) {
         if elicits_ack {
-            // Only a single packet in order, after the handshake, may wait for another (13.2.1).
+            // An ACK may be delayed only for a single in-order packet after the handshake (13.2.1).
             let may_wait =
                 self.ack_at.is_none() && self.update.is_some() && number == self.expected();
             self.ack_at = Some(if may_wait { now + ACK_DELAY } else { now });

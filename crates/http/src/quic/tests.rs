@@ -1,4 +1,4 @@
-//! Examples of RFC 9001, and what other tests need of the inside.
+//! Examples of RFC 9001, and hooks for other tests.
 
 use super::buffers::RangeSet;
 use super::wire::{QuicHeader, UnmaskedPacket};

@@ -5,10 +5,10 @@ use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
 
 pub const VERSION: u32 = 1;
 pub const VARINT_MAX: u64 = (1 << 62) - 1;
-/// Of the ids that we choose.
+/// Length of our connection ids.
 pub const ID_BYTES: usize = 8;
 const ID_BYTES_MAX: usize = 20;
-/// Of the packet numbers that we send.
+/// Length of the packet numbers that we send.
 const NUMBER_BYTES: usize = 4;
 
 const LONG: u8 = 0x80;
@@ -34,7 +34,7 @@ impl core::ops::Deref for ConnectionId {
     }
 }
 
-/// Reads an integer of variable length.
+/// Reads a variable-length integer.
 pub fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (first, rest) = bytes
         .split_off(..1 << (bytes.first()? >> 6))?
@@ -45,13 +45,13 @@ pub fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     )
 }
 
-/// Reads bytes behind their length.
+/// Reads bytes prefixed with a varint length.
 pub fn read_varint_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = read_varint(bytes)?;
     bytes.split_off(..length as usize)
 }
 
-/// The same with a length of one byte.
+/// Reads bytes prefixed with a one-byte length.
 pub fn read_u8_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = *bytes.split_off_first()?;
     bytes.split_off(..usize::from(length))
@@ -61,7 +61,7 @@ pub fn read_array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> 
     bytes.split_off(..COUNT)?.try_into().ok()
 }
 
-/// Appends integers of variable length.
+/// Appends variable-length integers.
 pub fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         let size: u64 = match number {
@@ -80,12 +80,11 @@ pub enum QuicPacketKind {
     Protected(Level),
     EarlyData,
     Retry,
-    /// Version Negotiation.
     VersionNegotiation,
     OtherVersion,
 }
 
-/// What can be read of the first packet in a datagram without keys.
+/// The unprotected header fields of the first packet in a datagram.
 pub struct QuicHeader<'a> {
     pub kind: QuicPacketKind,
     pub destination: &'a [u8],
@@ -93,7 +92,7 @@ pub struct QuicHeader<'a> {
     /// The token of an Initial or a Retry, or the list of versions.
     pub token: &'a [u8],
     pub number_at: usize,
-    /// Of the whole packet.
+    /// Length of the whole packet.
     pub length: usize,
 }
 
@@ -150,7 +149,7 @@ pub struct UnmaskedPacket<'a> {
 }
 
 impl<'a> UnmaskedPacket<'a> {
-    /// `expected` is the number behind the largest one so far.
+    /// Removes header protection. `expected` is one past the largest packet number received.
     pub fn new(
         packet: &'a mut [u8],
         number_at: usize,
@@ -209,7 +208,7 @@ pub struct OutgoingHeader<'a> {
 }
 
 impl OutgoingHeader<'_> {
-    /// What a packet has beside its payload.
+    /// Size of the header and the authentication tag.
     pub const fn overhead(&self) -> usize {
         let long = 4 + 2 + self.source.len() + 2;
         let own = match self.level {
@@ -263,7 +262,7 @@ fn put_long(out: &mut Vec<u8>, first: u8, version: u32, ids: [&[u8]; 2]) {
     }
 }
 
-/// Tells a client which version we speak.
+/// Builds a Version Negotiation packet.
 pub fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     put_long(&mut out, FIXED, 0, [received.source, received.destination]);
@@ -271,7 +270,7 @@ pub fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
     out
 }
 
-/// Asks a client to come again, to that id and with the token.
+/// Builds a Retry packet with a new connection id and a token.
 pub fn retry(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_long(&mut out, 0x7f, VERSION, [received.source, id]);

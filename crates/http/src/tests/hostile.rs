@@ -1,4 +1,4 @@
-//! Requests that nobody means well with, a hundred thousand of them.
+//! Fuzzes the server with 100,000 mutated requests.
 
 use super::rig::Rig;
 use rayos_base::prng::Prng;
@@ -17,7 +17,7 @@ const SEEDS: [&[u8]; 9] = [
     b"Content-Length: 18446744073709551616\r\n\r\n",
 ];
 
-/// A few requests, joined and spoilt.
+/// Concatenates a few requests and mutates them.
 fn mutate(prng: &mut Prng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..=prng.below(3) {
@@ -65,7 +65,7 @@ fn server_survives_mutated_requests_without_leaks() {
         }
         rig.step();
         assert!(is_response_or_empty(&rig.streams.take(client)));
-        // Some stay in the middle of what they said.
+        // Leave some clients in the middle of a request.
         silent.push(client);
         if silent.len() > 20 || !prng.one_in(10) {
             let index = prng.below(silent.len() as u64) as usize;

@@ -1,4 +1,4 @@
-//! What a client may rely on.
+//! Tests of the protocol behaviour that clients rely on.
 
 use super::rig::Rig;
 use rayos_base::limits::{
@@ -25,7 +25,7 @@ fn response_has_the_expected_wire_format() {
 #[test]
 fn response_has_a_date_once_the_time_is_known() {
     let mut rig = Rig::new();
-    // The date of RFC 9110, 5.6.7, which is an example there, 28 years later.
+    // The example date of RFC 9110, 5.6.7, plus 28 years.
     let time = WallTime::from_secs(1_667_724_577);
     rig.server.clock.set(rig.now, time, TimeSource::Rtc);
     let response = rig.round_trip(GET);
@@ -450,7 +450,7 @@ fn upload_of_any_length_is_streamed_to_the_job() {
     rig.write(client, b"jGET / HTTP/1.1\r\nHost: x\r\n\r\n");
     let response = rig.read(client);
     assert!(response.contains(&"j".repeat(9000)) && response.ends_with("hello"));
-    // One that is refused is not taken for the next request.
+    // The body of a rejected upload is not parsed as the next request.
     let refused = rig.round_trip(
         b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 3000\r\n\r\nGET / HTTP/1.1\r\n\r\n",
     );

@@ -1,4 +1,4 @@
-//! A server with a service that is easy to foresee, and its clients.
+//! Test rig: a server with a predictable service, and its clients.
 
 use crate::{
     HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpServer, HttpService, JobResponse,
@@ -14,15 +14,15 @@ use std::vec::Vec;
 pub const PORT: u16 = 80;
 pub const HELLO: &[u8] = b"hello";
 
-/// A job gives out its bytes in so many pieces as it is asked.
+/// A service whose jobs produce output in chunks of a configurable size.
 #[derive(Default)]
 pub struct Echo {
     pub jobs: Vec<Option<Vec<u8>>>,
-    /// Jobs that may run at the same time.
+    /// Maximum number of concurrent jobs.
     pub jobs_max: usize,
-    /// Bytes of a job that are known at a time.
+    /// Output bytes that a job makes available at a time.
     pub chunk_size: usize,
-    /// Bytes that a job has before it answers.
+    /// Bytes that a job must hold before it responds.
     pub respond_after: usize,
     pub requests: Vec<String>,
     /// Streams that were handed over.
@@ -168,13 +168,13 @@ impl Rig {
         assert_eq!(self.streams.write(client, bytes), bytes.len());
     }
 
-    /// What the server says so far.
+    /// Returns the server's output so far.
     pub fn read(&mut self, client: StreamId) -> String {
         self.step();
         String::from_utf8(self.streams.take(client)).unwrap()
     }
 
-    /// One request on a connection of its own, and everything that comes back.
+    /// Sends one request on a new connection and returns the response.
     pub fn round_trip(&mut self, request: &[u8]) -> String {
         let client = self.dial();
         self.write(client, request);
@@ -184,7 +184,7 @@ impl Rig {
         response
     }
 
-    /// The status of the answer to one request.
+    /// Sends one request and returns the response status.
     pub fn status(&mut self, request: &[u8]) -> u16 {
         let response = self.round_trip(request);
         let code = response
@@ -195,7 +195,7 @@ impl Rig {
             .unwrap()
     }
 
-    /// Everything that was taken has been given back.
+    /// Asserts that all connections, streams and jobs have been released.
     pub fn assert_no_leaks(&mut self) {
         self.wait(100);
         self.wait(100);

@@ -1,4 +1,4 @@
-//! Few places, many clients: who gets one.
+//! Tests of slot and worker allocation under contention.
 
 use super::rig::Rig;
 use core::net::{IpAddr, Ipv4Addr};
@@ -11,7 +11,7 @@ use std::vec::Vec;
 const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
 const LONG: &[u8] = b"GET /job/9000 HTTP/1.1\r\nHost: x\r\n\r\n";
 
-/// Connections from one address that each say something and go no further.
+/// Opens `count` connections from one address; each sends `request` and stalls.
 fn hold(rig: &mut Rig, host: u8, count: usize, request: &[u8]) -> Vec<StreamId> {
     let address = IpAddr::V4(Ipv4Addr::new(10, 0, 0, host));
     let clients = (0..count).map(|_| {
@@ -39,7 +39,7 @@ fn idle_connection_holds_no_slot() {
     let silent = hold(&mut rig, 1, 2 * HTTP_CONNECTIONS_MAX, b"");
     let served = hold(&mut rig, 1, HTTP_CONNECTIONS_MAX + 5, GET);
     assert_eq!(rig.server.view().connections, 0);
-    // Between two requests it is the same, and the next one is answered as the first.
+    // A connection holds no slot between requests either, and stays usable.
     for client in served {
         assert!(is_served(&mut rig, client));
         rig.write(client, GET);
@@ -59,7 +59,7 @@ fn client_with_the_most_slots_is_evicted_first() {
     assert!(is_served(&mut rig, other));
     assert_eq!(count_closed(&rig, &greedy), 1);
     assert_eq!(rig.server.view().counters.made_room, 1);
-    // Incomplete requests also make room for their own address; complete ones do not.
+    // Incomplete requests are evicted even for their own address; complete ones are not.
     rig.service.respond_after = usize::MAX;
     hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, LONG);
     assert_eq!(count_closed(&rig, &greedy), HTTP_CONNECTIONS_MAX);
@@ -76,7 +76,7 @@ fn busy_server_polls_stalled_clients_once_per_round() {
     let round = rig.now + Duration::from_millis(20);
     rig.now = rig.now + Duration::from_millis(5);
     rig.step();
-    // Others are served at once, even in the place of one that was set aside.
+    // Others are served at once, even by evicting a deferred connection.
     let other = hold(&mut rig, 2, 1, GET)[0];
     assert!(is_served(&mut rig, other));
     assert_eq!(count_closed(&rig, &stalled), 1);
@@ -87,7 +87,7 @@ fn busy_server_polls_stalled_clients_once_per_round() {
     assert_eq!(rig.server.next_deadline(rig.now), Some(round));
     rig.now = round;
     assert!(is_served(&mut rig, resumed));
-    // A quiet server sleeps until the time of the others is up.
+    // An idle server sleeps until the others time out.
     assert!(rig.server.next_deadline(round) > Some(round + Duration::from_secs(8)));
 }
 
@@ -96,7 +96,7 @@ fn slow_readers_do_not_keep_all_workers() {
     let mut rig = Rig::new();
     rig.streams.window = 500;
     let slow = hold(&mut rig, 1, 20, LONG);
-    // A client that holds none gets one soon; one that holds all waits longer.
+    // A client without a worker gets one soon; one that holds them all waits longer.
     let other = hold(&mut rig, 2, 1, b"GET /job/9 HTTP/1.1\r\nHost: x\r\n\r\n")[0];
     assert_eq!(rig.read(other), "");
     rig.now = rig.now + Duration::from_millis(250);
@@ -113,7 +113,7 @@ fn pipelining_without_reading_holds_no_worker() {
     assert!(rig.service.jobs.iter().all(Option::is_none));
     let other = hold(&mut rig, 2, 1, LONG)[0];
     assert!(is_served(&mut rig, other));
-    // Nobody was interrupted for that, and who reads after all gets every answer.
+    // No client was evicted, and a late reader gets every response.
     assert_eq!(count_closed(&rig, &non_readers), 0);
     let responses: String = (0..10).map(|_| rig.read(non_readers[0])).collect();
     assert_eq!(responses.matches("HTTP/1.1 200").count(), 20);

@@ -1,4 +1,4 @@
-//! Nobody keeps a connection for himself by being slow.
+//! Tests that slow clients cannot hold on to a connection.
 
 use super::rig::Rig;
 use rayos_socket::stream::{StreamState, Streams};
@@ -71,7 +71,7 @@ fn waiting_too_long_for_a_worker_gets_503() {
     rig.wait(1);
     let response = rig.read(client);
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("Retry-After: 1\r\n"));
-    // The connection is as good as before.
+    // The connection is still usable.
     rig.write(client, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     assert!(rig.read(client).starts_with("HTTP/1.1 200"));
 }

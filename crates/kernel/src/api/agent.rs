@@ -2,7 +2,7 @@
 //!
 //! Nothing here runs commands or reads files for the host.
 //!
-//! Limits: `AGENT_REQUEST_BYTES_MAX`; one request a tick, and none while an answer waits for room.
+//! Limits: `AGENT_REQUEST_BYTES_MAX`; one request per tick, and none while a response is unsent.
 
 use crate::net::network::Network;
 use crate::security::Security;
@@ -34,7 +34,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// No JSON has this byte; a client sends it to make the agent forget half a request.
+/// Never valid in JSON; a client sends it to make the agent discard a partial request.
 const DELIMITER: u8 = 0xff;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SHUTDOWN: &str = "guest-shutdown";
@@ -78,13 +78,13 @@ pub struct GuestAgent {
     is_enabled: bool,
     pub input: Vec<u8>,
     output: Vec<u8>,
-    /// Another request may have come with the last one.
+    /// More input may be pending.
     has_more: bool,
     counters: AgentCounters,
 }
 
 impl GuestAgent {
-    /// The next whole request, or why the input is none.
+    /// Takes the next complete request, or an error for invalid input.
     pub fn take_request(&mut self) -> Option<Result<Value, &'static str>> {
         if let Some(at) = self.input.iter().rposition(|it| *it == DELIMITER) {
             self.input.drain(..=at);

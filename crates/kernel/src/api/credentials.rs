@@ -1,4 +1,4 @@
-//! Decides what a request may do, by its token and never by its address.
+//! Authenticates requests by token, never by address.
 
 use core::net::IpAddr;
 use rayos_base::evidence::EvidenceQueue;
@@ -7,25 +7,25 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 
-/// Why a request is not let in.
+/// Why a request was denied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiAuthError {
-    /// The kernel was booted without a token, so nobody can show one.
+    /// The kernel was booted without a token.
     NoToken,
     Missing,
     Wrong,
-    /// Wrong, as many others that came from there.
+    /// A wrong token, after many others from the same address.
     RateLimited,
 }
 
-/// What a request wants.
+/// The access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiAccess {
     Read,
     Write,
 }
 
-/// Judges requests by what they want: to look, or to change something.
+/// Checks the tokens of requests and throttles guessing.
 pub struct Credentials {
     token: Option<Token>,
     /// Reading needs no token (`api=open`).
@@ -71,7 +71,7 @@ impl Credentials {
         }
     }
 
-    /// When the token that a request shows may be judged; `None` is now.
+    /// The earliest time at which the request's token may be checked; `None` means now.
     pub fn next_try(
         &self,
         now: Instant,
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(now, Instant::ZERO + Duration::from_millis(1600));
         let result = credentials.authenticate(now, OTHER, Some(GOOD), Write);
         assert_eq!(result, Ok(Subject::Api));
-        // Who shows none guesses none.
+        // Requests without a token are not throttled.
         assert_eq!(credentials.next_try(Instant::ZERO, OTHER, None), None);
     }
 }

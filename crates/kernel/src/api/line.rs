@@ -1,14 +1,13 @@
 //! Builds a command line from the path and the body of a request.
 //!
-//! Every word is quoted whole, so that no sign in it can begin another word, a filter
-//! or another command.
+//! Each word is quoted as a whole, so that no character in it can start another word, a filter or a command.
 
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiLineError {
-    /// A percent sign without two hexadecimal digits behind it.
+    /// A percent sign not followed by two hexadecimal digits.
     Escape,
     NotText,
     ControlCharacter,
@@ -28,8 +27,7 @@ impl ApiLineError {
 
 pub type ApiLine = Text<LINE_MAX>;
 
-/// The command that the path and the body ask for: `net/ping/10.0.2.2`, one more argument
-/// a line of the body.
+/// Builds the command from a path such as `net/ping/10.0.2.2`; each line of the body adds an argument.
 pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
     let mut line = ApiLine::new();
     let path = path.strip_suffix('/').unwrap_or(path);
@@ -46,7 +44,7 @@ pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
     Ok(line)
 }
 
-/// Undoes `%20` (RFC 3986, 2.1); says how many bytes that gave.
+/// Percent-decodes `part` (RFC 3986, 2.1) and returns the decoded length.
 pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, ApiLineError> {
     let mut bytes = part.bytes();
     let mut length = 0;
@@ -69,15 +67,14 @@ fn digit(byte: u8) -> Option<u8> {
     char::from(byte).to_digit(16).map(|digit| digit as u8)
 }
 
-/// Adds a word in quotes. `'` is the one sign that single quotes cannot keep; it stands
-/// between double quotes.
+/// Appends a word in single quotes. These cannot contain `'`, which goes in double quotes instead.
 fn add_word(line: &mut ApiLine, word: &str) -> Result<(), ApiLineError> {
     if word.chars().any(char::is_control) {
         return Err(ApiLineError::ControlCharacter);
     }
     let mut add = |text: &str| line.push_str(text).map_err(|_| ApiLineError::TooLong);
     if is_plain(word) {
-        // As a person would type it, for the answer repeats it.
+        // Leave it unquoted for readability, since the response echoes the command.
         add(word)?;
         return add(" ");
     }
@@ -92,7 +89,7 @@ fn add_word(line: &mut ApiLine, word: &str) -> Result<(), ApiLineError> {
     add(" ")
 }
 
-/// Nothing but signs that mean themselves everywhere in a line.
+/// Whether the word needs no quoting.
 fn is_plain(word: &str) -> bool {
     let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:/,=+@".contains(&byte);
     !word.is_empty() && word.bytes().all(is_literal) && !word.starts_with("--")

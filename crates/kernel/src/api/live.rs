@@ -1,8 +1,8 @@
-//! Live views: clients that are sent the measurements of each second.
+//! Live views: streams each second's measurements to clients.
 //!
-//! Limits: `LIVE_WATCHERS_MAX` clients. They take no worker and no place for requests.
-//! Invariants: who does not take what was sent is let go, and who holds most places gives one
-//! to a newcomer, so that others find a place.
+//! Limits: `LIVE_WATCHERS_MAX` clients. They use neither a worker nor a request slot.
+//! Invariants: a client that stops reading is disconnected, and the client with the most slots yields one to a new
+//! client.
 
 use crate::observe::history::{HISTORY_SERIES_MAX, History, HistoryRow, LABEL_BYTES};
 use rayos_base::fixed::{Text, Vec};
@@ -17,9 +17,9 @@ limits! {
     LIVE_WATCHERS_MAX = 8;
 }
 
-/// A client that takes nothing for so long is let go, be it slow or gone without a word.
+/// A client that acknowledges nothing for this long is disconnected, whether slow or dead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Events for one client in one step; there are hundreds at first.
+/// Events sent per client and step; the initial backlog has hundreds.
 const EVENTS_PER_STEP: usize = 24;
 /// A row with a number of 18 digits for each series.
 const EVENT_BYTES: usize = 64 + 19 * HISTORY_SERIES_MAX;
@@ -29,7 +29,7 @@ const REFUSED: &[u8] = b"event: refused\ndata: \"the security policy does not al
 
 type Event = Text<EVENT_BYTES>;
 
-/// May the client see this? The security gate says so.
+/// The security gate's decision on a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Authorization {
     Pending,
@@ -41,20 +41,19 @@ struct Watcher {
     subject: Subject,
     client: ClientKey,
     authorization: Authorization,
-    /// `None` until the head of the answer is out.
+    /// `None` until the response head has been sent.
     stream: Option<StreamId>,
-    /// Series that it was told of.
+    /// Number of series announced so far.
     series: usize,
-    /// The end of the newest row that it was sent.
+    /// End time of the newest row sent.
     seen: Instant,
-    /// Bytes that it was sent, and how many of them it has taken.
+    /// Bytes sent, of which `acked` have been acknowledged.
     sent: usize,
     acked: usize,
-    /// When it last took some, or had taken all.
+    /// When the client last acknowledged data or had none outstanding.
     last_progress: Instant,
 }
 
-/// What a step has come to.
 #[derive(PartialEq, Eq)]
 enum StepOutcome {
     Idle,
@@ -66,7 +65,7 @@ enum StepOutcome {
 #[derive(Default)]
 pub struct LiveViews {
     watchers: [Option<Watcher>; LIVE_WATCHERS_MAX],
-    /// Streams of those whose places others have now.
+    /// Streams of evicted watchers, still to be closed.
     displaced: Vec<StreamId, LIVE_WATCHERS_MAX>,
     has_more: bool,
     high_water: usize,
@@ -75,7 +74,7 @@ pub struct LiveViews {
 }
 
 impl LiveViews {
-    /// Keeps a place for somebody whose answer has begun.
+    /// Reserves a slot for a client whose response is starting.
     pub fn reserve(&mut self, subject: Subject, client: ClientKey) -> Option<usize> {
         let free = self.watchers.iter().position(Option::is_none);
         let Some(slot) = free.or_else(|| self.displace(client)) else {
@@ -97,14 +96,14 @@ impl LiveViews {
         Some(slot)
     }
 
-    /// Takes the place of the client with most of them, if it has more than its share.
+    /// Frees a slot of the client that holds the most, if it exceeds its fair share.
     fn displace(&mut self, new_client: ClientKey) -> Option<usize> {
         let watchers = self.watchers.iter().flatten();
         let greedy = greediest(watchers.map(|watcher| watcher.client), new_client)?;
         let all = self.watchers.iter().enumerate();
         let candidates = all.filter_map(|(slot, watcher)| {
             let watcher = watcher.as_ref().filter(|it| it.client == greedy)?;
-            // Its answer has begun, or else its stream is not known yet.
+            // Only a watcher whose stream is already known can be evicted.
             Some((watcher.last_progress, slot, watcher.stream?))
         });
         let (_, slot, stream) =
@@ -119,14 +118,14 @@ impl LiveViews {
         }
     }
 
-    /// The client was gone before its answer had begun.
+    /// Frees the slot of a client that left before its response started.
     pub fn release(&mut self, slot: usize) {
         if let Some(watcher) = self.watchers.get_mut(slot) {
             *watcher = None;
         }
     }
 
-    /// Somebody of whom the security gate was not asked yet.
+    /// The next watcher that awaits authorisation.
     pub fn next_pending(&self) -> Option<(usize, Subject)> {
         let mut slots = self.watchers.iter().enumerate();
         slots.find_map(|(slot, watcher)| {
@@ -145,7 +144,7 @@ impl LiveViews {
         }
     }
 
-    /// Sends what is new to everybody who has room for it.
+    /// Sends new events to every watcher that has buffer space.
     pub fn step(&mut self, now: Instant, streams: &mut dyn Streams, history: &History) {
         self.has_more = false;
         while let Some(stream) = self.displaced.pop() {
@@ -174,7 +173,7 @@ impl LiveViews {
         }
     }
 
-    /// New rows and room in streams make the loop run anyway.
+    /// New rows and freed stream space wake the event loop anyway.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         self.has_more.then_some(now)
     }
@@ -199,7 +198,7 @@ impl Watcher {
         streams: &mut dyn Streams,
         history: &History,
     ) -> StepOutcome {
-        // It has said all that it had to say.
+        // Discard any further input.
         let unread = streams.readable(stream).len();
         streams.consume(stream, unread);
         if streams.state(stream) != StreamState::Open {
@@ -213,7 +212,7 @@ impl Watcher {
                 return StepOutcome::Closed;
             }
         }
-        // The head of the answer is not counted, and gone first.
+        // `sent` excludes the response head, which is acknowledged first.
         let acked = self.sent.saturating_sub(streams.unacknowledged(stream));
         if acked > self.acked || acked == self.sent {
             (self.acked, self.last_progress) = (acked, now);
@@ -230,7 +229,7 @@ impl Watcher {
         StepOutcome::More
     }
 
-    /// Is there one?
+    /// Sends the next event; returns whether there was one.
     fn send_next(
         &mut self,
         stream: StreamId,
@@ -254,7 +253,7 @@ impl Watcher {
     }
 }
 
-/// When the row ended and how long it was, in milliseconds, and a value for each series.
+/// Formats a row: its end time and duration in milliseconds, then one value per series.
 fn row_event(row: &HistoryRow, history: &History) -> Event {
     let (to, took) = (row.to.as_nanos(), row.to.since(row.from));
     let (to, took) = (to / 1_000_000, took.as_millis());

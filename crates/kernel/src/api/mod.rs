@@ -1,8 +1,7 @@
-//! L7: the HTTP API, the SSH server, the guest agent and the status page.
+//! The HTTP API, the SSH server, the guest agent and the status page.
 //!
-//! A request becomes a command line; a worker types it into a shell session of its own
-//! and passes the session's answer on. So what a person sees and what a program gets
-//! comes from the same handlers.
+//! Each request becomes a command line, which a worker feeds to its own shell session, relaying the response. The shell
+//! and the API therefore share the same handlers.
 
 pub mod agent;
 mod commands;

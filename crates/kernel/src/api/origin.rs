@@ -1,7 +1,7 @@
-//! Guards against pages of other sites that make a browser send requests here.
+//! Protection against cross-site requests from browsers.
 //!
-//! A page may resolve its own name to our address (DNS rebinding) or post across sites.
-//! The first shows in `Host`, the second in `Origin`; no program but a browser is hindered.
+//! A page may resolve its own name to our address (DNS rebinding) or post across sites. The first is detected through
+//! `Host`, the second through `Origin`; only browsers are affected.
 
 use crate::config::HostNames;
 use core::net::IpAddr;
@@ -9,9 +9,9 @@ use rayos_http::HttpRequest;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OriginError {
-    /// The request was meant for a name that is not ours.
+    /// The request is for a host name that is not ours.
     Host,
-    /// A page of another site made it.
+    /// The request comes from another site's page.
     Origin,
 }
 
@@ -28,7 +28,7 @@ pub fn check(
             .chain(local_name)
             .any(|known| known.eq_ignore_ascii_case(name))
     };
-    // HTTP/1.0 needs no host, and no browser speaks it.
+    // HTTP/1.0 may omit the host; no browser uses it.
     let host = request.head.host.unwrap_or("localhost");
     if !is_trusted(name_of(host)) && !is_own(name_of(host)) {
         return Err(OriginError::Host);
@@ -39,14 +39,14 @@ pub fn check(
     let origin = core::str::from_utf8(origin).unwrap_or_default();
     let (scheme, site) = origin.split_once("://").unwrap_or_default();
     match scheme {
-        // The proxy may have another port, may speak TLS, and may call us by our address.
+        // A proxy may use another port or TLS, and may address us by IP.
         "http" | "https" if is_trusted(name_of(site)) => Ok(()),
         "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(()),
         _ => Err(OriginError::Origin),
     }
 }
 
-/// The host without its port, and without the dot that may end a name.
+/// The host without its port or trailing dot.
 fn name_of(host: &str) -> &str {
     if let Some(rest) = host.strip_prefix('[') {
         return rest.split_once(']').map_or("", |(address, _)| address);
@@ -55,8 +55,8 @@ fn name_of(host: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
 
-/// Names that nobody else can make point here: addresses, names without a dot, which no
-/// one can register, and `localhost` with what is below it.
+/// Whether no third party can point the name here: IP addresses, dotless names (which cannot be registered), and
+/// `localhost` with its subdomains.
 fn is_own(name: &str) -> bool {
     let last = name.rsplit('.').next().unwrap_or_default();
     name.parse::<IpAddr>().is_ok()

@@ -1,8 +1,8 @@
-//! The files of the page, each with its ETag.
+//! Static assets of the status page, with their ETags.
 
 use rayos_http::{HttpResponse, StatusCode};
 
-/// Nothing from elsewhere is loaded, and no page of others may frame this one.
+/// Forbids external resources and framing by other pages.
 const HEADERS: &str = concat!(
     "Cache-Control: no-cache\r\n",
     "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; ",
@@ -56,7 +56,7 @@ pub fn find(path: &str) -> Option<&'static Asset> {
 }
 
 impl Asset {
-    /// The asset, or the word that the browser has it already.
+    /// The asset, or 304 Not Modified if the browser has it cached.
     pub fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
         let etag = core::str::from_utf8(self.etag).unwrap_or_default();
         let is_cached = if_none_match.is_some_and(|etags| is_listed(self.etag, etags));
@@ -80,13 +80,13 @@ impl Asset {
     }
 }
 
-/// Does `If-None-Match` name that mark? Weak marks count as strong ones (RFC 9110, 13.1.2).
+/// Whether `If-None-Match` lists the ETag, using weak comparison (RFC 9110, 13.1.2).
 fn is_listed(etag: &[u8], etags: &[u8]) -> bool {
     if etags.trim_ascii() == b"*" {
         return true;
     }
     let mut rest = etags;
-    // A mark may have commas in it, so the list is cut at its quotation marks.
+    // An ETag may contain commas, so split at the quotation marks.
     while let Some(start) = rest.iter().position(|byte| *byte == b'"') {
         let Some(length) = rest[start + 1..].iter().position(|byte| *byte == b'"') else {
             return false;
@@ -103,7 +103,7 @@ fn is_listed(etag: &[u8], etags: &[u8]) -> bool {
 /// Sixteen digits between quotation marks.
 const ETAG_BYTES: usize = 18;
 
-/// FNV-1a of the content: another content has another mark, which is all that is asked of it.
+/// FNV-1a of the content; the ETag only needs to change when the content does.
 const fn etag(bytes: &[u8]) -> [u8; ETAG_BYTES] {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut at = 0;
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
     use std::vec::Vec;
 
-    /// What a file names in quotation marks behind `before`.
+    /// The text between each `before` and the next quotation mark.
     fn named(text: &'static str, before: &str) -> Vec<&'static str> {
         let rest = text.split(before).skip(1);
         rest.filter_map(|rest| rest.split('"').next()).collect()
@@ -144,7 +144,7 @@ mod tests {
                 let is_known = find(&path).is_some() || path == "/api/v1";
                 assert!(is_known, "{} names {path}", asset.path);
             }
-            // Only the name of a format, which nobody fetches, and links to other nodes.
+            // Exceptions: the SVG namespace, which is never fetched, and links to other nodes.
             let outside = text.replace("http://www.w3.org/2000/svg", "");
             let outside = outside.replace("\"http://\" + peer.address", "");
             for pattern in ["http:", "https:", "//fonts", "url(", "@import", "import("] {

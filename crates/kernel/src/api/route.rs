@@ -11,17 +11,17 @@ const REGISTRY: &str = "/v2/";
 
 pub enum ApiRoute<'a> {
     Asset(&'static Asset),
-    /// What a command says, as it is.
+    /// The raw output of a command.
     Page(&'static subsystem::CommandRoute),
-    /// The path behind `/api/v1/`: a command with its words.
+    /// The path after `/api/v1/`: a command and its arguments.
     Command(&'a str),
-    /// The path behind `/images/`: a program is stored under that name.
+    /// The path after `/images/`: the name under which to store a program.
     Image(&'a str),
-    /// The same for a secret.
+    /// The path after `/secrets/`: the name under which to store a secret.
     Secret(&'a str),
-    /// The path behind `/v2/`: another node pulls an image.
+    /// The path after `/v2/`: an image pull by another node.
     Registry(&'a str),
-    /// The measurements of each second, without end.
+    /// An endless stream of per-second measurements.
     Live,
     /// A WebSocket for commands.
     Terminal,
@@ -38,7 +38,7 @@ pub fn find<'a>(
     if let Some(asset) = page::find(path) {
         return ApiRoute::Asset(asset);
     }
-    // One that comes in several forms has the first that the client names.
+    // If a page has several formats, use the first that the client accepts.
     let formats = || pages.iter().filter(|page| page.path == path);
     let mut named = formats().filter(|page| is_accepted(page.content_type, accept));
     if let Some(page) = named.next().or_else(|| formats().next()) {
@@ -71,14 +71,14 @@ fn is_accepted(content_type: &str, accept: Option<&[u8]>) -> bool {
     accepted.any(|accepted| media_type(accepted) == media_type(content_type.as_bytes()))
 }
 
-/// Without its parameters.
+/// Strips the parameters from a media type.
 fn media_type(text: &[u8]) -> &[u8] {
     let end = text.iter().position(|byte| *byte == b';');
     text[..end.unwrap_or(text.len())].trim_ascii()
 }
 
 impl ApiRoute<'_> {
-    /// The methods that make sense there, as a header line.
+    /// The `Allow` header line for this route.
     pub const fn allow(&self) -> &'static str {
         match self {
             Self::Command(_) => "Allow: GET, HEAD, POST, OPTIONS\r\n",
@@ -87,7 +87,7 @@ impl ApiRoute<'_> {
         }
     }
 
-    /// The same as a sentence.
+    /// The error message for a method that is not allowed.
     pub const fn method_error(&self) -> &'static str {
         match self {
             Self::Command(_) => "method not allowed; commands accept only GET, HEAD and POST",

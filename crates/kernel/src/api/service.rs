@@ -1,4 +1,4 @@
-//! The API service: checks requests, hands commands to workers, answers.
+//! The API service: checks requests and dispatches commands to workers.
 //!
 //! Limits: `API_WORKERS_MAX` commands at a time; more requests wait for a worker.
 
@@ -48,7 +48,7 @@ const ONLY_METRICS: &str = "this port serves only /metrics; everything else is a
 const LIVE_VIEWS_FULL: &str =
     "all live views are taken; use /api/v1/observe/history, or try again later";
 const EVENTS: &str = "text/event-stream";
-/// The jobs behind those of the workers are live views.
+/// Job numbers after the workers' belong to live views.
 const FIRST_WATCHER: HttpJobId = API_WORKERS_MAX;
 const TIMED_OUT: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
@@ -61,26 +61,26 @@ pub struct Api {
     hosts: HostNames,
     /// The name that the node has in multicast DNS.
     pub local_name: Option<alloc::string::String>,
-    /// When a request can go on that waits because somebody guesses tokens.
+    /// When a request delayed by token throttling may be retried.
     retry_at: Option<Instant>,
-    /// Paths of subsystems.
+    /// Routes registered by subsystems.
     pages: Vec<&'static subsystem::CommandRoute>,
     pub(super) workers: Vec<ApiWorker>,
     pub live: LiveViews,
     pub(super) terminals: WebTerminals,
     high_water: usize,
     counters: ApiCounters,
-    /// The longest file that is taken.
+    /// Maximum size of an uploaded image.
     pub file_bytes_max: usize,
-    /// Would the gate let a client with the token store an image?
+    /// Whether the gate would let a client with the token store an image.
     pub may_store_images: bool,
-    /// Those that nobody was told of yet.
+    /// Denied requests that have not been audited yet.
     denials: Queue<(IpAddr, ApiAuthError), API_DENIALS_MAX>,
     denials_lost: u64,
 }
 
 impl Api {
-    /// Takes all the memory that it will ever use.
+    /// Allocates all workers up front.
     pub fn new(
         token: Option<Token>,
         is_open: bool,
@@ -107,7 +107,7 @@ impl Api {
         }
     }
 
-    /// What the session of a worker sits on; none while it is to forget what it does.
+    /// The console of a worker's session; `None` while the session must reset.
     pub fn console(&mut self, worker: usize) -> Option<&mut dyn Console> {
         let worker = self.workers.get_mut(worker)?;
         match worker.is_resetting() {
@@ -116,13 +116,13 @@ impl Api {
         }
     }
 
-    /// Whose command the next line of the worker's session is.
+    /// The caller of the worker's next command.
     pub fn caller(&self, worker: usize) -> Caller {
         let worker = self.workers.get(worker);
         worker.map_or(Caller::read_only(Subject::Anonymous), ApiWorker::caller)
     }
 
-    /// The session of the worker has forgotten what it did.
+    /// Called once the worker's session has reset.
     pub fn on_session_left(&mut self, worker: usize) {
         if let Some(worker) = self.workers.get_mut(worker)
             && worker.is_resetting()
@@ -161,7 +161,7 @@ impl Api {
         self.credentials.evidence()
     }
 
-    /// A request that was not let in, once, and who sent it.
+    /// Takes the next denied request, with its source address.
     pub fn take_denial(&mut self) -> Option<(IpAddr, ApiAuthError)> {
         self.denials.pop()
     }
@@ -190,7 +190,7 @@ impl Api {
         visit(&usage!(API_DENIALS_MAX, used: self.denials.len(), refused: self.denials_lost));
     }
 
-    /// Would somebody who is refused something be known by a token?
+    /// Whether a denied caller could still authenticate with a token.
     fn would_token_help(&self, subject: Subject) -> bool {
         subject == Subject::Anonymous && self.has_token()
     }
@@ -220,7 +220,7 @@ impl Api {
             .credentials
             .authenticate(now, request.peer, presented, access);
         result.map_err(|denied| {
-            // As one address, or who has many fills the trail with as many entries.
+            // Group addresses, so that a client with many cannot flood the audit trail.
             if self
                 .denials
                 .push((client_prefix(request.peer), denied))
@@ -259,14 +259,14 @@ impl Api {
         }
     }
 
-    /// Whose request it is, and what it may do; or why it gets nothing.
+    /// Identifies the caller and its rights, or returns the reply to give instead.
     pub(super) fn caller_of(
         &mut self,
         now: Instant,
         request: &HttpRequest<'_>,
     ) -> Result<Caller, HttpAction> {
         let is_get = !matches!(request.head.method, Method::Post | Method::Put);
-        // A GET changes nothing, even with the token: a browser follows links without being asked.
+        // A GET is read-only even with the token, because browsers follow links unprompted.
         let access = if is_get {
             ApiAccess::Read
         } else {
@@ -292,7 +292,7 @@ impl Api {
             Ok(caller) => caller,
             Err(reply) => return reply,
         };
-        // The content of a GET means nothing (RFC 9110, 9.3.1).
+        // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
         match line::build(path, body) {
             Ok(line) => self.begin(now, &line, caller, JSON),
@@ -418,7 +418,7 @@ impl HttpService for Api {
         };
         let head = match worker.end() {
             Some(end) => Some(head(end, self.would_token_help(worker.caller().subject))),
-            // An error would be whole by now.
+            // An error response would be complete by now.
             None if worker.is_streaming() => {
                 Some(head(WorkerOutcome::Verdict(Verdict::Succeeded), false))
             }

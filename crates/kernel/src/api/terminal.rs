@@ -24,14 +24,14 @@ limits! {
     TERMINALS_MAX = 8;
 }
 
-/// Their jobs come behind those of workers and live views.
+/// Job numbers of terminals follow those of workers and live views.
 pub const FIRST_TERMINAL: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
 /// Every byte of a command may be percent-encoded.
 const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
 const FRAMES_PER_STEP: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// A client that takes nothing for this long must not keep a worker.
+/// A client that reads nothing for this long must not hold on to a worker.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
 
@@ -44,7 +44,7 @@ pub struct WebTerminals {
 
 struct Terminal {
     caller: Caller,
-    /// `None` until the server has handed it over.
+    /// `None` until the server hands the stream over.
     stream: Option<StreamId>,
     input: Vec<u8>,
     /// The fragments of a message so far.
@@ -194,7 +194,7 @@ impl Terminal {
         Ok(())
     }
 
-    /// Starts the command that waits, and passes on what there is of its report.
+    /// Starts the queued command and forwards any available output.
     fn maybe_respond(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
         if let Some(line) = &self.line
             && let HttpAction::Job(worker) = api.begin(now, line, self.caller, JSON)
@@ -244,7 +244,7 @@ impl Terminal {
             websocket::BINARY => return Err(CloseCode::UnsupportedData),
             websocket::PING => emit(&mut self.out, websocket::PONG, true, &frame.payload),
             websocket::PONG => {}
-            // The next command waits for its turn.
+            // The next command waits until the current one has finished.
             _ if self.line.is_some() || self.worker.is_some() => return Ok(count > 0),
             _ => self.on_text(&frame)?,
         }

@@ -23,7 +23,7 @@ pub enum UploadKind {
 }
 
 impl Api {
-    /// Has a worker take the file, and then type the command that stores it.
+    /// Assigns a worker to receive the file and then run the command that stores it.
     pub(super) fn store(
         &mut self,
         now: Instant,
@@ -50,7 +50,7 @@ impl Api {
         if length > bytes_max {
             return refused(StatusCode::CONTENT_TOO_LARGE, too_long);
         }
-        // An upload may take any time, so one worker is kept for commands.
+        // Uploads can take arbitrarily long, so one worker is reserved for commands.
         let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
         let free = self.workers.iter().position(ApiWorker::is_free);
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
@@ -61,7 +61,7 @@ impl Api {
             Ok(line) => line,
             Err(error) => return refused(StatusCode::BAD_REQUEST, error.message()),
         };
-        // A sender without the right gets no memory. Its command still runs, so that the gate refuses and records it.
+        // An unauthorised sender gets no buffer. Its command still runs, so that the gate denies and records it.
         let is_buffered = upload == UploadKind::Secret || self.may_store_images;
         if !self.workers[index].expect_file(length, is_buffered) {
             return refused(StatusCode::UNAVAILABLE, NO_MEMORY);
@@ -101,7 +101,7 @@ impl Api {
         reply
     }
 
-    /// Gives what `containers serve` has read to a request for that path, if one is still there.
+    /// Passes the file read by `containers serve` to the request for `path`, if it is still waiting.
     pub fn on_served(&mut self, path: &str, bytes: Vec<u8>) {
         let content_type = if path.contains("/manifests/") {
             MANIFEST
@@ -114,7 +114,7 @@ impl Api {
         }
     }
 
-    /// Files that have come whole, with the workers whose commands want them.
+    /// Takes the fully received files, each with its worker's index.
     pub fn take_files(&mut self) -> impl Iterator<Item = (usize, Vec<u8>)> {
         let workers = self.workers.iter_mut().enumerate();
         workers.filter_map(|(index, worker)| Some((index, worker.take_file()?)))

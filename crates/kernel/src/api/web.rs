@@ -1,4 +1,4 @@
-//! The HTTP server with its service, and their entry in the roster.
+//! The web subsystem: the HTTP server and the API service.
 
 use super::{Api, ApiAuthError};
 use crate::net::network::Network;
@@ -31,10 +31,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 pub const HTTP_PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
-/// Where `/metrics` is served and nothing else: a firewall can open it to monitoring alone.
+/// Serves only `/metrics`, so that a firewall can expose monitoring alone.
 pub const METRICS_PORT: u16 = 9100;
 pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
-/// What one HTTP/3 connection may ask at the same time; it leaves places for other clients.
+/// Concurrent requests per HTTP/3 connection; leaves slots for other clients.
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
 pub struct Web {
@@ -63,7 +63,7 @@ impl Web {
         }
     }
 
-    /// Listens, once; says why if it cannot.
+    /// Opens the ports on the first call.
     fn open(&mut self, network: &mut Network) -> Result<(), &'static str> {
         if self.is_open {
             return Ok(());
@@ -76,7 +76,7 @@ impl Web {
         network.open_http3(HTTPS_PORT, HTTP_PORT, HTTP3_REQUESTS)
     }
 
-    /// Who was not let in has an entry.
+    /// Records denied requests in the audit trail.
     fn audit_denials(&mut self, cx: &mut KernelContext) {
         cx.evidence.take_from(self.api.evidence());
         let now = cx.now();
@@ -93,7 +93,7 @@ impl Web {
         }
     }
 
-    /// Lets watch whoever may see the same in the shell.
+    /// Authorises new live views as the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
         let [command] = history::commands::ROWS else {
             return;
@@ -112,7 +112,7 @@ impl Web {
 
     pub fn view(&self, network: &Network) -> ApiView {
         let mut server = self.server.view();
-        // Idle clients are with TCP, which lets them go.
+        // TCP holds idle connections and times them out.
         server.counters.idle_timeouts = PORTS
             .map(|port| network.tcp().idle_closed(port))
             .iter()
@@ -132,7 +132,7 @@ impl Web {
 }
 
 impl Web {
-    /// Gives programs that have come to the commands that store them, and drops what was not taken.
+    /// Hands uploaded files to the commands that store them, and drops unclaimed ones.
     fn forward_uploads(&mut self, cx: &mut KernelContext) {
         let uploads = &mut cx.get_mut::<Containers>().uploads;
         uploads.retain(|(worker, _)| self.api.is_busy(*worker));
@@ -144,7 +144,7 @@ impl Web {
 }
 
 impl Subsystem for Web {
-    /// Takes requests to the workers, and answers to the clients.
+    /// Passes requests to workers and responses to clients.
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let is_listening = cx.accepts_commands();

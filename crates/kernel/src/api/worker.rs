@@ -1,7 +1,7 @@
-//! A worker: types a command into its shell session and holds the answer.
+//! A worker: feeds a command to its shell session and buffers the response.
 //!
-//! To the session it is a console. What comes back stands between STX and ETX, with the
-//! verdict behind it; see the serial protocol.
+//! The session sees the worker as a console. The response arrives between STX and ETX, followed by the verdict; see the
+//! serial protocol.
 
 use super::line::ApiLine;
 use crate::subsystem::OCTET_STREAM;
@@ -24,14 +24,14 @@ const ENQ: u8 = 0x05;
 const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
 
-/// A command may run so long, and an upload may pause so long.
+/// Limits a command's run time and any pause in an upload.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// The answer to `poweroff` gets so long to leave the machine.
+/// Time allowed for the response to `poweroff` to leave the machine.
 const LINGER_TIME: Duration = Duration::from_millis(200);
-/// From here on an answer is sent though its end is not known.
+/// A response of this size starts streaming before it is complete.
 const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
 
-/// Where the session's output stands.
+/// Position in the session's framed output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FrameState {
     Outside,
@@ -40,7 +40,7 @@ enum FrameState {
     Verdict,
 }
 
-/// How the answer's end has come about.
+/// How the command ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WorkerOutcome {
     Verdict(Verdict),
@@ -51,29 +51,28 @@ pub enum WorkerOutcome {
 pub struct ApiWorker {
     /// The session waits for a line.
     is_ready: bool,
-    /// Works for a request, until that releases it; the command has so long.
+    /// The command's deadline; set until the request releases the worker.
     busy_until: Option<Instant>,
     line: ApiLine,
-    /// Bytes of the line, its end included, that the session has not taken yet.
+    /// Bytes of the line, including its line feed, that the session has not read yet.
     unread: usize,
-    /// A file that the command is about, and how much of it is still to come; the line is typed behind it.
+    /// The uploaded file, with `file_left` bytes still to come. The command starts once it is complete.
     file: Vec<u8>,
     file_left: usize,
     /// The path of a file that the command is to read.
     pub awaited_path: Option<Box<str>>,
-    /// That file with its type. It is sent in place of the answer if the command succeeds.
+    /// The awaited file and its content type, sent instead of the response if the command succeeds.
     attached: Option<(&'static str, VecDeque<u8>)>,
     frame_state: FrameState,
     response: Box<Queue<u8, API_ANSWER_BYTES>>,
     end: Option<WorkerOutcome>,
     caller: Caller,
-    /// Of its answer.
     content_type: &'static str,
-    /// The first digit of a byte, where the answer is one of bytes.
+    /// The pending first hex digit of a byte in a binary response.
     high_nibble: Option<u8>,
-    /// The session is to forget what it does; it finds no console until it has.
+    /// The session must reset; its console is withheld until it has.
     is_resetting: bool,
-    /// When the last request was released, until that is long enough ago.
+    /// When the last request was released; cleared after `LINGER_TIME`.
     released: Option<Instant>,
     view: ConsoleView,
 }
@@ -130,7 +129,7 @@ impl ApiWorker {
         self.caller = caller;
     }
 
-    /// A file of that length comes first, and is kept or dropped. Says whether there is memory for it.
+    /// Prepares to buffer or discard an upload of `length` bytes. Returns false if out of memory.
     pub fn expect_file(&mut self, length: usize, is_buffered: bool) -> bool {
         self.file = Vec::new();
         let has_memory = !is_buffered || self.file.try_grow_exact(length).is_ok();
@@ -151,7 +150,7 @@ impl ApiWorker {
         self.file_left -= count;
     }
 
-    /// The file, once it is whole.
+    /// Takes the file once it is complete.
     pub fn take_file(&mut self) -> Option<Vec<u8>> {
         let is_complete = self.file_left == 0 && !self.file.is_empty();
         is_complete.then(|| core::mem::take(&mut self.file))
@@ -163,12 +162,11 @@ impl ApiWorker {
 
     fn attachment(&self) -> Option<(&'static str, &[u8])> {
         let (content_type, file) = self.attached.as_ref()?;
-        // It only shrinks from the front, so it is in one piece.
+        // The deque only shrinks from the front, so it stays contiguous.
         (self.end == Some(WorkerOutcome::Verdict(Verdict::Succeeded)))
             .then_some((*content_type, file.as_slices().0))
     }
 
-    /// Whose command it is.
     pub const fn caller(&self) -> Caller {
         self.caller
     }
@@ -177,12 +175,12 @@ impl ApiWorker {
         self.attachment().map_or(self.content_type, |it| it.0)
     }
 
-    /// How it ended, once it has.
+    /// How the command ended; `None` while it is running.
     pub const fn end(&self) -> Option<WorkerOutcome> {
         self.end
     }
 
-    /// Is there so much that it should be sent before the end is known?
+    /// Whether enough is buffered to start sending before the command ends.
     pub fn is_streaming(&self) -> bool {
         self.response.len() >= STREAM_BYTES
     }
@@ -191,7 +189,7 @@ impl ApiWorker {
         self.attachment().map_or(self.response.oldest(), |it| it.1)
     }
 
-    /// Is what `answer` shows all that there will be?
+    /// Whether `response` returns all remaining bytes.
     pub fn is_complete(&self) -> bool {
         self.attachment().is_some()
             || (self.end.is_some() && self.response.oldest().len() == self.response.len())
@@ -206,7 +204,7 @@ impl ApiWorker {
         }
     }
 
-    /// The request is over; says whether its command was still running.
+    /// Ends the request; returns whether its command was still running.
     pub fn release(&mut self, now: Instant) -> bool {
         let was_running = self.end.is_none();
         self.is_resetting |= was_running;
@@ -222,7 +220,7 @@ impl ApiWorker {
         self.is_resetting
     }
 
-    /// The session has forgotten what it did, and will ask for a line.
+    /// Called once the session has reset; it will prompt for a line next.
     pub const fn on_reset(&mut self) {
         self.is_resetting = false;
         self.is_ready = false;
@@ -230,7 +228,7 @@ impl ApiWorker {
         self.frame_state = FrameState::Outside;
     }
 
-    /// Says whether the command has run too long; then `error` is its answer.
+    /// Returns whether the command has timed out, in which case `error` becomes its response.
     pub fn on_time(&mut self, now: Instant, (end, error): (WorkerOutcome, &[u8])) -> bool {
         let has_lingered = |released| now >= released + LINGER_TIME;
         self.released = self.released.filter(|released| !has_lingered(*released));
@@ -255,7 +253,7 @@ impl ApiWorker {
         linger_deadline.into_iter().chain(timeout).min()
     }
 
-    /// Turns digits into bytes; anything else is the text of an error.
+    /// Decodes hex digits; any other byte is error text.
     fn take_digit(&mut self, digit: u8) {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',
@@ -342,7 +340,7 @@ impl Console for ApiWorker {
         taken
     }
 
-    /// An answer behind which the machine stops must have left it before.
+    /// A response must have been transmitted before the machine stops.
     fn is_drained(&self) -> bool {
         !self.is_busy() && self.released.is_none()
     }
@@ -361,7 +359,7 @@ mod tests {
     use super::*;
     use std::vec::Vec;
 
-    /// What a client gets of an answer of bytes.
+    /// The body and content type that a client receives for a binary response.
     fn decode_response(output: &[u8]) -> (Vec<u8>, &'static str) {
         let mut worker = ApiWorker::new();
         let caller = Caller::read_only(Subject::Anonymous);

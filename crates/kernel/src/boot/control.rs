@@ -15,7 +15,7 @@ use rayos_platform::arch::clock;
 use spin::{Mutex, Once};
 
 static THREAD: Once<ThreadId> = Once::new();
-/// Makes the machine on the loop's thread, which its drivers never leave.
+/// Constructs the machine on the control thread, which its drivers never leave.
 type MakeMetal = Box<dyn FnOnce() -> Metal + Send>;
 static START: Mutex<Option<MakeMetal>> = Mutex::new(None);
 /// When the running tick began, in nanoseconds; 0 between ticks.
@@ -45,7 +45,7 @@ fn run(_: usize) {
             format_args!("the machine state is missing"),
         );
     };
-    // Before the first tick: what comes after it must find whom to wake.
+    // Set before the first tick, so that any later event can wake this thread.
     THREAD.call_once(sched::current);
     let mut kernel = Kernel::new(metal());
     loop {
@@ -53,7 +53,7 @@ fn run(_: usize) {
         let next = kernel.tick();
         let metal: &mut Metal = kernel.machine_mut();
         let has_more = screen::poll() | metal.draw();
-        // What was drawn may have to be shown at a time of its own.
+        // Drawing may have set a new deadline for updating the display.
         let drawn = metal.next_device_deadline(clock::now());
         let next = next.into_iter().chain(drawn).min();
         TICK_SINCE.store(0, Release);
@@ -65,7 +65,7 @@ fn run(_: usize) {
     }
 }
 
-/// Lets the loop run a tick soon: something has come.
+/// Wakes the control loop to run a tick.
 pub fn wake() {
     if let Some(thread) = THREAD.get() {
         sched::unpark(*thread);

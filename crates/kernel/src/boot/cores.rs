@@ -14,7 +14,7 @@ use rayos_platform::arch::{apic, clock, core_local, cpu, gdt, traps};
 use rayos_platform::memory::stacks::Stack;
 use rayos_platform::memory::{self, MemoryError, TrampolinePage};
 
-/// How long a core may take from its start to its first line in Rust.
+/// Time that a core may take from its start-up IPI to reaching Rust code.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 static STACKS: IrqLock<Vec<Stack, CORES_MAX>> = IrqLock::new(Vec::new());
@@ -39,7 +39,7 @@ pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
         note_missing(missing, "cores", "more than CORES_MAX; the rest stay off");
     }
     let own = apic::id();
-    // Core 0 is the one that runs this, wherever the tables name it.
+    // Core 0 is the boot core, whatever its position in the ACPI tables.
     let mut ids: Vec<u32, CORES_MAX> = Vec::new();
     let others = acpi.cores.iter().copied().filter(|id| *id != own);
     for id in core::iter::once(own).chain(others) {
@@ -68,7 +68,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     for (core, id) in ids.iter().enumerate() {
         let owner: Text<24> = Text::format(format_args!("idle-{core}"));
         let stack = memory::allocate_stack(&owner, STACK_BYTES as u64)?;
-        // As many as `ids`, whose capacity is the same.
+        // Cannot fail: the capacity is that of `ids`.
         let _ = cores.push((*id, stack.top()));
         let _ = STACKS.with(|stacks| stacks.push(stack));
         if let Some(local) = core_local::of(core) {
@@ -79,7 +79,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     let page = TrampolinePage::install(&parameters.page())?;
     let others = &ids[1..];
     others.iter().for_each(|id| apic::send_init(*id));
-    // Intel SDM 3A, 9.4.4: 10 ms; what a hypervisor offers needs none of it.
+    // Intel SDM 3A, 9.4.4 requires 10 ms; virtual CPUs need no delay.
     if !cpu::is_virtual() {
         pause(Duration::from_millis(10));
     }
@@ -94,7 +94,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
             }
         }
         if !wait_for(others.len(), TIMEOUT) {
-            // One that is late is not to find its ground taken away.
+            // Leak the trampoline: a late core may still run it.
             core::mem::forget(page);
         }
     }
@@ -126,7 +126,7 @@ fn pause(span: Duration) {
     }
 }
 
-/// A started core's first Rust, on its idle thread's stack.
+/// Rust entry point of a started core, on its idle thread's stack.
 extern "C" fn enter(core: usize) -> ! {
     core_local::install(core);
     traps::load();

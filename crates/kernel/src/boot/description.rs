@@ -20,16 +20,16 @@ pub struct FirmwareScreen {
 pub struct BootDescription {
     /// `pvh`, `bios` or `uefi`.
     pub path: &'static str,
-    /// The settings of the RAM disk, and behind them those of the command line.
+    /// The settings of the RAM disk, followed by those of the command line.
     pub settings: Text<COMMAND_LINE_MAX>,
     pub command_line: SizedDigest,
     pub ramdisk: Option<SizedDigest>,
     pub memory: Vec<MemoryRange, MEMORY_RANGES_MAX>,
     pub acpi_root: Option<u64>,
     pub screen: Option<FirmwareScreen>,
-    /// What the boot loader hands over besides `rayos.cfg`.
+    /// Data from the boot loader besides `rayos.cfg`.
     pub hand_over: Option<HandOver<'static>>,
-    /// What should have had settings and had none or too many, and why.
+    /// A source of settings that was missing or too long, and the reason.
     pub missing_config: Option<(&'static str, &'static str)>,
 }
 
@@ -42,7 +42,7 @@ pub enum BootError {
     NoDirectMap,
 }
 
-/// Why settings are not in force, or not all of them.
+/// The reason why some or all settings were ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SettingsError {
     NoText,
@@ -76,8 +76,8 @@ impl BootDescription {
         }
     }
 
-    /// Measures and takes settings: of a key that comes twice, the command line's counts. So it
-    /// is the RAM disk's end that is given up when both are too long together.
+    /// Measures and merges the settings. The command line wins for a duplicate key, so the RAM disk is truncated if
+    /// both together are too long.
     pub fn load_settings(
         &mut self,
         ramdisk: Option<&[u8]>,

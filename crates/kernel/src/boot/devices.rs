@@ -22,13 +22,13 @@ use rayos_drivers::pci::msi::MsiMessage;
 use rayos_platform::arch::{apic, interrupts, io_apic};
 use rayos_platform::memory::{DeviceRegisters, MemoryError};
 
-/// What interrupts have said since somebody looked.
+/// Interrupts pending since the last `take_signals`.
 static CONFIGS: AtomicU64 = AtomicU64::new(0);
 static QUEUES: AtomicU64 = AtomicU64::new(0);
 static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Prepares to find all devices, which the control loop does once the shell has greeted.
+/// Prepares device discovery, which the control loop runs after the shell has printed its banner.
 pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<DevicesSetup> {
     let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
@@ -79,7 +79,7 @@ struct MetalPlatform {
     lines: Vec<Line, DEVICE_LINES_MAX>,
 }
 
-/// The inputs of the lines, for the handler.
+/// The I/O APIC input of each line, for the handler.
 static INPUTS: [AtomicU64; DEVICE_LINES_MAX] = [const { AtomicU64::new(0) }; DEVICE_LINES_MAX];
 
 fn on_config(function: usize) {
@@ -97,7 +97,7 @@ fn on_slot(slot: usize) {
     control::wake();
 }
 
-/// The line stays pulled until its devices were asked, which the loop does.
+/// Masks the line: it stays asserted until the control loop has serviced its devices.
 fn on_line(line: usize) {
     if let Some(input) = INPUTS.get(line) {
         io_apic::set_masked(input.load(Relaxed) as u32, true);
@@ -106,7 +106,7 @@ fn on_line(line: usize) {
     control::wake();
 }
 
-/// A write here interrupts the core whose number stands in bits 12 to 19.
+/// MSI address; bits 12 to 19 hold the APIC ID of the target core.
 const MESSAGE_ADDRESS: u64 = 0xfee0_0000;
 
 impl Platform for MetalPlatform {
@@ -121,7 +121,7 @@ impl Platform for MetalPlatform {
             Signal::Queues(function) => (on_queues, function),
             Signal::Slot(slot) => (on_slot, slot),
         };
-        // Eight bits: a core with a larger number cannot be named this way.
+        // The field has eight bits, so larger APIC IDs cannot be addressed.
         let core = u8::try_from(apic::id()).ok()?;
         let vector = interrupts::allocate(source, None, 0, run, argument)?;
         Some(MsiMessage {
@@ -161,7 +161,7 @@ impl Platform for MetalPlatform {
             interrupts::release(vector);
             return None;
         }
-        // There is room: the length was looked at above.
+        // Cannot fail: the length was checked above.
         let _ = self.lines.push(line);
         Some(index as u8)
     }

@@ -1,25 +1,25 @@
-//! Copies the firmware's event log, as far as it has whole events.
+//! Copies the complete events of the firmware's TPM event log.
 //!
-//! Limits: `FIRMWARE_LOG_BYTES_MAX`. What is left out is said with its reason.
+//! Limits: `FIRMWARE_LOG_BYTES_MAX`. Omissions are reported with their reason.
 
 use super::hand_over::FinalEvents;
 use crate::security::measured::format::{self, TcgEvents};
 use alloc::boxed::Box;
 use rayos_base::limits::FIRMWARE_LOG_BYTES_MAX;
 
-/// What the firmware of virtual machines has for the events that come last.
+/// Size of the final events table in the firmware of virtual machines.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;
-/// A version, and how many events there are.
+/// Version and number of events.
 const FINAL_EVENTS_HEADER_BYTES: usize = 16;
-/// Register, type and number of digests.
+/// PCR index, event type and number of digests.
 const EVENT_HEADER_BYTES: usize = 12;
-/// What stands in their place behind the last event: a firmware fills its area with one of these.
+/// Firmware pads its log area after the last event with one of these bytes.
 const PADDING_BYTES: [u8; 2] = [0, 0xff];
 
-/// Gives bytes of physical memory, at most so many: as far as they are the firmware's.
+/// Reads up to the given length of physical memory, stopping where the firmware's memory ends.
 pub type FirmwareReader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
 
-/// Whole events, and why they may not be all.
+/// Complete events, and a warning if some may be missing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FirmwareLog {
     pub bytes: Box<[u8]>,
@@ -38,7 +38,7 @@ pub fn inaccessible() -> FirmwareLog {
     }
 }
 
-/// The events at the beginning of an area, whose rest is filled.
+/// The events at the start of a padded log area.
 pub fn of_area(area: &[u8]) -> FirmwareLog {
     let Ok(mut events) = format::read(area) else {
         return FirmwareLog::default();
@@ -54,7 +54,7 @@ pub fn of_area(area: &[u8]) -> FirmwareLog {
     }
 }
 
-/// The events of a log, and behind them those of the table of final events, which `read` finds.
+/// The events of `log`, followed by those of the final events table, which is fetched with `read`.
 pub fn with_final_events<'a>(
     log: &[u8],
     location: Option<FinalEvents>,
@@ -68,7 +68,7 @@ pub fn with_final_events<'a>(
     let capacity = FIRMWARE_LOG_BYTES_MAX - known.bytes.len();
     let (length, too_long) = match last.len() <= capacity {
         true => (last.len(), None),
-        // Nothing of it: half of the last events proves no more than none.
+        // Drop all final events: a part of them proves no more than none.
         false => (0, Some(TOO_LONG)),
     };
     FirmwareLog {
@@ -77,8 +77,8 @@ pub fn with_final_events<'a>(
     }
 }
 
-/// Passes over at most `count` whole events: the bytes of those that fit `room`, and why they
-/// end before the area does.
+/// Skips at most `count` complete events. Returns the length of those that fit `capacity`, and a warning if it stopped
+/// early.
 fn skip_events(
     events: &mut TcgEvents<'_>,
     count: u64,
@@ -104,7 +104,7 @@ fn skip_events(
     (length, None)
 }
 
-/// The events of the table that the log, whose banks they have, does not have.
+/// The final events that are not yet in `log`; they use the same banks.
 fn final_events<'a>(
     log: &TcgEvents<'_>,
     location: FinalEvents,

@@ -1,18 +1,18 @@
 //! The data from the patched UEFI boot stage: `rayos.cfg` and an event log.
 //!
-//! The loader's own structure has one field for both, the RAM disk. So the stage, as
-//! `cargo xtask image` builds it, always ends it with a trailer that says what is what. Always:
-//! otherwise a `rayos.cfg` that ends as a trailer does would be taken apart.
+//! The loader's boot info has only one field for both, the RAM disk. The stage built by `cargo xtask image` therefore
+//! appends a trailer that describes the parts. It always does, or a `rayos.cfg` that happens to end like a trailer
+//! would be split.
 
 const MAGIC: &[u8; 16] = b"rayos hand-over\0";
 const WORDS: usize = 5;
 const TRAILER_BYTES: usize = MAGIC.len() + WORDS * 8;
 
-/// The table of events that came after the log was asked for (TCG EFI Protocol 1.0, 7).
+/// The table of events logged after the log was retrieved (TCG EFI Protocol 1.0, 7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinalEvents {
     pub address: u64,
-    /// Events at its beginning that the log has as well.
+    /// Number of leading events that are also in the log.
     pub known: u64,
 }
 
@@ -22,13 +22,13 @@ pub struct HandOver<'a> {
     pub config: &'a [u8],
     /// Empty without a TPM.
     pub log: &'a [u8],
-    /// The firmware had no room for all events.
+    /// The firmware ran out of space for events.
     pub is_log_full: bool,
     pub final_events: Option<FinalEvents>,
 }
 
 impl<'a> HandOver<'a> {
-    /// `None` when the bytes are not what the stage writes.
+    /// `None` if the bytes are not in the stage's format.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (content, trailer) = bytes.split_at_checked(bytes.len().checked_sub(TRAILER_BYTES)?)?;
         let words = trailer.strip_prefix(MAGIC)?;

@@ -3,7 +3,7 @@
 use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_platform::arch::{apic, interrupts, io_apic};
 
-/// Routes a legacy interrupt to the first core; says in words why not.
+/// Routes a legacy interrupt to the boot core.
 pub(super) fn route(
     acpi: &Acpi,
     irq: u8,

@@ -10,7 +10,7 @@ use rayos_platform::memory::address_space::translate;
 use rayos_platform::memory::layout::DIRECT_BASE;
 use rayos_platform::memory::{MemoryRange, RangeKind, physical};
 
-/// What this kernel asks of the loader: physical memory where it maps it itself.
+/// Asks the loader to map physical memory at the address of the kernel's own direct map.
 pub const CONFIG: BootloaderConfig = {
     let mut config = BootloaderConfig::new_default();
     config.mappings.physical_memory = Some(Mapping::FixedAddress(DIRECT_BASE));
@@ -20,7 +20,7 @@ pub const CONFIG: BootloaderConfig = {
     config
 };
 
-/// The UEFI type of memory that holds ACPI tables, and that of their scratch space.
+/// UEFI memory types for ACPI tables and for ACPI NVS.
 const UEFI_ACPI: [u32; 2] = [9, 10];
 /// The same in the BIOS's map.
 const BIOS_ACPI: [u32; 2] = [3, 4];
@@ -99,7 +99,7 @@ fn screen_of(buffer: &FrameBuffer) -> Option<FirmwareScreen> {
     })
 }
 
-/// `rayos.cfg`, which the loader brings along as its RAM disk.
+/// Reads `rayos.cfg`, which the loader passes as its RAM disk.
 fn read_config(info: &BootInfo, description: &mut BootDescription) {
     let physical = info.ramdisk_addr.into_option().and_then(translate);
     let length = usize::try_from(info.ramdisk_len).unwrap_or(0);

@@ -79,7 +79,7 @@ impl Metal {
 }
 
 impl Metal {
-    /// Adds the settings of a NoCloud disk to those of the boot, and to what is measured.
+    /// Applies the settings of a NoCloud disk, and adds them to the boot measurement.
     pub fn with_cloud_settings(mut self) -> Self {
         match self.boot.config.is_cloud.then(|| cloud::fetch(&mut self)) {
             None => {}
@@ -103,7 +103,7 @@ impl Metal {
         self
     }
 
-    /// Brings to the virtual display what has changed; true when more waits.
+    /// Draws pending changes to the virtual display; true if more remain.
     pub fn draw(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
         display.is_some_and(|display| display.draw(clock::now(), CELLS_PER_TICK))
@@ -159,7 +159,7 @@ impl Machine for Metal {
         let keymap = self.boot.config.keymap;
         let screen = &mut self.screen;
         devices.route_input(keymap, &mut |event| match screen {
-            // Without a virtual display, keys are for the other one.
+            // Without a virtual display, keys go to the frame buffer console.
             Some(screen) if event.class() == InputClass::Keyboard => screen.on_key(event),
             _ => other(event),
         });
@@ -225,7 +225,7 @@ impl Machine for Metal {
                 switches: used.switches,
                 ready: used.ready,
             };
-            // `of` has as many as the list holds.
+            // Cannot fail: the list has the same capacity as `core_local`.
             let _ = view.cores.push(row);
         }
     }
@@ -348,7 +348,7 @@ impl Machine for Metal {
             devices.shut_down(&mut clock::now);
         }
         if let Some(port) = &mut self.tpm {
-            // Power goes whether it has heard or not.
+            // Proceed even if the TPM does not respond.
             let _ = rayos_tpm::shut_down(&mut **port, &mut clock::now);
         }
         match action {

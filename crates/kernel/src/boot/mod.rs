@@ -1,7 +1,6 @@
 //! Boot: from the loader's entry point to a running control loop.
 //!
-//! The order is the one in which each step needs the ones before it; a device that
-//! is missing is noted with its reason and stops nothing.
+//! Steps run in dependency order. A missing device is recorded with the reason and does not stop the boot.
 
 pub mod cloud;
 pub mod description;

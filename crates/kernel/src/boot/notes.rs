@@ -11,7 +11,7 @@ pub static LOG: Log = Log::new();
 pub static TRACE: TraceRing = TraceRing::new();
 pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
-/// What is missing, each with the reason; `status` shows it.
+/// Missing devices and features, each with the reason; shown by `status`.
 pub(super) type Missing = Vec<(&'static str, &'static str), 16>;
 
 #[track_caller]
@@ -20,7 +20,7 @@ pub(super) fn log(level: Level, text: core::fmt::Arguments<'_>) {
 }
 
 pub(super) fn note_missing(missing: &mut Missing, what: &'static str, reason: &'static str) {
-    // The greeting and `status` show it; as a warning it would be said twice.
+    // The banner and `status` show it; a warning would print it twice.
     log(Level::Info, format_args!("{what} is missing: {reason}"));
     if missing.push((what, reason)).is_err() {
         log(

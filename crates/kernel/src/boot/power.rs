@@ -1,4 +1,4 @@
-//! Reboots and powers off, by the ACPI tables or else in the usual ways.
+//! Reboots and powers off, using ACPI or legacy fallbacks.
 
 use super::notes::log;
 use rayos_base::log::Level;
@@ -8,7 +8,7 @@ use rayos_platform::arch::{cpu, port};
 use rayos_platform::memory::DeviceByte;
 use spin::Once;
 
-/// A register as it can be written at any time, a panic included.
+/// A register that can be written at any time, even during a panic.
 enum Target {
     Port(u16),
     Memory(IrqLock<DeviceByte>),
@@ -31,7 +31,7 @@ enum PowerOffMethod {
 
 static METHODS: Once<PowerMethods> = Once::new();
 
-/// Keeps what the tables say, with registers in memory mapped.
+/// Stores the ACPI reset and power-off methods, and maps their registers.
 pub fn init(acpi: &Acpi) {
     METHODS.call_once(|| PowerMethods {
         reset: acpi
@@ -83,7 +83,7 @@ impl Target {
     }
 }
 
-/// Restarts the machine by the first way that works.
+/// Restarts the machine by the first method that works.
 pub fn reboot() -> ! {
     const RESET_CONTROL: u16 = 0xcf9;
     const KEYBOARD_COMMAND: u16 = 0x64;
@@ -99,7 +99,7 @@ pub fn reboot() -> ! {
     cpu::triple_fault()
 }
 
-/// Switches the machine off; where it cannot be, says so and halts.
+/// Powers the machine off; if that fails, prints a message and halts.
 pub fn power_off() -> ! {
     match METHODS.get().and_then(|methods| methods.off.as_ref()) {
         Some(PowerOffMethod::Control {
@@ -121,8 +121,7 @@ pub fn power_off() -> ! {
     cpu::halt_forever()
 }
 
-/// A second or so by port reads: a virtual machine ends when its host gets round to it,
-/// and the clock may be what is broken.
+/// Waits about a second, because a hypervisor may act late. Uses port reads, since the clock may be broken.
 fn io_delay() {
     (0..1_000_000).for_each(|_| {
         port::read_u8(0x80);

@@ -1,4 +1,4 @@
-//! The ACPI power button, which monitors also press to shut a guest down.
+//! The ACPI power button, which hypervisors also use to shut a guest down.
 
 use super::control;
 use super::interrupt_lines::route_line;
@@ -8,7 +8,7 @@ use rayos_drivers::acpi::{Acpi, PowerButton};
 use rayos_platform::arch::port;
 use spin::Once;
 
-/// In the status and enable registers of fixed events (ACPI 6.5, 4.8.3.1).
+/// Power button bit in the fixed-event status and enable registers (ACPI 6.5, 4.8.3.1).
 const PRESSED: u16 = 1 << 8;
 
 static BUTTON: Once<PowerButton> = Once::new();
@@ -27,11 +27,11 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
     }
     disable_other_events(&button);
     for (status, _) in button.fixed_events.into_iter().flatten() {
-        // The press that has switched the machine on.
+        // Clear the press that switched the machine on.
         port::write_u16(status, PRESSED);
     }
     let mut line = acpi.line_of(button.irq);
-    // Unlike the other legacy interrupts, unless the tables say otherwise (5.2.9).
+    // Unlike other legacy interrupts, the SCI is level-triggered and active low unless overridden (5.2.9).
     if !acpi.overrides.contains(&line) {
         (line.is_level, line.is_active_low) = (true, true);
     }
@@ -54,7 +54,7 @@ fn on_interrupt(_: usize) {
     let Some(button) = BUTTON.get() else {
         return;
     };
-    // The firmware may have enabled some while it handed over.
+    // The firmware may have enabled other events while switching to ACPI mode.
     disable_other_events(button);
     for (status, _) in button.fixed_events.into_iter().flatten() {
         if port::read_u16(status) & PRESSED != 0 {

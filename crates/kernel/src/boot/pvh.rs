@@ -8,11 +8,11 @@ const MAGIC: u32 = 0x336e_c578;
 const INFO_BYTES: usize = 56;
 const ENTRY_BYTES: usize = 24;
 const MODULE_BYTES: usize = 32;
-/// Far more than is used, so that what is used and what is measured begin alike.
+/// Far above `COMMAND_LINE_MAX`, so that the used text is a prefix of the measured text.
 const COMMAND_LINE_READ_MAX: usize = 16 * COMMAND_LINE_MAX;
 const ENTRIES_MAX: usize = 256;
 
-/// Reads physical memory: bytes, or text up to its zero.
+/// Reads physical memory as bytes or as zero-terminated text.
 pub struct PhysicalReader<'a> {
     pub bytes: &'a dyn Fn(u64, usize) -> Option<&'a [u8]>,
     pub text: &'a dyn Fn(u64, usize) -> Option<&'a str>,
@@ -57,8 +57,8 @@ pub fn describe(start_info: u64, read: &PhysicalReader<'_>) -> Result<BootDescri
     Ok(description)
 }
 
-/// The RAM disk, and what is wrong with it; QEMU's `-initrd` makes one module. It lies in
-/// memory that the kernel will take, so it is read before.
+/// The RAM disk (QEMU's `-initrd` creates one module) and an optional warning. It must be read before the kernel takes
+/// over its memory.
 fn first_module<'a>(
     info: &[u8],
     read: &PhysicalReader<'a>,
@@ -106,7 +106,7 @@ mod tests {
     const MODULE_AT: u64 = 104;
     const TEXT_AT: u64 = 136;
 
-    /// A start info at address 0, behind it the memory map, one module and the module's bytes.
+    /// A start info at address 0, followed by the memory map, one module and the module's bytes.
     fn memory(magic: u32, map_entries: u32, modules: u32, ramdisk: &[u8]) -> Vec<u8> {
         let module = [TEXT_AT, ramdisk.len() as u64, 0, 0];
         let info = [

@@ -28,11 +28,11 @@ const INPUT_FULL: u8 = 1 << 1;
 /// Cells painted in one tick: a few milliseconds at most.
 const PAINT_BUDGET: usize = 400;
 
-/// Locked by the control loop only, and by the report of a failure.
+/// Locked only by the control loop and by the panic report.
 static CONSOLE: Mutex<Late<ScreenConsole>> = Mutex::new(Late::new());
 static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queue::new());
 
-/// Joins display and keyboard; says which display there is.
+/// Sets up the screen console and its keyboard; returns width, height and bytes per pixel.
 pub fn start(
     display: Option<Display>,
     keymap: Keymap,
@@ -109,7 +109,7 @@ fn on_interrupt(_: usize) {
     control::wake();
 }
 
-/// Takes what was typed, paints what has changed; true when more waits to be painted.
+/// Processes keyboard input and paints pending changes; true if more remain to be painted.
 pub fn poll() -> bool {
     let mut console = CONSOLE.lock();
     let Some(console) = console.as_mut() else {
@@ -125,7 +125,7 @@ pub fn poll() -> bool {
     console.draw(PAINT_BUDGET) > 0
 }
 
-/// Runs `body` with the console's writer for failures, where there is a screen.
+/// Runs `body` with the console's panic writer, if there is a screen.
 pub fn write_in_emergency(body: &mut dyn FnMut(&mut dyn Write)) {
     if let Some(mut console) = CONSOLE.try_lock()
         && let Some(console) = console.as_mut()
@@ -139,11 +139,11 @@ pub fn usage() -> Usage {
     usage!(KEYBOARD_SCANCODES_MAX, used: waiting)
 }
 
-/// The screen as a console of the kernel's.
+/// The screen as a kernel console.
 pub struct ScreenHandle;
 
 impl ScreenHandle {
-    /// A key of a keyboard that speaks the codes of Linux.
+    /// Handles a key event with a Linux key code.
     pub fn on_key(&mut self, event: &InputEvent) {
         Self::with(|console| console.feed_key(event));
     }

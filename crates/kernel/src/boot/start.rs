@@ -30,7 +30,7 @@ use rayos_platform::arch::{
 use rayos_platform::memory::stacks::Stack;
 use rayos_platform::memory::{self, crash_record, image, physical};
 
-/// What the first steps hand to those that run on the kernel's own stack.
+/// State that early boot passes to the steps that run on the kernel's own stack.
 pub(super) struct EarlyBootState {
     pub description: BootDescription,
     pub acpi: Result<Acpi, AcpiError>,
@@ -44,7 +44,7 @@ pub(super) struct EarlyBootState {
 
 /// Continues the PVH entry.
 pub fn from_pvh(start_info: u64) -> ! {
-    // First of all, before anything changes what it measures.
+    // Must come first, before anything modifies the data segment.
     let data = image::measure_data();
     prepare_core();
     let read = pvh::PhysicalReader {
@@ -56,14 +56,14 @@ pub fn from_pvh(start_info: u64) -> ! {
 
 /// Continues the entry of the `bootloader` crate.
 pub fn from_loader(info: &'static mut BootInfo) -> ! {
-    // The clock's zero is in memory that the file has nothing of.
+    // Time zero is stored in `.bss`, so this does not affect the measurement.
     clock::start_now();
     let data = image::measure_data();
     prepare_core();
     take_over(loader::describe(info), data)
 }
 
-/// What the first core needs before anything may go wrong.
+/// Minimal set-up of the boot core, needed before anything can fail.
 fn prepare_core() {
     core_local::install(0);
     gdt::load_early();
@@ -72,7 +72,7 @@ fn prepare_core() {
     pic::remap_and_mask();
 }
 
-/// Makes the machine the kernel's own, as far as that goes on the loader's stack.
+/// The part of boot that runs on the loader's stack.
 fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest) -> ! {
     let mut missing = Missing::new();
     if let Err(error) = serial::start() {
@@ -112,7 +112,7 @@ fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest)
 
 static BOOT_STATE: IrqLock<Late<EarlyBootState>> = IrqLock::new(Late::new());
 
-/// The rest of boot, as what becomes the first core's idle thread.
+/// The rest of boot; becomes the boot core's idle thread.
 extern "C" fn on_own_stack(_: usize) -> ! {
     let Some(mut state) = BOOT_STATE.with(Late::take) else {
         panic!("the boot state is missing");
@@ -171,7 +171,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         ramdisk: state.description.ramdisk,
         firmware_log: state.firmware_log.bytes,
     };
-    // First, so that there is no moment in which the loop could hang unseen.
+    // Started first, so that the control loop never runs unwatched.
     watchdog::start();
     if let Err(error) = sched::jobs::start_workers(control::wake) {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
@@ -182,8 +182,8 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     sched::idle()
 }
 
-/// Copies the log while the memory that it lies in is nobody else's: the heap is there, and
-/// what the loader used is not free yet. Nothing of what the loader hands over is kept.
+/// Copies the log after the heap exists and before the loader's memory is freed. No reference to the loader's data is
+/// retained.
 fn read_firmware_log(description: &mut BootDescription, acpi: Option<&Acpi>) -> FirmwareLog {
     let hand_over = description.hand_over.take();
     let memory = &description.memory;
@@ -215,7 +215,7 @@ fn read_firmware_log(description: &mut BootDescription, acpi: Option<&Acpi>) -> 
     }
 }
 
-/// It is told once: the boot after this one has another to follow.
+/// Reads and clears the crash record, so that it is reported only once.
 fn take_last_panic() -> Option<LastPanic> {
     let memory = crash_record::take()?;
     let last = LastPanic::read(memory);
@@ -238,7 +238,7 @@ fn step(name: &str) {
     );
 }
 
-/// The tables, or what a PC without them has by custom.
+/// The ACPI tables, or the conventional PC defaults if there are none.
 fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
     const LOCAL_APIC: u64 = 0xfee0_0000;
     const IO_APIC: u64 = 0xfec0_0000;
@@ -260,7 +260,7 @@ fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
     }
 }
 
-/// What the real-time clock shows, and when.
+/// The time of the real-time clock, and the instant at which it was read.
 fn read_clock(acpi: &Acpi, missing: &mut Missing) -> Option<(Instant, WallTime)> {
     let time = rtc::read_cmos(acpi.century);
     if time.is_none() {

@@ -8,7 +8,7 @@ use rayos_drivers::acpi::Acpi;
 use rayos_platform::memory::DeviceRegisters;
 use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES};
 
-/// Maps it and looks whether it is there; commands come later.
+/// Maps and probes the TPM; sends no commands yet.
 pub fn start(
     acpi: &Acpi,
     config: &Config,

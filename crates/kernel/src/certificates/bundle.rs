@@ -11,14 +11,14 @@ use rayos_base::digest::parse_hex;
 use rayos_tls::{Authority, Certificate, Config, Provider, Roots, TlsError};
 
 const ROOTS_FILE: &str = "roots.pem";
-/// For clients that ask for no name, or for an unknown one.
+/// Used when the client sends no server name, or an unknown one.
 const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
 
 pub struct BundleSources {
     pub provider: Provider,
     pub inputs: IssueInputs,
     pub unix_secs: u64,
-    /// For the authority, if neither the cluster nor the disk has one.
+    /// The authority's secret, if neither the cluster nor the disk has one.
     pub secret: [u8; 32],
     pub previous: Option<Arc<CertificateBundle>>,
 }
@@ -37,7 +37,7 @@ pub struct CertificateBundle {
     pub issued_unix_secs: u64,
 }
 
-/// What a directory holds.
+/// The parsed contents of the directory.
 #[derive(Default)]
 struct Contents {
     secret: Option<[u8; 32]>,

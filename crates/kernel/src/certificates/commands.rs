@@ -14,7 +14,7 @@ use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_tls::Certificate;
 
-/// Longer than two loads wait for a disk.
+/// Longer than the disk timeouts of two loads.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
@@ -105,7 +105,7 @@ fn reload(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     }))
 }
 
-/// Shows what is loaded, after loading it if that is due or asked for.
+/// Runs `show` on the bundle, reloading it first if that is due or requested.
 fn with_bundle(
     is_reload: bool,
     show: fn(&CertificateBundle, &mut Report) -> Result<(), Failure>,

@@ -44,9 +44,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const RENEW_AFTER_SECS: u64 = 86_400;
-/// How often the clock and the node's names are looked at while there are handshakes.
+/// How often the clock and the node's names are checked while there are handshakes.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// About what it takes to derive the authority and to issue a certificate.
+/// Approximate time to derive the authority and issue a certificate.
 const COST: Duration = Duration::from_millis(10);
 const NO_CLOCK: &str = "TLS needs the date; set the clock";
 
@@ -58,7 +58,7 @@ pub struct Certificates {
     bundle: Option<Arc<CertificateBundle>>,
     stage: Stage,
     check_at: Instant,
-    /// Commands that wait for the next load, and for the current one: at most one for each session.
+    /// Commands waiting for the next load (`waiting`: for the current one); at most one per session.
     queued: Vec<Sender<LoadResult>>,
     waiting: Vec<Sender<LoadResult>>,
     is_node_port_open: bool,
@@ -72,7 +72,7 @@ enum Stage {
     Building(Receiver<Result<CertificateBundle, TlsError>>),
 }
 
-/// What a node's certificate and authority depend on.
+/// The inputs that a node's certificate and authority depend on.
 #[derive(Clone, PartialEq, Eq)]
 struct IssueInputs {
     names: Vec<String>,
@@ -104,7 +104,7 @@ impl IssueInputs {
 }
 
 impl Certificates {
-    /// What is loaded, unless it is due for renewal.
+    /// The loaded bundle, unless it is due for renewal.
     fn current(&self, cx: &KernelContext) -> Option<Arc<CertificateBundle>> {
         let (bundle, secs) = (self.bundle.as_ref()?, unix_secs(cx)?);
         let is_fresh = secs.abs_diff(bundle.issued_unix_secs) < RENEW_AFTER_SECS;
@@ -137,7 +137,7 @@ impl Certificates {
             provider: provider.clone(),
             inputs: IssueInputs::of(cx),
             unix_secs,
-            // A disk that is formatted later gets the authority that clients know already.
+            // Reuse the secret, so that a disk formatted later gets the authority that clients already trust.
             secret: self.bundle.as_ref().map_or(secret, |it| it.secret),
             previous: self.bundle.clone(),
         };

@@ -14,19 +14,19 @@ use rayos_fat::files::{FileAction, FileTask, Files, listing};
 pub const DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";
 const EXTENSIONS: [&str; 3] = [".pem", ".crt", ".key"];
-/// When it is tried again while the disk or its files are busy.
+/// Retry interval while the disk or its files are busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Handshakes wait meanwhile, and a node with a stuck disk must stay reachable.
+/// Short, because handshakes wait for the read and a node with a stuck disk must stay reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The contents of files by their names in lower case; or why a file, or all of them, cannot be read.
+/// File contents by lower-case name, with errors per file or for the whole directory.
 pub type TlsDirectory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
 
 pub struct TlsDirectoryReader {
     steps: VecDeque<Step>,
     work: Option<FileTask>,
     found: BTreeMap<String, Result<Vec<u8>, String>>,
-    /// What is saved if the directory has no secret.
+    /// The secret to save if the directory has none.
     secret: Option<Vec<u8>>,
     bytes_left: usize,
     began: Instant,
@@ -57,7 +57,7 @@ impl TlsDirectoryReader {
         self.next_at
     }
 
-    /// The directory, once all of it is read.
+    /// Returns the directory once it has been read completely.
     pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<TlsDirectory> {
         self.next_at = now + RETRY_INTERVAL;
         if now.since(self.began) >= TIMEOUT {

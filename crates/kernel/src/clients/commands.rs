@@ -1,4 +1,4 @@
-//! `net dns`, `net names`, `net fetch`: names and pages of other hosts.
+//! The commands `net ping`, `net dns`, `net names` and `net fetch`.
 
 use crate::clients::NetClients;
 use crate::clients::{FETCH_TIMEOUT, LOOKUP_TIMEOUT, report};
@@ -44,7 +44,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// The option in front of the file that a fetch writes.
+/// The option that names a fetch's output file.
 pub const OUTPUT_OPTION: &[&str] = &["-o"];
 
 pub const KINDS: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
@@ -73,7 +73,7 @@ fn dns(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     }))
 }
 
-/// The word as the name of a host.
+/// Parses an argument as a host name.
 pub fn name(word: &str) -> Result<Box<DomainName>, Failure> {
     let name = DomainName::parse(word).map(Box::new);
     name.ok_or_else(|| invalid_argument(word, "not a host name or address"))
@@ -83,7 +83,7 @@ fn invalid_argument(word: &str, reason: &'static str) -> Failure {
     Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
 }
 
-/// The address of a host.
+/// Resolves a host name.
 pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAddr, Failure> {
     let shown = name.clone();
     let found = cx.request(|kernel, reply| {
@@ -117,7 +117,7 @@ fn fetch(
     }))
 }
 
-/// Fetches a page, into a file where one is wished.
+/// Fetches a URL, into `file` if one is given.
 pub async fn get(
     cx: &mut TaskContext,
     url: Url,
@@ -149,7 +149,7 @@ pub async fn get(
     fetched
 }
 
-/// It is a part of the command's trace, which the server may go on with.
+/// Starts a child span of the command's trace, which the server may continue.
 fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
     let (now, cause) = (cx.now(), cx.spans.current()?);
     let open = cx.spans.begin(now, "fetch", span::SpanKind::Client, cause);
@@ -172,7 +172,7 @@ fn end_span(cx: &mut KernelContext, span: Option<OpenSpan>, fetched: &Result<Box
     }
 }
 
-/// Asks for a capability that a command needs only with some arguments; the gate has asked for the others.
+/// Checks a capability that a command needs only with certain arguments; the others were checked before it ran.
 pub fn may_use(capability: Capability, by: Subject, cx: &mut KernelContext) -> Option<()> {
     let now = cx.now();
     let grants = cx.handlers.grants_mut();
@@ -214,7 +214,7 @@ fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// Requests of one ping: a quarter of an hour.
+/// Maximum requests per ping: 15 minutes' worth.
 pub const PING_COUNT_MAX: u64 = 900;
 
 fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {

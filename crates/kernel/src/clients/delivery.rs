@@ -1,7 +1,6 @@
-//! Delivers to a receiver by HTTP, and again later what was not taken.
+//! HTTP POST delivery with retries.
 //!
-//! Invariant: the waits between attempts double up to `WAIT_MOST`, and none is shorter than the
-//! receiver wants.
+//! Invariant: the delay between attempts doubles up to `BACKOFF_MAX`, and honours the receiver's `Retry-After`.
 
 use super::NetClients;
 use crate::subsystem::KernelContext;
@@ -13,16 +12,16 @@ use rayos_http::{Fetch, FetchError, FetchSummary, PostBody, Url};
 
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// The longest wait that a receiver can ask for.
+/// The longest `Retry-After` that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
-/// What became of a post.
+/// The outcome of a POST.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeliveryOutcome {
     Accepted,
-    /// The receiver does not want it, now or later.
+    /// Rejected permanently; do not retry.
     Rejected,
-    /// To be posted again.
+    /// Failed temporarily; post it again.
     Retry,
 }
 
@@ -31,15 +30,15 @@ pub struct HttpDelivery {
     response: Option<Receiver<Box<Fetch>>>,
     next_try: Instant,
     backoff: Duration,
-    /// Is an internal error (500) the receiver's last word?
+    /// Whether statuses 500 and 501 are permanent failures.
     is_strict: bool,
     /// Why the last attempt failed; empty once one has succeeded.
     pub last_error: Text<80>,
 }
 
 impl HttpDelivery {
-    /// For receivers that say what may be repeated, as OpenTelemetry's do: so something that
-    /// they cannot digest holds up nothing.
+    /// For receivers that specify which statuses are retryable, such as OpenTelemetry's, so that a payload they cannot
+    /// process does not block later ones.
     pub fn strict() -> Self {
         Self {
             is_strict: true,
@@ -51,7 +50,7 @@ impl HttpDelivery {
         self.response.is_none() && now >= self.next_try
     }
 
-    /// Posts something. Its fate comes later, unless it could not be sent.
+    /// Starts a POST. Returns an outcome only if it could not be started; otherwise see `take_outcome`.
     pub fn post(
         &mut self,
         cx: &mut KernelContext,
@@ -73,7 +72,7 @@ impl HttpDelivery {
         }
     }
 
-    /// The fate of the last post, once.
+    /// Takes the outcome of the last POST, once it has finished.
     pub fn take_outcome(&mut self, now: Instant) -> Option<DeliveryOutcome> {
         let response = self.response.take_if(|response| response.is_ready())?;
         Some(match response.try_recv() {
@@ -121,7 +120,7 @@ impl HttpDelivery {
         DeliveryOutcome::Retry
     }
 
-    /// When to look at it again, if something waits to be posted.
+    /// When to poll again; `is_waiting` is whether the caller has something to post.
     pub fn next_deadline(&self, is_waiting: bool) -> Option<Instant> {
         match &self.response {
             Some(response) => response.is_ready().then_some(Instant::ZERO),

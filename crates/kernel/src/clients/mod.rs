@@ -1,8 +1,7 @@
-//! Lookups, fetches and pings by name for commands, and the time of day.
+//! Network clients: DNS lookups, HTTP fetches, pings by name, and SNTP.
 //!
-//! Limits: `DNS_LOOKUPS_MAX` and `HTTP_FETCHES_MAX` at the same time.
-//! Invariants: an errand whose asker has gone gives its socket and its connection back
-//! in the next step.
+//! Limits: `DNS_LOOKUPS_MAX` lookups and `HTTP_FETCHES_MAX` fetches at a time.
+//! Invariant: a request abandoned by its caller releases its socket and connection in the next step.
 
 pub mod commands;
 pub mod delivery;
@@ -32,7 +31,7 @@ use rayos_socket::stream::Streams;
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What name servers say of a name.
+/// The result of a DNS lookup.
 pub type LookupResult = Result<DnsAnswer, DnsError>;
 
 struct PendingQuery {
@@ -45,17 +44,17 @@ struct PendingFetch {
     fetch: Box<Fetch>,
 }
 
-/// Somebody wants to know where a host is.
+/// A pending resolution of a host name to one address.
 struct PendingResolution {
     reply: Sender<Result<IpAddr, DnsError>>,
     name: Box<DomainName>,
     lookup: HostLookup,
 }
 
-/// Who is asked, in this order.
+/// The servers to query, in order of preference.
 pub struct UpstreamServers<'a> {
     pub dns: &'a [IpAddr],
-    /// Time servers of the leases.
+    /// Time servers from DHCP leases.
     pub ntp: &'a [Ipv4Addr],
 }
 
@@ -65,7 +64,7 @@ pub struct NetClients {
     resolutions: Vec<PendingResolution, DNS_LOOKUPS_MAX>,
     queries: Vec<PendingQuery, DNS_LOOKUPS_MAX>,
     fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
-    /// Lookups of fetches that nobody waits for any more.
+    /// Finished or abandoned lookups, to be released in the resolver.
     released: Vec<LookupId, DNS_LOOKUPS_MAX>,
     has_more: bool,
 }
@@ -73,7 +72,7 @@ pub struct NetClients {
 impl NetClients {
     pub const BUSY: &str = "too many fetches are running; try again";
 
-    /// `seed` is something that nobody can guess.
+    /// `seed` must be unpredictable.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut resolver = Resolver::new(seed);
         if let Some(name) = &boot.config.dns_tls {
@@ -90,7 +89,7 @@ impl NetClients {
         }
     }
 
-    /// Asks name servers for records of a name.
+    /// Starts a DNS query for one record type.
     pub fn look_up(
         &mut self,
         now: Instant,
@@ -105,7 +104,7 @@ impl NetClients {
         Ok(())
     }
 
-    /// Looks for the address of a host.
+    /// Starts resolving a host name to an address.
     pub fn resolve(
         &mut self,
         now: Instant,
@@ -125,7 +124,7 @@ impl NetClients {
         Ok(())
     }
 
-    /// Fetches what an address names, into a file where one is given.
+    /// Starts a GET request; the body is saved to `file` if one is given.
     pub fn fetch(
         &mut self,
         now: Instant,
@@ -143,7 +142,7 @@ impl NetClients {
         )
     }
 
-    /// Posts something to an address.
+    /// Starts a POST request.
     pub fn post(
         &mut self,
         now: Instant,
@@ -168,7 +167,7 @@ impl NetClients {
         files: &mut dyn FileSink,
     ) {
         self.drop_abandoned(now, (datagrams, streams), files);
-        // A fetch may ask for a name, and get its address out of the cache.
+        // Step fetches before and after the resolver, so that a cached name resolves within this step.
         self.step_fetches(now, streams, files);
         self.resolver.step(now, servers.dns, datagrams, streams);
         self.step_fetches(now, streams, files);
@@ -194,7 +193,7 @@ impl NetClients {
         fetches.chain(others.into_iter().flatten()).min()
     }
 
-    /// Does it expect nothing from the network?
+    /// Whether no request is waiting for the network.
     fn is_idle(&self) -> bool {
         self.fetches.iter().next().is_none()
             && self.resolver.next_deadline().is_none()
@@ -249,7 +248,7 @@ impl NetClients {
         }
     }
 
-    /// Tells those who wait what has come.
+    /// Sends finished results to their callers.
     fn send_results(&mut self) {
         let resolver = &self.resolver;
         let is_answered = |query: &PendingQuery| resolver.answer(query.lookup).is_some();
@@ -269,7 +268,7 @@ impl NetClients {
         }
     }
 
-    /// Gives back what was taken for those who have gone.
+    /// Releases the resources of requests whose receiver was dropped.
     fn drop_abandoned(
         &mut self,
         now: Instant,
@@ -314,7 +313,7 @@ impl NetClients {
     }
 }
 
-/// Every lookup has one holder, so there are never more than there is room for.
+/// Each lookup has one owner, so the list cannot overflow.
 fn defer_release(released: &mut Vec<LookupId, DNS_LOOKUPS_MAX>, lookup: LookupId) {
     let pushed = released.push(lookup);
     invariant!(pushed.is_ok(), "a lookup was released twice");

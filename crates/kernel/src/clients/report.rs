@@ -63,7 +63,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
         .value("total_ns", fetched.total)
         .value("body_bytes_per_s", rate(fetched));
     if fetch.is_for_file() {
-        // What has come is what is in the file, or there would be an error.
+        // The whole body was saved, or the fetch would have failed.
         fields.count("saved_bytes", fetched.body_bytes);
     }
     if !shown.is_empty() {
@@ -71,7 +71,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
     }
 }
 
-/// No server knows the host, or none was reached.
+/// The error message for a host name that could not be resolved.
 pub struct Unresolved<H>(pub H, pub DnsError);
 
 impl<H: Display> Display for Unresolved<H> {
@@ -96,7 +96,7 @@ pub fn failure(error: FetchError, fetch: &Fetch) -> String {
     }
 }
 
-/// What the body came with, from the answer's first byte on.
+/// The transfer rate of the body, measured from the first response byte.
 fn rate(fetched: &FetchSummary) -> Value<'static> {
     let span = fetched
         .total
@@ -104,7 +104,7 @@ fn rate(fetched: &FetchSummary) -> Value<'static> {
         .saturating_sub(fetched.first_byte.as_nanos());
     let nanos_per_second = u128::from(Duration::from_secs(1).as_nanos());
     match u128::from(fetched.body_bytes) * nanos_per_second / u128::from(span.max(1)) {
-        // Too short to say anything.
+        // Too short to measure.
         _ if span == 0 => Value::Unknown,
         rate => Value::Count(u64::try_from(rate).unwrap_or(u64::MAX)),
     }
@@ -122,7 +122,7 @@ fn body(shown: &[u8], whole_bytes: u64, report: &mut Report) {
             }
         }
         if text.is_truncated() {
-            // There is room for the mark once something has made way.
+            // Free some space for the ellipsis.
             text.pop();
             let _ = text.write_str("...");
         }

@@ -1,4 +1,4 @@
-//! Its turn in a tick, and its entry in the roster.
+//! The network clients' `Subsystem` implementation and registry entry.
 
 use super::{NetClients, UpstreamServers};
 use crate::net::network::Network;
@@ -14,7 +14,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::ClockAdjustment;
 use rayos_tcp::ServicePorts;
 
-/// A correction of the clock that somebody should know of.
+/// Clock steps of at least this size are logged as warnings.
 const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -86,7 +86,7 @@ fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
         return cx.write_log(Level::Debug, "clock", text);
     }
     let text = format_args!("set to {time} from {source}");
-    // A time server that disagrees so much with the machine may be the one that is wrong.
+    // With an offset this large, the time server may be the one that is wrong.
     let level = match offset_us.unsigned_abs() < STEP_WARNING_THRESHOLD.as_micros() {
         true => Level::Info,
         false => Level::Warn,

@@ -1,4 +1,4 @@
-//! `cluster`: this node and the others.
+//! The `cluster` command: status of this node and its peers.
 
 use super::Cluster;
 use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};

@@ -1,7 +1,6 @@
-//! Measures the way to another node with messages that it confirms.
+//! Echo requests, which measure the round-trip time to another node.
 //!
-//! A question is a zero byte, a number and as many bytes as are to be carried; the answer is
-//! a one and the number.
+//! A request is a 0 byte, a sequence number and padding; the reply is a 1 byte and the same number.
 
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
@@ -9,12 +8,12 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
-/// The transport gives a message up after a second, and the answer is another one.
+/// The transport drops a message after a second; this covers the request and the reply.
 pub const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
-/// Bytes of the kind and the number.
+/// Size of the header: kind and sequence number.
 pub const ECHO_BYTES_MIN: usize = 9;
 
 #[derive(Default)]
@@ -28,7 +27,7 @@ struct Echo {
     number: u64,
     node: u8,
     since: Instant,
-    /// `None` is said when nothing came.
+    /// Receives the round-trip time, or `None` on timeout.
     reply: Sender<Option<Duration>>,
 }
 
@@ -58,7 +57,7 @@ impl EchoService {
         self.waiting.push(echo).map_err(|_| ClusterSendError::Full)
     }
 
-    /// Answers questions of others, and hears answers to own ones.
+    /// Replies to echo requests, and completes this node's own.
     pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
         while let Some((from, message)) = transport.take(ClusterChannel::Echo) {
             let Some(([kind, number @ ..], _)) = message.split_first_chunk::<ECHO_BYTES_MIN>()
@@ -69,7 +68,7 @@ impl EchoService {
             if kind == REQUEST {
                 let mut response = [REPLY; ECHO_BYTES_MIN];
                 response[1..].copy_from_slice(&number.to_le_bytes());
-                // One that finds no room is missed, and that is the truth about the way.
+                // If the queue is full, the ping times out, which reflects the state of the link.
                 let _ = transport.send(from, ClusterChannel::Echo, &response);
             } else {
                 self.complete(

@@ -1,4 +1,4 @@
-//! A machine that asks for the cluster key, and who waits for the outcome.
+//! Requests the cluster key over UDP on behalf of `raft join`.
 
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
@@ -12,7 +12,7 @@ use rayos_socket::packet::Endpoint;
 
 pub struct JoinClient {
     joiner: Joiner,
-    /// At a port of its own, once it has one.
+    /// Bound to an ephemeral port on first use.
     socket: Option<UdpSocket>,
     to: Endpoint,
     reply: Sender<JoinOutcome>,
@@ -29,7 +29,7 @@ impl JoinClient {
         }
     }
 
-    /// Says whether it is over.
+    /// Advances the exchange. Returns whether it has ended.
     pub fn step(&mut self, cx: &mut KernelContext) -> bool {
         let now = cx.now();
         let mut outcome = self.joiner.check_timeout(now);
@@ -53,7 +53,7 @@ impl JoinClient {
             }
             self.socket = Some(socket);
             if let Some(datagram) = self.joiner.next_datagram(now) {
-                // One that is lost is sent again.
+                // A lost datagram is resent.
                 let _ = tx.send_udp(socket, self.to, &datagram);
             }
         });

@@ -1,4 +1,4 @@
-//! What nodes do together.
+//! Cluster transport, consensus and replicated services.
 
 mod commands;
 mod echo;

@@ -1,9 +1,9 @@
-//! Nodes tell each other of their overlays, of the hosts in them, and of keys.
+//! Exchanges overlay networks, their hosts and their keys between nodes.
 //!
-//! Each of two nodes sends a random share over the cluster's encrypted transport, and both
-//! shares make the keys of an overlay between them.
-//! Invariant: a node that has lost its counters has a new share, so no nonce is used twice with
-//! a key, and nothing from before can be replayed.
+//! Both nodes of a pair send a random share over the cluster's encrypted transport; their keys for the overlay are
+//! derived from the two shares.
+//! Invariant: a node that has lost its counters has a new share, so no nonce is reused with a key, and old frames
+//! cannot be replayed.
 
 use super::Cluster;
 use crate::net::fabric::PORT_QUEUES;
@@ -27,14 +27,14 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry::of(|_| Box::<Overlays>::defaul
 
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A frame's number has its lane in the highest byte, since lanes overtake each other.
+/// The top byte of a frame's sequence number is its lane, because frames of different lanes can be reordered.
 const LANE_SHIFT: u32 = 56;
 
 #[derive(Serialize, Deserialize)]
 pub struct Announcement {
     vni: u32,
     is_sealed: bool,
-    /// `None` until the sender has heard the receiver.
+    /// `None` until the sender has had an announcement from the receiver.
     share: Option<Key>,
     hosts: Vec<OverlayHost>,
 }
@@ -45,7 +45,7 @@ struct Pairing {
     peer_share: Option<Key>,
     address: Ipv4Addr,
     last_seen: Instant,
-    /// They outlive a network that is deleted and created again.
+    /// The keys survive deleting and recreating the network.
     keys: Rc<RefCell<PairKeys>>,
 }
 
@@ -172,7 +172,7 @@ impl Overlays {
                     share,
                     hosts,
                 };
-                // One that finds no room is repeated in a second.
+                // If the queue is full, the next announcement follows in a second.
                 let _ = cluster.send(
                     node,
                     ClusterChannel::Overlays,

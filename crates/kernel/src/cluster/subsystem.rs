@@ -1,4 +1,4 @@
-//! The transport in the kernel: its turn in a tick, datagrams and notices.
+//! The cluster subsystem, which runs the transport over UDP.
 
 use super::echo::EchoService;
 use super::join_client::JoinClient;
@@ -36,11 +36,11 @@ const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Messages to and from other nodes.
 pub struct Cluster {
-    /// The number of this machine in the settings.
+    /// This machine's configured node ID.
     node: Option<u8>,
     /// `None` as long as the machine belongs to no cluster.
     member: Option<Member>,
-    /// It is asking for the cluster key.
+    /// Set while this machine requests the cluster key.
     join_client: Option<JoinClient>,
 }
 
@@ -51,7 +51,7 @@ struct Member {
     echoes: EchoService,
     traces: ClusterTraces,
     bulk: BulkStreams,
-    /// Were datagrams left for the next tick?
+    /// Whether datagrams were left for the next tick.
     has_backlog: bool,
     reseed_at: Instant,
     pause_cursor: PauseCursor,
@@ -75,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// The number with which this machine can ask for the cluster key.
+    /// The node ID with which this machine would join, or why it cannot.
     pub fn join_node_id(&self) -> Result<u8, &'static str> {
         if self.member.is_some() {
             return Err("this machine belongs to a cluster already; see cluster peers");
@@ -101,9 +101,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Becomes a node of the cluster with that key; `contact` is one of its other nodes.
+    /// Joins the cluster with `key`, unless already a member. `contact` is the address of another node.
     pub fn maybe_join(&mut self, cx: &mut KernelContext, key: Key, contact: IpAddr) {
-        // Once: what fails here fails again, and has said why.
+        // Try only once: a failure is logged, and would recur.
         if self.member.is_none()
             && let Some(node) = self.node.take()
         {
@@ -120,12 +120,12 @@ impl Cluster {
         self.member.as_mut().map(|member| &mut member.bulk)
     }
 
-    /// What all nodes derive their certificate authority from.
+    /// The secret from which all nodes derive their certificate authority.
     pub fn authority_secret(&self) -> Option<Key> {
         self.member.as_ref().map(|member| member.authority_secret)
     }
 
-    /// The number of this node.
+    /// This node's ID.
     pub fn node(&self) -> Option<u8> {
         self.transport().map(ClusterTransport::node)
     }
@@ -141,13 +141,12 @@ impl Cluster {
         transport.send(node, channel, message)
     }
 
-    /// Shows the oldest message of a channel with the number of its sender; the next call
-    /// forgets it.
+    /// Returns the oldest message of a channel and its sender. The next call releases the message.
     pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         self.transport_mut()?.take(channel)
     }
 
-    /// Other nodes that were heard since the boot.
+    /// Other nodes seen since boot.
     pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
         self.transport()
             .into_iter()
@@ -158,7 +157,7 @@ impl Cluster {
         self.member.as_ref().map(|member| &*member.transport)
     }
 
-    /// Sends so many bytes to a node and measures until it says that they have come.
+    /// Sends an echo request of `bytes` to `node`, and measures the round-trip time.
     pub fn ping(
         &mut self,
         now: Instant,
@@ -170,7 +169,7 @@ impl Cluster {
         echoes.ping(now, transport, (node, bytes), reply)
     }
 
-    /// Tells a node to which trace the write with that number belongs, which is sent next.
+    /// Sends `node` the trace context of write `number`, ahead of the write itself.
     pub fn send_write_context(&mut self, node: u8, number: u64, context: TraceContext) {
         if let Some(member) = &mut self.member {
             ClusterTraces::send_write_context(&mut member.transport, node, number, context);
@@ -183,12 +182,12 @@ impl Cluster {
         }
     }
 
-    /// What other nodes have said about their writes and entries.
+    /// Trace contexts that other nodes have sent for their writes and entries.
     pub fn traces(&mut self) -> Option<&mut ClusterTraces> {
         self.member.as_mut().map(|member| &mut member.traces)
     }
 
-    /// What all nodes know of a trace.
+    /// Collects the spans of a trace from all nodes.
     pub fn collect_trace(
         &mut self,
         now: Instant,
@@ -206,7 +205,7 @@ impl Cluster {
         }
     }
 
-    /// What this node knows of it.
+    /// This node's spans of a trace.
     pub fn local_spans(&self, spans: &SpanRecorder, trace: TraceId) -> Vec<NodeSpan> {
         traces::local_spans(spans, self.node().unwrap_or_default(), trace)
     }
@@ -223,7 +222,7 @@ impl Member {
     fn new(cx: &mut KernelContext, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
         let mut peers = cx.boot().config.cluster.peers.clone();
         if let Some(contact) = contact {
-            // Where many are known, one more is not needed.
+            // If the list is full, there are enough contacts.
             let _ = peers.push(contact);
         }
         let setup = TransportConfig {
@@ -325,7 +324,7 @@ impl Subsystem for Cluster {
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
             member.bulk.send(&mut member.transport);
             member.transport.transmit(now, &mut |to, datagram| {
-                // What cannot go there is lost, as on any way.
+                // Any other error counts as packet loss.
                 tx.send_udp(member.socket, to, datagram) != Err(SendError::Busy)
             });
         });

@@ -1,7 +1,7 @@
-//! A rule for alerts: which measurement, beyond what, and for how long.
+//! Alert rules: a measurement, a threshold and a duration.
 //!
-//! `memory-low memory_free_bytes < 10% of memory_total_bytes for 30s critical` is one. Settings
-//! and the shell write it alike; a comma is as good as a blank, for settings have none.
+//! Example: `memory-low memory_free_bytes < 10% of memory_total_bytes for 30s critical`. Settings and the shell use the
+//! same syntax. Commas count as spaces, because settings cannot contain spaces.
 
 use core::iter::Peekable;
 use core::str::Split;
@@ -12,7 +12,7 @@ use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
 
 const NAME_BYTES_MAX: usize = 24;
-/// A rule behind its name.
+/// Maximum length of a rule including its name.
 pub const ALERT_LINE_BYTES_MAX: usize = NAME_BYTES_MAX + 1 + ALERT_RULE_BYTES_MAX;
 
 pub type RuleLine = Text<ALERT_LINE_BYTES_MAX>;
@@ -21,7 +21,7 @@ pub type RuleText = Text<ALERT_RULE_BYTES_MAX>;
 /// The name of a measurement, or the value of a label.
 pub type MeasurementName = Text<48>;
 
-/// How long a measurement has to be fine before its alert is over, unless the rule says more.
+/// Default time that the condition must be false before an alert is resolved.
 const DEFAULT_QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,24 +46,24 @@ impl Severity {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlertRule {
     pub name: RuleName,
-    /// All of it in its usual form, behind the name.
+    /// The normalised text of the rule, without the name.
     pub text: RuleText,
     pub measurement: MeasurementName,
-    /// The value of a label; empty when the rule is for each label by itself.
+    /// The label value to match; if empty, the rule applies to each label separately.
     pub label: MeasurementName,
     pub condition: AlertCondition,
     /// How long the condition has to hold.
     pub hold: Duration,
-    /// How long it must not hold before the alert is over.
+    /// How long the condition must be false before the alert is resolved.
     pub quiet: Duration,
     pub severity: Severity,
-    /// An alert that nobody has acknowledged for so long becomes critical.
+    /// Time after which an unacknowledged alert becomes critical.
     pub critical_after: Option<Duration>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AlertCondition {
-    /// Nobody measures it.
+    /// The measurement does not exist.
     Absent,
     Beyond(AlertThreshold),
 }
@@ -72,26 +72,26 @@ pub enum AlertCondition {
 pub struct AlertThreshold {
     pub is_above: bool,
     pub limit: Quantity,
-    /// Where the alert may end; on the other side of the limit, or the limit itself.
+    /// The recovery threshold (hysteresis): the limit itself, or a value on its healthy side.
     pub until: Quantity,
     pub scale: ThresholdScale,
-    /// That of the limit: bytes, a time, or none.
+    /// The unit of the limit: bytes, a time, or none.
     pub unit: Unit,
 }
 
-/// What of a measurement is compared.
+/// The form in which a measurement is compared with the limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ThresholdScale {
     Value,
     PerSecond,
-    /// Its share of another measurement.
+    /// As a fraction of another measurement.
     FractionOf(MeasurementName),
 }
 
 type Tokens<'a> = Peekable<Split<'a, char>>;
 
 impl AlertRule {
-    /// Reads a name and the rule behind it.
+    /// Parses a name followed by a rule.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let text = normalize(text);
         if text.is_truncated() {
@@ -175,7 +175,7 @@ impl AlertThreshold {
     }
 }
 
-/// One blank between two words, and `<` and `>` are words.
+/// Separates tokens by single spaces; `<` and `>` are tokens of their own.
 fn normalize(text: &str) -> RuleLine {
     let mut normalized = Text::new();
     let tokens = text.split(|character: char| character.is_whitespace() || character == ',');

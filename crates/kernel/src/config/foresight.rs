@@ -1,4 +1,4 @@
-//! The settings of forecasts and of recovery.
+//! Settings for forecasting and recovery.
 
 /// How much of the forecast growth is kept free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +82,7 @@ impl RecoveryStrategy {
         Self::NAMES[self as usize]
     }
 
-    /// Does it leave all programs running, all connections open and all data in place?
+    /// Whether the strategy preserves all running programs, open connections and data.
     pub const fn is_safe(self) -> bool {
         self as u8 <= Self::Degrade as u8
     }
@@ -92,14 +92,14 @@ impl RecoveryStrategy {
     }
 }
 
-/// Those that may run without being asked for.
+/// The recovery strategies that may run automatically.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StrategySet(u16);
 
 impl StrategySet {
     pub const NONE: Self = Self(0);
 
-    /// `off`, or names with commas between them, of which `safe` and `all` stand for several.
+    /// Parses `off` or a comma-separated list of names; `safe` and `all` select groups.
     pub fn parse(list: &str) -> Result<Self, &'static str> {
         let mut set = Self::NONE;
         for word in list.split(',').filter(|_| list != "off") {

@@ -1,7 +1,6 @@
-//! The configuration: `key=value` words from the command line or `rayos.cfg`.
+//! The configuration: `key=value` pairs from the command line or `rayos.cfg`.
 //!
-//! An unknown key or a bad value becomes a problem that boot and `status` show;
-//! it never stops anything.
+//! An unknown key or invalid value is never fatal. It is recorded as a problem, which is shown at boot and by `status`.
 
 use alert_rule::{AlertRule, RuleLine};
 use core::net::{IpAddr, Ipv4Addr};
@@ -43,14 +42,14 @@ const SSH_KEY_SETTINGS_MAX: usize = 8;
 const MMIO_SETTINGS_MAX: usize = 16;
 const SYSLOG_BYTES_MAX: usize = 160;
 
-/// What a panic ends in.
+/// The action taken after a panic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnPanic {
     Reboot,
     Halt,
 }
 
-/// Who is on the other end of the serial line: a person or a program.
+/// The shell protocol on the serial line: interactive for people, framed for programs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShellMode {
     Interactive,
@@ -81,41 +80,41 @@ pub struct Config {
     pub shell: ShellMode,
     pub log_levels: LogFilter,
     pub ip: AddressSource,
-    /// The router to the rest of the world, where the address is a fixed one.
+    /// The default gateway, used with a static address.
     pub gateway: Option<Ipv4Addr>,
-    /// Name servers that are asked before those of a lease.
+    /// Name servers queried before those from DHCP.
     pub dns: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
-    /// The name in the certificates of the name servers, which are then asked only over TLS.
+    /// The name in the name servers' certificates. If set, they are queried only over TLS.
     pub dns_tls: Option<Text<DNS_NAME_MAX>>,
     pub has_mdns: bool,
     pub time_servers: TimeServers,
-    /// With one, only answers that prove it set the clock.
+    /// If set, only NTP responses authenticated with this key set the clock.
     pub time_key: Option<NtpKey>,
-    /// Services for measuring that are offered from the start.
+    /// Benchmark services enabled at boot.
     pub services: TestServiceSet,
-    /// Who shows it may change something by HTTP; without one nobody may.
+    /// The token required for changes over HTTP; if `None`, no changes are allowed.
     pub token: Option<Token>,
-    /// Names by which reverse proxies offer the page.
+    /// Host names under which reverse proxies serve the web page.
     pub hosts: HostNames,
-    /// May HTTP clients read without the token?
+    /// Whether HTTP clients may read without the token.
     pub is_api_open: bool,
-    /// Is a TPM used, if there is one?
+    /// Whether to use a TPM, if present.
     pub is_tpm_used: bool,
-    /// What the owner of the TPM proves to know; without it nothing is stored there.
+    /// The TPM owner's password; without it, nothing is stored in the TPM.
     pub tpm_owner: Option<Secret>,
-    /// Protects what containers keep on the disk, instead of a key in the TPM.
+    /// Protects container data on disk, instead of a key in the TPM.
     pub disk_key: Option<Secret>,
     /// Keys that may log in by SSH.
     pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
     pub cluster: Membership,
     is_store_open: bool,
-    /// An invalid password is remembered, so that it closes the store.
+    /// An invalid password is kept as an error, so that the store rejects all clients.
     store_password: Option<Result<Secret, &'static str>>,
-    /// Rules for alerts beside the shipped ones.
+    /// Alert rules in addition to the built-in ones.
     pub alerts: Vec<RuleLine, ALERT_SETTINGS_MAX>,
     /// Where alerts are posted.
     pub webhook: Option<Text<URL_BYTES_MAX>>,
-    /// The syslog server that gets the log, and which levels of it.
+    /// The syslog server, and the log levels sent to it.
     pub syslog: Option<Text<SYSLOG_BYTES_MAX>>,
     /// The OpenTelemetry collector that gets spans.
     pub otlp: Option<Text<URL_BYTES_MAX>>,
@@ -125,26 +124,26 @@ pub struct Config {
     /// Compiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     pub threat: ThreatMode,
-    /// What the node calls itself towards DHCP servers and its host.
+    /// The host name reported to DHCP servers and the hypervisor.
     pub name: Option<HostName>,
-    /// Are more settings read from a NoCloud disk of cloud-init?
+    /// Whether further settings are read from a cloud-init NoCloud disk.
     pub is_cloud: bool,
-    /// Is the virtio console the port of a QEMU guest agent, instead of a shell?
+    /// Whether the virtio console serves the QEMU guest agent instead of a shell.
     pub has_agent: bool,
     pub mmio: Vec<MmioLocation, MMIO_SETTINGS_MAX>,
     /// The level of `optimize`.
     pub optimize: u8,
     pub foresight: ForesightSettings,
-    /// Are measurements collected for the history and for alerts?
+    /// Whether measurements are collected for the history and for alerts.
     pub is_observed: bool,
-    /// Are all requests traced, too, and all cores profiled all the time?
+    /// Whether, in addition, all requests are traced and all cores are profiled continuously.
     pub is_observed_fully: bool,
     pub problems: Vec<ConfigProblem, CONFIG_PROBLEMS_MAX>,
-    /// Problems beyond those that are kept.
+    /// Number of problems that did not fit in `problems`.
     pub problems_dropped: u64,
 }
 
-/// A word that was not understood, and why.
+/// An invalid setting and the reason why it was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigProblem {
     pub word: Text<48>,
@@ -199,7 +198,7 @@ impl Config {
         }
     }
 
-    /// Reads words apart by white space; `#` hides the rest of its line.
+    /// Parses whitespace-separated settings; `#` starts a line comment.
     pub fn parse(text: &str) -> Self {
         let mut config = Self::new();
         for line in text.lines() {
@@ -209,7 +208,7 @@ impl Config {
         config
     }
 
-    /// Takes one more word.
+    /// Applies one `key=value` setting.
     pub fn apply(&mut self, word: &str) {
         let result = match word.split_once('=') {
             Some((key, value)) => self.set(key, value),
@@ -338,19 +337,19 @@ impl Default for Config {
     }
 }
 
-/// What boot found and left: plain data.
+/// Information collected during boot.
 #[derive(Clone, Debug)]
 pub struct BootView {
     /// `pvh`, `bios`, `uefi`, `simulated`.
     pub path: &'static str,
-    /// As it may be shown: without its token.
+    /// The command line, with secrets redacted.
     pub command_line: Text<COMMAND_LINE_MAX>,
     pub config: Config,
-    /// Width, height, bytes a pixel.
+    /// Width, height and bytes per pixel.
     pub framebuffer: Option<(usize, usize, usize)>,
-    /// What the machine's real-time clock showed, and when.
+    /// A reading of the real-time clock, and when it was taken.
     pub rtc: Option<(Instant, WallTime)>,
-    /// Why the previous boot ended, if it was a panic and the machine was not off since then.
+    /// The panic that ended the previous boot, unless power was lost since.
     pub last_panic: Option<LastPanic>,
     /// Devices and services that are missing, each with the reason.
     pub missing: Vec<(&'static str, &'static str), 16>,

@@ -31,7 +31,7 @@ impl TestService {
     }
 }
 
-/// Which services are wanted.
+/// The set of enabled services.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TestServiceSet([bool; TestService::ALL.len()]);
 
@@ -47,7 +47,7 @@ impl TestServiceSet {
         self
     }
 
-    /// Names between commas.
+    /// Parses `off` or a comma-separated list of names.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let mut set = Self::NONE;
         if text == "off" {

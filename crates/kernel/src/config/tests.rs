@@ -1,4 +1,4 @@
-//! Settings that are understood, and those that are not.
+//! Tests of valid and invalid settings.
 
 use super::*;
 

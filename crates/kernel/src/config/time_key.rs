@@ -4,10 +4,10 @@ use core::fmt;
 use rayos_base::digest::parse_hex;
 use rayos_base::token::HIDDEN;
 
-/// For AES-128-CMAC.
+/// An AES-128-CMAC key for NTP authentication.
 #[derive(Clone)]
 pub struct NtpKey {
-    /// Its number in the server's file of keys.
+    /// The key ID in the server's key file.
     pub id: u32,
     pub bytes: [u8; 16],
 }

@@ -1,4 +1,4 @@
-//! The values of settings: what each may be, and how it is read.
+//! Parsers for the values of settings.
 
 use super::*;
 
@@ -83,7 +83,7 @@ pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str
     }
 }
 
-/// Only the levels are checked; whoever sends to it reads the rest.
+/// Validates only the levels; the syslog client parses the rest.
 pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'static str> {
     let target = Text::truncated(value);
     if let Some((_, levels)) = value.split_once(',') {

@@ -1,9 +1,9 @@
-//! L6: forecasts resources, sees failures coming, and recovers from them.
+//! L6: resource forecasts, failure prediction, and recovery.
 //!
-//! It is above `workloads` and `mesh` because it acts on both. One sample every `PERIOD` feeds three machines:
-//! `predict`, `health`, and `recover`, which decides on the warnings of `health`.
+//! This layer is above `workloads` and `mesh` because it acts on both. One sample every `PERIOD` feeds three state
+//! machines: `predict`, `health`, and `recover`, which acts on the warnings of `health`.
 //!
-//! Invariant: with the usual settings it only looks and logs.
+//! Invariant: with the default settings it only observes and logs.
 
 pub mod health;
 pub mod predict;
@@ -27,7 +27,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
-/// Between two samples.
+/// The sampling interval.
 pub const PERIOD: Duration = Duration::from_secs(5);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -47,12 +47,13 @@ pub struct Foresight {
     pub health: Health,
     pub recovery: Recovery,
     reserve: ReservePolicy,
-    /// `FAR_FUTURE` while it is off.
+    /// Time of the next sample; `FAR_FUTURE` while disabled.
     due: Instant,
-    /// The sample is due, and waits for a tick of its own: with those of `observe` it would exceed the budget.
+    /// The due sample is deferred to the next tick: together with the samples of `observe` it would exceed the tick
+    /// budget.
     is_deferred: bool,
     sampler: health::sampler::SignalSampler,
-    /// The action that `recovery` has decided on.
+    /// The running recovery action.
     action: Option<RunningTask>,
     injection: Injection,
 }
@@ -76,7 +77,7 @@ impl Foresight {
         }
     }
 
-    /// For commands that need samples.
+    /// The subsystem, for commands that need samples. Fails if it is disabled.
     fn of(cx: &KernelContext) -> Result<&Self, &'static str> {
         match cx.boot().config.foresight.is_on {
             true => Ok(cx.get()),
@@ -173,7 +174,7 @@ impl Subsystem for Foresight {
     }
 }
 
-/// Appends to a list that keeps its newest `most` items.
+/// Appends to a list that keeps its newest `capacity` items.
 fn push_bounded<T>(list: &mut alloc::collections::VecDeque<T>, capacity: usize, item: T) {
     if list.len() == capacity {
         list.pop_front();

@@ -1,4 +1,4 @@
-//! Why a tenant's operation was denied, and what to do about it.
+//! Errors for denied device operations, with their remedies.
 
 use super::resource::Resource;
 use core::fmt;
@@ -68,7 +68,6 @@ pub struct QuotaError {
     pub tenant: Tenant,
     pub resource: Resource,
     pub limit: u64,
-    /// The requested amount.
     pub requested: u64,
     /// When the operation would be allowed; `None` if waiting does not help.
     pub ready_at: Option<Instant>,

@@ -19,7 +19,7 @@ pub const MERGE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct AuditRecord {
-    /// Counts records since boot.
+    /// Sequence number since boot.
     pub number: u64,
     pub at: Instant,
     pub tenant: Tenant,
@@ -178,7 +178,7 @@ impl Audit {
         self.records.iter()
     }
 
-    /// Records that were overwritten.
+    /// Number of overwritten records.
     pub const fn overwritten(&self) -> u64 {
         self.overwritten
     }

@@ -1,9 +1,8 @@
 //! Device handlers: authorise and limit the device operations of tenants.
 //!
-//! A tenant must hold the capability for an operation, and its quotas must have room.
+//! A tenant must hold the capability for an operation and stay within its quotas.
 //! Limits: `TENANTS_MAX` tenants; the default quotas are in `resource.rs`.
-//! Invariants: usage never exceeds the limit that was in force when it was taken; a refused
-//! operation takes nothing.
+//! Invariants: usage never exceeds the limit in force when it was charged; a denied operation is not charged.
 
 mod admit_error;
 mod audit;
@@ -110,8 +109,7 @@ impl DeviceHandlers {
         &mut self.grants
     }
 
-    /// Authorises an operation. What it uses is taken until `release`, which needs the ticket
-    /// if there is one.
+    /// Authorises an operation. Its resources stay charged until `release`, which needs the ticket if there is one.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -226,7 +224,7 @@ impl DeviceHandlers {
         Tenant::all().filter(move |tenant| is_listed(tenant.index()))
     }
 
-    /// Gives a tenant the default quotas of `like`; its usage and counters stay.
+    /// Gives a tenant the default quotas of `template`; its usage and counters stay.
     pub fn reset_quotas(&mut self, tenant: Tenant, template: Tenant) {
         for (quota, resource) in self.tenants[tenant.index()]
             .quotas
@@ -325,7 +323,7 @@ impl DeviceHandlers {
             visit(&Usage::of(name, capacity).used(0).high_water(0).ring());
             for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
-                // Denials are not reported as refusals: the quota did its job.
+                // Denials are not reported as overload: they are the purpose of a quota.
                 visit(
                     &Usage::of(name, capacity)
                         .used(quota.used)
@@ -355,7 +353,7 @@ impl TenantState {
         }
     }
 
-    /// Takes everything that the operation needs, or nothing.
+    /// Charges all quotas that the operation needs, or none.
     fn try_charge(&mut self, now: Instant, tenant: Tenant, cost: &Cost) -> Result<(), QuotaError> {
         let over = |resource, requested, limit, ready_at| QuotaError {
             tenant,

@@ -19,7 +19,7 @@ pub enum Operation {
     NetworkSend {
         bytes: usize,
     },
-    /// Like the other two, uses a request slot until `release`.
+    /// Uses a request slot until `release`, as do `BlockWrite` and `BlockFlush`.
     BlockRead {
         sector: u64,
         sectors: u64,
@@ -94,7 +94,7 @@ impl Operation {
         }
     }
 
-    /// Does it last until `release`?
+    /// Whether the operation holds resources until `release`.
     pub const fn is_held(self) -> bool {
         !matches!(
             self,

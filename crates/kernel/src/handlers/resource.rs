@@ -39,7 +39,7 @@ impl DeviceClass {
     }
 }
 
-/// One quota.
+/// A resource that is limited by a quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource {
     /// Bytes of display memory.
@@ -177,7 +177,7 @@ impl Resource {
     }
 }
 
-/// The burst: what an idle tenant may use at once.
+/// An idle tenant may use the allowance for this period at once.
 const BURST: Duration = Duration::from_millis(20);
 
 /// Two of the longest frames.

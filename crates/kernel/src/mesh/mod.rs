@@ -1,7 +1,7 @@
-//! L5: who answers: groups of equal back ends, and the way to one of them.
+//! L5: load balancing over groups of equivalent back ends.
 //!
-//! `balancer` passes connections on byte by byte, `gateway` HTTP requests one by one. Both share the back ends (`group`),
-//! their checks, and the choosers (`algorithm`).
+//! `balancer` proxies byte streams and `gateway` proxies HTTP requests. They share back end groups (`group`), health
+//! checks and selection algorithms (`algorithm`).
 
 pub mod balancer;
 pub mod gateway;

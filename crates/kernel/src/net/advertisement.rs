@@ -1,7 +1,6 @@
 //! Parses router advertisements (RFC 4861 4.2, RFC 8106 5.1).
 //!
-//! Prefixes and name servers that cannot be what they are said to be are left out here.
-//! The hop limit is ignored: a low one would cut us off.
+//! Invalid prefixes and name servers are skipped. The hop limit is ignored, since a low one would cut the node off.
 
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
@@ -11,18 +10,18 @@ use smoltcp::wire::{
     EthernetAddress, Icmpv6Packet, NdiscOption, NdiscOptionType, NdiscPrefixInfoFlags,
 };
 
-/// The option with name servers, which smoltcp knows by its number only.
+/// The RDNSS option type, for which smoltcp has no variant.
 const NAME_SERVERS: u8 = 25;
-/// Options of one message; each is 8 bytes at least, so a frame bounds them, too.
+/// Maximum options per message. Each has at least 8 bytes, so the frame size is a bound too.
 const OPTIONS_MAX: usize = 64;
-/// Reserved bytes and lifetime in front of the servers, and each server.
+/// Offset of the server list, after the reserved bytes and the lifetime.
 const NAME_SERVERS_START: usize = 6;
 const ADDRESS_BYTES: usize = 16;
-/// Addresses are made from prefixes of this length only.
+/// The only prefix length used for autoconfiguration.
 pub const SLAAC_PREFIX_LENGTH: u8 = 64;
-/// A provider gets no more than such a network; no link has a larger one.
+/// A /32 is a whole provider's allocation; no link is larger.
 const ON_LINK_PREFIX_MIN: u8 = 32;
-/// No router may ask for packets below what IPv6 promises (RFC 8200 5).
+/// The IPv6 minimum MTU (RFC 8200 5); smaller advertised values are ignored.
 const MTU_MIN: u32 = 1280;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,11 +36,11 @@ pub struct AdvertisedPrefix {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RouterAdvertisement {
-    /// How long it is a default router; 0 when it is none.
+    /// Router lifetime; 0 if the sender is not a default router.
     pub router_seconds: u16,
     pub mtu: Option<u32>,
     pub mac: Option<EthernetAddress>,
-    /// What is more than we could use is left out.
+    /// Entries beyond the capacity are dropped.
     pub prefixes: Vec<AdvertisedPrefix, ROUTER_PREFIXES_MAX>,
     pub name_servers: Vec<(Ipv6Addr, u32), ROUTER_NAME_SERVERS_MAX>,
 }
@@ -66,7 +65,7 @@ impl RouterAdvertisement {
             NdiscOptionType::PrefixInformation if option.data_len() == 4 => {
                 let prefix = parse_prefix(option);
                 if is_routable(prefix.address) && (prefix.is_on_link || prefix.is_autonomous) {
-                    // A list that is full has all that we could use.
+                    // Excess prefixes could not be used anyway.
                     let _ = self.prefixes.push(prefix);
                 }
             }
@@ -75,7 +74,7 @@ impl RouterAdvertisement {
         }
     }
 
-    /// `data` is the option behind its type and length.
+    /// `data` is the option after its type and length.
     fn on_name_servers(&mut self, data: &[u8]) {
         let Some((head, servers)) = data.split_at_checked(NAME_SERVERS_START) else {
             return;
@@ -90,7 +89,7 @@ impl RouterAdvertisement {
         }
         let servers = servers.iter().copied().map(Ipv6Addr::from);
         for server in servers.filter(|server| is_routable(*server) || is_link_local(*server)) {
-            // As with prefixes.
+            // Excess servers could not be used anyway.
             let _ = self.name_servers.push((server, seconds));
         }
     }
@@ -129,7 +128,7 @@ pub fn link_layer_address(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress
     Some(EthernetAddress::from_bytes(bytes))
 }
 
-/// Options one after the other; `None` when one is cut off.
+/// Calls `visit` for each option; `None` if one is malformed or there are too many.
 pub fn visit_options(mut bytes: &[u8], mut visit: impl FnMut(&NdiscOption<&[u8]>)) -> Option<()> {
     for _ in 0..OPTIONS_MAX {
         if bytes.is_empty() {

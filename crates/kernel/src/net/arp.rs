@@ -1,4 +1,4 @@
-//! ARP: the hardware address of an IPv4 address (RFC 826, RFC 5227).
+//! ARP: resolves IPv4 addresses to MAC addresses (RFC 826, RFC 5227).
 
 use super::conflict::AddressConflict;
 use super::neighbours::NeighbourClaim;
@@ -14,7 +14,7 @@ const UNKNOWN_MAC: EthernetAddress = EthernetAddress([0; 6]);
 const ARP_BYTES: usize = 28;
 
 impl Tx<'_> {
-    /// Asks all, or one host, who has the address.
+    /// Sends an ARP request, by broadcast unless `unicast` is given.
     pub(super) fn send_arp_request(
         &mut self,
         interface: usize,
@@ -37,7 +37,7 @@ impl Tx<'_> {
         );
     }
 
-    /// Asks from nobody whether somebody has the address (RFC 5227 2.1).
+    /// Sends an ARP probe with sender address 0.0.0.0 (RFC 5227 2.1).
     pub(super) fn send_arp_probe(&mut self, interface: usize, address: Ipv4Addr) {
         let (to, source) = (EthernetAddress::BROADCAST, Ipv4Addr::UNSPECIFIED);
         self.send_arp(
@@ -49,7 +49,7 @@ impl Tx<'_> {
         );
     }
 
-    /// Tells all that the address is ours now (RFC 5227 2.3).
+    /// Broadcasts a gratuitous ARP for the address (RFC 5227 2.3).
     pub(super) fn send_arp_announcement(&mut self, interface: usize, address: Ipv4Addr) {
         let to = EthernetAddress::BROADCAST;
         self.send_arp(
@@ -89,7 +89,7 @@ impl Tx<'_> {
         let body = &mut frame[ETHERNET_HEADER_BYTES..];
         repr.emit(&mut ArpPacket::new_unchecked(body));
         self.stack.protocols.arp.sent += 1;
-        // Counted where it is refused; whoever needs the answer asks again.
+        // The drop is already counted, and requests are retried.
         let _ = self.submit(interface, tenant, buffer, Offload::None);
     }
 }
@@ -130,7 +130,7 @@ impl Rx<'_> {
         let is_from_us = iface.has_address(IpAddr::V4(source)) || mac == iface.mac;
         let mut networks = iface.ipv4.iter();
         let is_on_link = networks.any(|network| network.contains(IpAddr::V4(source)));
-        // Who gives an address back asks for its server and has no network when the answer comes.
+        // A DHCP client that releases its lease resolves the server, but has no subnet left when the reply arrives.
         let is_awaited = |tx: &mut Tx<'_>| {
             let neighbours = &mut tx.stack.neighbours;
             neighbours.is_resolving(ingress.interface, IpAddr::V4(source))
@@ -161,7 +161,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Hands what a host says about itself to the table of neighbours.
+    /// Updates the neighbour table and sends the packets that waited for this address.
     pub(super) fn on_claim(&mut self, claim: NeighbourClaim) {
         let tx = &mut self.tx;
         if let Some(waiting) = tx.stack.neighbours.on_claim(tx.now, claim) {

@@ -1,7 +1,7 @@
-//! Other machines that claim a fixed address of ours (RFC 5227, 2.4).
+//! Conflict detection for static IPv4 addresses (RFC 5227, 2.4).
 //!
-//! The address is defended: all are told again whose it is, but not more often than every ten
-//! seconds, so that two that insist do not flood the link. DHCP clients look after theirs.
+//! An address is defended with an ARP announcement, at most every ten seconds so that two conflicting hosts do not
+//! flood the link. DHCP clients defend their own addresses.
 
 use core::fmt;
 use core::net::Ipv4Addr;
@@ -13,7 +13,7 @@ const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AddressConflict {
     pub address: Ipv4Addr,
-    /// Who claims it.
+    /// The conflicting host.
     pub mac: EthernetAddress,
 }
 
@@ -24,7 +24,7 @@ pub struct AddressDefence {
 }
 
 impl AddressDefence {
-    /// Is the address to be defended now?
+    /// Returns whether to defend the address now.
     pub fn on_claim(&mut self, now: Instant, conflict: AddressConflict) -> bool {
         let is_due = self
             .defended_at
@@ -36,7 +36,7 @@ impl AddressDefence {
         is_due
     }
 
-    /// What the log does not say yet.
+    /// Takes the conflict that has not been logged yet.
     pub const fn take_unlogged(&mut self) -> Option<AddressConflict> {
         self.unlogged.take()
     }

@@ -1,4 +1,4 @@
-//! What has gone through an interface, and why packets were dropped.
+//! Interface and protocol counters, and drop reasons.
 
 use core::ops::Index;
 use rayos_base::measurement::{Counted, Value};
@@ -67,7 +67,7 @@ impl DropCounters {
         self.0.iter().sum()
     }
 
-    /// Those that another time would not have been dropped.
+    /// Drops caused by a temporarily full table, queue or pool.
     pub fn overflows(&self) -> u64 {
         let full = [
             DropReason::FragmentFull,
@@ -131,7 +131,7 @@ counters! {
     }
 }
 
-/// All protocols together.
+/// The counters of all protocols.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ProtocolStats {
     pub arp: ProtocolCounters,

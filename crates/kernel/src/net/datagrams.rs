@@ -12,7 +12,7 @@ use rayos_tcp::segment::SendError;
 const UDP_HEADER_BYTES: usize = 8;
 
 impl Tx<'_> {
-    /// Listens on a port; port 0 asks for a free one that is hard to guess.
+    /// Binds a port; port 0 selects a random free one.
     pub fn bind_udp(
         &mut self,
         tenant: Tenant,
@@ -33,7 +33,7 @@ impl Tx<'_> {
         self.send_udp_from(socket, None, to, payload)
     }
 
-    /// The same from the address at which the socket was asked.
+    /// Like `send_udp`, with a source address, for replying from the address that was queried.
     pub fn send_udp_from(
         &mut self,
         socket: UdpSocket,
@@ -44,7 +44,7 @@ impl Tx<'_> {
         self.send_datagram(socket, (source, None, HOP_LIMIT), to, payload)
     }
 
-    /// The same on one interface, and with a hop limit.
+    /// Like `send_udp`, with an explicit interface and hop limit.
     pub fn send_udp_on(
         &mut self,
         socket: UdpSocket,
@@ -82,12 +82,12 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The oldest datagram of a socket, in the frame in which it came; give it to `release_udp`.
+    /// Dequeues the oldest datagram without copying. Pass it to `release_udp` afterwards.
     pub fn take_udp(&mut self, socket: UdpSocket) -> Option<Datagram> {
         self.stack.udp.take(socket)
     }
 
-    /// Gives the memory of a datagram back.
+    /// Recycles the datagram's buffer.
     pub fn release_udp(&mut self, datagram: Datagram) {
         self.stack.udp.on_released();
         self.recycle(datagram.into_buffer());

@@ -12,11 +12,11 @@ use rayos_socket::packet::protocol;
 use smoltcp::wire::{EthernetAddress, UdpPacket};
 
 const UDP_HEADER_BYTES: usize = 8;
-/// The network of addresses that hosts give themselves (RFC 3927).
+/// Prefix length of the link-local network (RFC 3927).
 const LINK_LOCAL_LENGTH: u8 = 16;
 
 impl Rx<'_> {
-    /// Lets the client of an interface take a step; says whether there is one.
+    /// Passes an input to the interface's client. Returns false if there is none.
     pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
         let now = self.tx.now;
         let has_client = self.dhcp.step(interface, now, input, self.dhcp_outputs);
@@ -30,7 +30,7 @@ impl Rx<'_> {
         }
     }
 
-    /// A user wants something of the client of an interface.
+    /// Runs a user command on the interface's client.
     pub(super) fn command_dhcp(
         &mut self,
         interface: usize,
@@ -66,12 +66,12 @@ impl Rx<'_> {
                 self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
-            // The client remembers both; they are looked up where they are needed.
+            // The client stores both, and they are read on demand.
             DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
         }
     }
 
-    /// Sends a message as it is: the source may be an address that we do not have.
+    /// Sends a message from `source`, even if the interface does not have that address.
     fn send_dhcp(
         &mut self,
         interface: usize,
@@ -133,12 +133,12 @@ impl Rx<'_> {
                 interface,
                 source: RouteSource::Dhcp,
             });
-            // A full table counts what it refuses, and shows it in `limits`.
+            // A full table counts the failure, which `limits` shows.
             let _: Result<(), Full> = added;
         }
     }
 
-    /// The interface's leased address is this one, instead of what it had.
+    /// Replaces the interface's IPv4 address.
     fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
         let is_old = |route: &RouteEntry| {
@@ -154,7 +154,7 @@ impl Rx<'_> {
         entry.ipv4.clear();
         let pushed = entry.ipv4.push(prefix);
         invariant!(pushed.is_ok(), "an empty list of addresses refuses one");
-        // As above.
+        // A full table counts the failure.
         let _ = stack.routes.add(RouteEntry {
             prefix,
             gateway: None,
@@ -179,7 +179,7 @@ impl Rx<'_> {
     }
 }
 
-/// A whole UDP datagram but for its checksum; `bytes` has room for exactly that.
+/// Writes a UDP datagram without its checksum; `bytes` must have exactly its size.
 pub(super) fn write_udp(bytes: &mut [u8], from: u16, to: u16, payload: &[u8]) {
     let length = bytes.len();
     let mut packet = UdpPacket::new_unchecked(bytes);

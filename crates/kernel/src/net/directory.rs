@@ -1,4 +1,4 @@
-//! Servers that register themselves: workloads write it, the mesh reads it.
+//! The service directory: written by workloads, read by the mesh.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -15,11 +15,11 @@ use smoltcp::wire::{
     NdiscRepr, RawHardwareAddress,
 };
 
-/// Only hosts on the link can send it: each router takes one off (RFC 4861 7.1).
+/// Proves that the sender is on the link, since routers decrement it (RFC 4861 7.1).
 const HOP_LIMIT: u8 = 255;
 
 impl Tx<'_> {
-    /// Asks for a hardware address by the protocol of the address's family.
+    /// Sends an ARP request or a neighbour solicitation, depending on the address family.
     pub(super) fn solicit_neighbour(
         &mut self,
         interface: usize,
@@ -33,14 +33,14 @@ impl Tx<'_> {
                     return;
                 };
                 if let Some(IpAddr::V6(source)) = iface.source_for(IpAddr::V6(address)) {
-                    // If it is lost, the neighbour is asked again.
+                    // A lost solicitation is retransmitted.
                     let _ = self.solicit(interface, source, address, unicast);
                 }
             }
         }
     }
 
-    /// Asks whether another host has the address already (RFC 4862 5.4.2).
+    /// Sends a probe for duplicate address detection (RFC 4862 5.4.2).
     pub(super) fn send_dad_probe(
         &mut self,
         interface: usize,
@@ -81,7 +81,7 @@ impl Tx<'_> {
         self.send_discovery(interface, source, ALL_ROUTERS, None, repr)
     }
 
-    /// Announces an address of ours: to the host that asked, or to all.
+    /// Sends a neighbour advertisement to the soliciting host, or to all nodes.
     fn advertise(
         &mut self,
         interface: usize,
@@ -141,7 +141,7 @@ impl Tx<'_> {
 }
 
 impl Rx<'_> {
-    /// A message about neighbours and routers whose checksum is right.
+    /// Handles a neighbour discovery message whose checksum has been verified.
     pub(super) fn on_discovery(
         &mut self,
         ingress: &Ingress,
@@ -169,7 +169,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Says whether the message was valid, like the other handlers.
+    /// Returns whether the message was valid, like the other handlers.
     fn on_solicitation(
         &mut self,
         ingress: &Ingress,
@@ -186,7 +186,7 @@ impl Rx<'_> {
         };
         if iface.slaac.is_tentative(target) {
             if source.is_unspecified() {
-                // Two hosts want it at the same time: neither gets it (RFC 4862 5.4.3).
+                // Two hosts probe for the same address: neither may use it (RFC 4862 5.4.3).
                 iface.slaac.on_duplicate(target);
             }
             return true;

@@ -1,8 +1,7 @@
 //! Addresses that move from node to node with their containers.
 //!
-//! Each has a route to its node, which comes from the cluster's plan; ARP would take anybody's
-//! word for it. A node passes on what it gets for an address that has left, and holds packets
-//! back while connections are on their way, so that none is lost.
+//! Each address has a route to its node, taken from the cluster's plan because ARP is unauthenticated. A node forwards
+//! packets for an address that has moved away, and buffers packets while connections migrate, so that none is lost.
 //!
 //! Limits: `HELD_BYTES_MAX` for one address at a time.
 
@@ -29,7 +28,7 @@ pub type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
 #[derive(Default)]
 pub struct FloatingAddresses {
     pub routes: FloatingRoutes,
-    /// Of the network between the nodes.
+    /// The interface of the cluster network.
     interface: usize,
     held: Option<HeldSegments>,
 }
@@ -41,7 +40,7 @@ struct HeldSegments {
 }
 
 impl Network {
-    /// Does nothing on a machine without a port for the network between the nodes.
+    /// Updates the routes; does nothing on a machine without a cluster interface.
     pub fn route_floating(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
         let (floating, interfaces) = (&mut self.stack.floating, &mut self.stack.interfaces);
         if let Some(own) = self.config.lan
@@ -68,7 +67,7 @@ impl Network {
         self.stack.floating.routes.contains_key(&address)
     }
 
-    /// Keeps TCP segments for this address until `release_held`.
+    /// Buffers TCP segments for this address until `release_held`.
     pub fn hold(&mut self, address: IpAddr) {
         self.stack.floating.held = Some(HeldSegments {
             address,
@@ -77,7 +76,7 @@ impl Network {
         });
     }
 
-    /// They go to wherever their address is by now.
+    /// Delivers the buffered segments to the address's current node.
     pub fn release_held(&mut self, cx: &mut KernelContext) {
         let held = self.stack.floating.held.take();
         let mut rx = self.rx(cx.now(), &mut cx.machine, &mut cx.handlers);
@@ -88,7 +87,7 @@ impl Network {
 }
 
 impl Rx<'_> {
-    /// Holds or passes on a TCP segment for a floating address; says whether it did.
+    /// Buffers or forwards a TCP segment for a floating address; returns whether it was consumed.
     pub(super) fn maybe_divert(
         &mut self,
         ingress: &Ingress,
@@ -132,7 +131,7 @@ impl Rx<'_> {
 }
 
 impl Tx<'_> {
-    /// The firewall that judges it is that of the node where it ends.
+    /// Bypasses this node's firewall; the destination node applies its own.
     fn forward_segment(&mut self, old: &IpHeader, segment: &[u8]) -> Option<()> {
         let mut path = self.path(Tenant::KERNEL, None, old.destination, None)?;
         path.source = old.source;

@@ -1,16 +1,16 @@
-//! The remote port of a frame, for rights that are limited to some ports.
+//! The remote port of a frame, for permissions limited to port ranges.
 
 use super::ip::IpHeader;
 use super::stack::ETHERNET_HEADER_BYTES;
 use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 
-/// No port, and in no range of ports.
+/// Not a valid port, so it matches no port range.
 const INVALID_PORT: u16 = 0;
 
-/// `None` for what has no port: other protocols, and fragments behind the first one.
+/// Returns `None` for protocols without ports and for non-initial fragments.
 ///
-/// What should have one and cannot be read has port 0.
+/// A malformed frame yields port 0.
 pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
         return Some(INVALID_PORT);

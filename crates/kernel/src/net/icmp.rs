@@ -1,4 +1,4 @@
-//! ICMP of both versions: echo, errors sent and errors received.
+//! ICMP and ICMPv6: echo, and sending and receiving errors.
 
 use super::ip::{HOP_LIMIT, IpHeader};
 use super::ping::EchoRequest;
@@ -13,22 +13,20 @@ use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
 const ICMP_HEADER_BYTES: usize = 8;
-/// Bytes of an error, IP header included, that no link has to cut (RFC 1812, RFC 4443).
+/// Maximum size of an error, IP header included, so that it is not fragmented (RFC 1812, RFC 4443).
 const IPV4_ERROR_BYTES: usize = 576;
 const IPV6_ERROR_BYTES: usize = 1280;
 const IPV4_NEEDS_FRAGMENTS: u8 = 4;
 
-/// What was wrong with a packet that came in.
+/// An ICMP error to send about a received packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpError {
-    /// Nobody listens on the port.
     PortUnreachable,
-    /// Nobody speaks the protocol; where its number stands in the packet.
+    /// `pointer` is the offset of the protocol number in the packet.
     ProtocolUnreachable {
         pointer: u32,
     },
     Prohibited,
-    /// Its fragments did not come in time.
     ReassemblyTimeout,
     /// An unknown header that must not be ignored.
     ParameterProblem {
@@ -38,7 +36,7 @@ pub enum IcmpError {
 }
 
 impl IcmpError {
-    /// Type, code, and the four bytes behind the checksum.
+    /// Type, code, and the four bytes after the checksum.
     const fn code(self, is_ipv6: bool) -> (u8, u8, u32) {
         match (self, is_ipv6) {
             (Self::PortUnreachable, false) => (3, 3, 0),
@@ -55,8 +53,8 @@ impl IcmpError {
 }
 
 impl Tx<'_> {
-    /// Tells the sender of a packet what went wrong, unless that could do harm
-    /// (RFC 1122 3.2.2, RFC 4443 2.4). `packet` begins with its IP header.
+    /// Sends an ICMP error to a packet's source, unless RFC 1122 3.2.2 or RFC 4443 2.4 forbids it. `packet` begins with
+    /// its IP header.
     pub(super) fn send_icmp_error(&mut self, ingress: &Ingress, packet: &[u8], error: IcmpError) {
         let Some(path) = self.error_path(ingress, packet) else {
             return;
@@ -89,7 +87,7 @@ impl Tx<'_> {
         });
     }
 
-    /// The way of an error about a packet; `None` when there must be none.
+    /// The path for an error about `packet`; `None` if no error may be sent.
     fn error_path(&mut self, ingress: &Ingress, packet: &[u8]) -> Option<TxPath> {
         let header = IpHeader::parse(packet).ok();
         let quoted = transport::parse_quoted(packet)?;
@@ -109,13 +107,13 @@ impl Tx<'_> {
         self.reply_path(ingress, quoted.destination, quoted.source)
     }
 
-    /// The way back to who sent something to an address of ours.
+    /// The path for a reply from the local address `own`.
     pub(super) fn reply_path(&self, ingress: &Ingress, own: IpAddr, to: IpAddr) -> Option<TxPath> {
         let on = (ingress.interface != super::interface::LOOPBACK).then_some(ingress.interface);
         if let Some(path) = self.path(ingress.tenant, Some(own), to, on) {
             return Some(path);
         }
-        // Without a route the neighbour that it came from is the way back.
+        // Without a route, reply through the neighbour that the packet came from.
         let interface = self.stack.interfaces.get(ingress.interface)?;
         let is_known = interface.has_address(own) && ingress.from.0 != [0; 6];
         is_known.then_some(TxPath {
@@ -170,14 +168,14 @@ fn is_icmp_error(number: u8, payload: &[u8]) -> bool {
 }
 
 impl Rx<'_> {
-    /// An ICMP message, whole and with a right checksum.
+    /// Handles a complete ICMP message whose checksum has been verified.
     pub(super) fn on_icmp(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8]) {
         let [kind, code, ..] = *bytes else {
             return;
         };
         match header.protocol {
             protocol::ICMP => match Icmpv4Message::from(kind) {
-                // A question to all is answered by none, or all would answer (RFC 1122 3.2.2.6).
+                // Ignore broadcast and multicast pings, to avoid amplification (RFC 1122 3.2.2.6).
                 Icmpv4Message::EchoRequest if !ingress.is_multicast => {
                     self.reply_to_echo(ingress, header, bytes, Icmpv4Message::EchoReply.into());
                 }
@@ -255,7 +253,7 @@ impl Rx<'_> {
         }
     }
 
-    /// What an error quotes, if it is about a packet that came from us.
+    /// The packet quoted in an error and its TCP sequence number, if this node sent it.
     fn quoted_by(&self, ingress: &Ingress, bytes: &[u8]) -> Option<(QuotedPacket, u32)> {
         let inner = bytes.get(ICMP_HEADER_BYTES..)?;
         let quoted = transport::parse_quoted(inner)?;

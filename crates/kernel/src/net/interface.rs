@@ -13,19 +13,18 @@ use rayos_socket::address::{
 };
 use smoltcp::wire::EthernetAddress;
 
-/// The interface that leads back to this machine; always the first of the table.
+/// The index of the loopback interface, which is always first.
 pub const LOOPBACK: usize = 0;
 
-/// What every link carries for IPv6 (RFC 8200 5).
+/// The IPv6 minimum link MTU (RFC 8200 5).
 const IPV6_MTU_MIN: usize = 1280;
 
-/// What an interface sends through.
+/// The link that an interface sends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Medium {
     /// The machine itself.
     Loopback,
-    /// A port by its number; several interfaces may share it. The gateways of virtual networks
-    /// follow the cards.
+    /// A port index; several interfaces may share one. The gateways of virtual networks are numbered after the NICs.
     Port(usize),
 }
 
@@ -35,28 +34,27 @@ pub struct Interface {
     pub medium: Medium,
     pub tenant: Tenant,
     pub mac: EthernetAddress,
-    /// Bytes of the largest IP packet that the port takes.
     pub port_mtu: usize,
-    /// The same as the DHCP server has it.
+    /// The MTU from the DHCP lease.
     pub leased_mtu: Option<u16>,
     pub is_up: bool,
-    /// Its place is free for another one.
+    /// The slot is free for reuse.
     pub is_removed: bool,
-    /// IPv4 addresses with the lengths of their networks.
+    /// IPv4 addresses with their prefix lengths.
     pub ipv4: Vec<Prefix, IPV4_ADDRESSES_MAX>,
-    /// Those of containers that are here now.
+    /// Addresses of the containers currently on this node.
     pub floating: alloc::vec::Vec<IpAddr>,
-    /// IPv6 addresses, and what routers announce.
+    /// IPv6 addresses and router advertisement state.
     pub slaac: Slaac,
     pub counters: InterfaceCounters,
-    /// Does the hardware address follow the port's?
+    /// Whether the interface uses the port's own MAC address.
     pub is_primary: bool,
     /// When the link last changed; `None` when it never did.
     pub changed_at: Option<Instant>,
 }
 
 impl Interface {
-    /// Is a packet to this address meant for the interface itself?
+    /// Whether the address is assigned to this interface.
     pub fn has_address(&self, address: IpAddr) -> bool {
         match (self.medium, address) {
             (Medium::Loopback, address) => address.is_loopback(),
@@ -68,7 +66,7 @@ impl Interface {
         }
     }
 
-    /// Is it one of the groups of hosts that the interface listens to?
+    /// Whether the interface listens to this multicast or broadcast address.
     pub fn is_member(&self, group: IpAddr) -> bool {
         match group {
             IpAddr::V4(group) => {
@@ -81,13 +79,13 @@ impl Interface {
         }
     }
 
-    /// Does the address mean every host on the link?
+    /// Whether this is the limited broadcast address or that of a local subnet.
     pub fn is_broadcast(&self, address: Ipv4Addr) -> bool {
         let mut own = self.ipv4.iter();
         address.is_broadcast() || own.any(|prefix| prefix.broadcast() == Some(address))
     }
 
-    /// Is a frame to this hardware address for the interface?
+    /// Whether the interface accepts frames sent to this MAC address.
     pub fn accepts(&self, mac: EthernetAddress) -> bool {
         if mac == self.mac || mac.is_broadcast() {
             return true;
@@ -105,8 +103,7 @@ impl Interface {
                 .any(|own| is_group(IpAddr::V6(solicited_node(own.address))))
     }
 
-    /// Bytes of the largest IP packet: what the port takes, or less where the DHCP server
-    /// or a router says so.
+    /// The port's MTU, or a lower one set by the DHCP server or a router.
     pub fn mtu(&self) -> usize {
         let advertised = [
             self.leased_mtu.map(usize::from),
@@ -118,22 +115,21 @@ impl Interface {
             .fold(self.port_mtu, usize::min)
     }
 
-    /// Bytes of the largest packet to that address.
+    /// The MTU for the destination's address family.
     pub fn mtu_to(&self, destination: IpAddr) -> usize {
         match destination {
             IpAddr::V4(_) => self.mtu(),
-            // A lease may go down to 576, and IPv6 may not.
+            // A lease may lower the MTU to 576, which is below the IPv6 minimum.
             IpAddr::V6(_) => self.mtu().max(self.port_mtu.min(IPV6_MTU_MIN)),
         }
     }
 
-    /// The address that packets to a host on the link come from.
+    /// Selects the source address for an on-link destination.
     pub fn source_for(&self, destination: IpAddr) -> Option<IpAddr> {
         self.source_via(destination, None)
     }
 
-    /// The address that packets to `destination` come from, by way of a gateway or not
-    /// (RFC 6724, as far as it matters here).
+    /// Selects the source address for `destination`, optionally via a gateway (a subset of RFC 6724).
     pub fn source_via(&self, destination: IpAddr, gateway: Option<IpAddr>) -> Option<IpAddr> {
         match (self.medium, destination) {
             (Medium::Loopback, address) => Some(address),
@@ -157,7 +153,7 @@ impl Interface {
         let usable = || self.slaac.addresses().filter(|own| own.is_usable());
         let score = |own: Ipv6Addr| {
             let common = (own.to_bits() ^ destination.to_bits()).leading_zeros();
-            // Another router need not know the way back to it (rule 5.5).
+            // Prefer a prefix that the next hop advertises; it may have no route back to others (rule 5.5).
             let is_of_router = router.is_some_and(|router| router.advertises(own));
             (is_link_local(own) == wants_link_local, is_of_router, common)
         };
@@ -167,7 +163,7 @@ impl Interface {
         best.map(|own| own.address)
     }
 
-    /// The card that it sends through.
+    /// The NIC's index; `None` for loopback and virtual networks.
     pub const fn port(&self) -> Option<usize> {
         match self.medium {
             Medium::Loopback | Medium::Port(NETWORK_PORTS_MAX..) => None,
@@ -176,7 +172,7 @@ impl Interface {
     }
 }
 
-/// All interfaces, by their place.
+/// All interfaces, by index.
 #[derive(Debug)]
 pub struct Interfaces {
     entries: alloc::vec::Vec<Interface>,
@@ -223,7 +219,7 @@ impl Interfaces {
         Ok(index)
     }
 
-    /// The others keep their places.
+    /// Other interfaces keep their indices.
     pub fn remove(&mut self, index: usize) {
         if let Some(iface) = self.entries.get_mut(index) {
             (iface.is_removed, iface.is_up) = (true, false);
@@ -254,7 +250,7 @@ impl Interfaces {
         self.entries.is_empty()
     }
 
-    /// The interface on which the tenant owns the address; one that is down keeps its own.
+    /// The tenant's interface that has the address, even if it is down.
     pub fn owner(&self, tenant: Tenant, address: IpAddr) -> Option<usize> {
         if address.is_loopback() {
             return Some(LOOPBACK);

@@ -1,4 +1,4 @@
-//! IP headers of both versions, read into one form and written from one.
+//! Parses and emits IPv4 and IPv6 headers in a common representation.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::limits::EXTENSION_HEADERS_MAX;
@@ -11,9 +11,9 @@ use smoltcp::wire::{
 pub const IPV4_HEADER_BYTES: usize = 20;
 pub const IPV6_HEADER_BYTES: usize = 40;
 pub const FRAGMENT_HEADER_BYTES: usize = 8;
-/// The codepoint of congestion that routers set (RFC 3168).
+/// The Congestion Experienced codepoint (RFC 3168).
 pub const ECN_CE: u8 = 0b11;
-/// Hops that packets of ours may take.
+/// The default hop limit (TTL) of outgoing packets.
 pub const HOP_LIMIT: u8 = 64;
 
 /// Numbers of IPv6 extension headers.
@@ -22,7 +22,7 @@ const ROUTING: u8 = 43;
 pub const FRAGMENT: u8 = 44;
 const DESTINATION_OPTIONS: u8 = 60;
 
-/// A packet's headers, the payload's place included.
+/// A parsed IP header, with the payload's position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IpHeader {
     pub source: IpAddr,
@@ -40,27 +40,27 @@ pub struct IpHeader {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fragment {
     pub identification: u32,
-    /// Bytes in front of this piece.
+    /// The fragment's byte offset in the original payload.
     pub offset: usize,
     pub has_more: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IpError {
-    /// It contradicts itself or the frame's length.
+    /// The header is inconsistent with itself or with the frame's length.
     Malformed,
     Checksum,
-    /// The sender wants to hear that we do not understand a header (RFC 8200 4).
+    /// An unrecognised header that requires a Parameter Problem error (RFC 8200 4).
     Parameter {
         code: u8,
         pointer: u32,
     },
-    /// It wants to be handled in a way that we refuse: source routes.
+    /// A source route, or an unknown option that requires discarding the packet.
     Refused,
 }
 
 impl IpHeader {
-    /// Reads the header by its version; padding of the link behind the packet is left out.
+    /// Parses either IP version; link-layer padding after the packet is excluded.
     pub fn parse(bytes: &[u8]) -> Result<Self, IpError> {
         match bytes.first().map(|first| first >> 4) {
             Some(4) => parse_ipv4(bytes),
@@ -106,7 +106,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
     })
 }
 
-/// Looks through IPv4 options for a route that the sender wants (RFC 7126 4.3).
+/// Whether the IPv4 options contain a source route (RFC 7126 4.3).
 fn has_source_route(mut options: &[u8]) -> Result<bool, IpError> {
     const END: u8 = 0;
     const NOP: u8 = 1;
@@ -153,7 +153,7 @@ fn parse_ipv6(bytes: &[u8]) -> Result<IpHeader, IpError> {
 }
 
 impl IpHeader {
-    /// Goes behind one extension header; false when there is none, or none that we may pass.
+    /// Skips one extension header; returns false once the payload or fragment data is reached.
     fn skip_extension(&mut self, whole: &[u8], position: usize) -> Result<bool, IpError> {
         let rest = whole.get(self.payload_start..).ok_or(IpError::Malformed)?;
         match self.protocol {
@@ -169,7 +169,7 @@ impl IpHeader {
             }
             ROUTING => {
                 let (next, data) = extension(rest)?;
-                // A route with hops left is not for us to follow (RFC 5095).
+                // Reject routing headers with segments left (RFC 5095).
                 match data.get(1) {
                     Some(0) => self.advance(next, data.len() + 2),
                     _ => return Err(IpError::Refused),
@@ -192,7 +192,7 @@ impl IpHeader {
         let (units, has_more) = (usize::from(header.frag_offset()), header.more_frags());
         self.advance(*next, FRAGMENT_HEADER_BYTES);
         if units == 0 && !has_more {
-            // A whole packet in one piece (RFC 6946).
+            // An atomic fragment (RFC 6946).
             return Ok(true);
         }
         if body.is_empty() {
@@ -235,13 +235,13 @@ impl IpHeader {
     }
 }
 
-/// Number of the header behind, and the data of this one.
+/// Returns the next header value and this header's data.
 fn extension(bytes: &[u8]) -> Result<(u8, &[u8]), IpError> {
     let header = Ipv6ExtHeader::new_checked(bytes).map_err(|_| IpError::Malformed)?;
     Ok((header.next_header().into(), header.payload()))
 }
 
-/// What is written in front of a payload.
+/// The fields of an IP header to emit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OutgoingIpHeader {
     pub source: IpAddr,

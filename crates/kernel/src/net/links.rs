@@ -1,4 +1,4 @@
-//! Ports that come and go, and their interfaces.
+//! Tracks NIC hot-plug and link state, and manages the NICs' interfaces.
 
 use super::counters::{DropReason, InterfaceCounters};
 use super::interface::{Interface, Medium};
@@ -19,16 +19,16 @@ use rayos_socket::address::Prefix;
 use rayos_socket::packet::Direction;
 use smoltcp::wire::EthernetAddress;
 
-/// The port whose address is configured.
+/// The NIC that gets the configured address.
 pub(super) const EXTERNAL_NIC: usize = 0;
-/// The port to the other nodes of a cluster. The others have link-local addresses only.
+/// The NIC of the cluster network. Any further NICs have link-local addresses only.
 const CLUSTER_NIC: usize = 1;
-/// Hosts that start together ask about their addresses at different times (RFC 4862 5.4.2);
-/// the second that the RFC allows is too long for who waits.
+/// Maximum random delay before duplicate address detection, so that hosts that boot together do not probe at once (RFC
+/// 4862 5.4.2). The RFC's full second is too long a wait.
 const DAD_JITTER_MICROS: u64 = 100_000;
 
 impl Network {
-    /// Finds out which ports and links have come or gone.
+    /// Detects added and removed NICs and link changes.
     pub(super) fn poll_links(
         &mut self,
         now: Instant,
@@ -54,7 +54,7 @@ impl Network {
         }
     }
 
-    /// Gives a port its first interface, or the interface its port's new facts.
+    /// Creates a NIC's primary interface, or updates its MAC address.
     fn attach_nic(&mut self, port: usize, facts: &NicInfo) {
         let mac = EthernetAddress(facts.hardware_address);
         let primary = self.interfaces_of(port).find(|index| {
@@ -75,7 +75,7 @@ impl Network {
             let pushed = interface.ipv4.push(own);
             invariant!(pushed.is_ok(), "a new interface has no room for an address");
         }
-        // More ports than interfaces: the rest stays without, and is counted.
+        // If the interface table is full, the NIC gets no interface; the refusal is counted.
         if let Ok(index) = self.stack.interfaces.add(interface) {
             self.configure(port, index, facts);
         }
@@ -96,7 +96,7 @@ impl Network {
             let gateway = self.config.gateway.filter(|_| port == EXTERNAL_NIC);
             self.add_routes(index, own, gateway);
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
-            // A machine has more places for clients than ports.
+            // There are more client slots than NICs.
             let _ = self.add_dhcp(index, facts.hardware_address);
         }
     }
@@ -134,14 +134,14 @@ impl Network {
             source: RouteSource::Static,
         });
         for route in [own].into_iter().chain(gateway) {
-            // The first routes of a machine; a full table would count them.
+            // These are the machine's first routes; a full table would count the refusal.
             let _ = self.stack.routes.add(route);
         }
     }
 
     /// Adds an interface with a hardware address of its own for a tenant.
     ///
-    /// Its port must be there, for the address is made from the port's.
+    /// The NIC must be present, since the address is derived from the NIC's.
     pub fn add_tenant_interface(
         &mut self,
         now: Instant,

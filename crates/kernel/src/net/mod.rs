@@ -1,21 +1,18 @@
-//! L3: the network, from the frame of a port to the byte of a connection.
+//! L3: the network stack, from NIC frames to connection byte streams.
 //!
-//! `Network` owns everything; the kernel owns it and calls, in each tick,
-//! `receive`, `step` and `transmit`, each with the ports and the device handlers.
+//! `Network` holds all state. In each tick the kernel calls `receive`, `step` and `transmit`, passing the NICs and the
+//! device handlers.
 //!
-//! Whoever wants to send between these calls borrows an `Outlet` from `Network::outlet`:
-//! it builds packets in place in frames of the port, and the device hears of them when
-//! `transmit` flushes. It is the `SegmentSink` of TCP and the way out of UDP.
+//! To send between these calls, borrow a `Tx` from `Network::tx`. It builds packets directly in the NIC's frames; the
+//! device is notified when `transmit` flushes. `Tx` is TCP's `SegmentSink` and UDP's send path.
 //!
-//! What is expected of the neighbours in this folder:
+//! Interfaces to the other modules in this folder:
 //!
-//! - TCP: `receive(now, &Arrival, &mut dyn SegmentSink)` for every segment that the
-//!   firewall let in, `step(now, &mut dyn SegmentSink)`, `next_deadline()`, and
-//!   `on_unreachable(now, local, remote)` when a host on the way says so.
-//! - DHCP: one machine an interface. Its packets are UDP payloads that come by
-//!   reference; it hears of the link, of ARP packets about its candidate address,
-//!   and answers with payloads to send, addresses to probe, to use and to drop.
-//! - Firewall: `check(now, &PacketFacts, is_connected) -> verdict` for each whole IP packet.
+//! - TCP: `receive` for every segment that the firewall allows, `step`, `next_deadline`,
+//!   and `on_unreachable` for ICMP errors.
+//! - DHCP: one state machine per interface. Its inputs are UDP payloads, link changes and
+//!   ARP packets; its outputs are payloads to send and addresses to probe, use or drop.
+//! - Firewall: `check` returns a verdict for each complete IP packet.
 
 pub mod advertisement;
 mod arp;

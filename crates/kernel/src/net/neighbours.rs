@@ -1,12 +1,11 @@
-//! Which host of a link has which hardware address (RFC 826, RFC 4861).
+//! The neighbour cache: IP to MAC addresses (RFC 826, RFC 4861).
 //!
-//! One table for ARP and for neighbour discovery. An entry that is asked for holds
-//! one packet that waits for the answer. What strangers say about themselves only
-//! refreshes what we know, or takes the place of what nobody uses.
+//! ARP and neighbour discovery share one table. An incomplete entry holds one pending packet. Unsolicited messages only
+//! refresh existing entries, or use free or idle slots.
 //!
-//! Limits: `NEIGHBOURS_MAX`, of which `NEIGHBOURS_ASKED_MAX` may be unanswered: then the oldest
-//! question gives way, for who is there answers within moments.
-//! Invariants: `keys` holds the hash of the entry at the same place.
+//! Limits: `NEIGHBOURS_MAX` entries, of which `NEIGHBOURS_ASKED_MAX` may be incomplete. Beyond that the oldest
+//! incomplete entry is evicted, since live hosts answer quickly.
+//! Invariant: `keys[i]` is the hash of `entries[i]`.
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -19,20 +18,20 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::packet_buffer::PacketBuffer;
 use smoltcp::wire::EthernetAddress;
 
-/// How long an answer is believed without a new one (RFC 4861 10, REACHABLE_TIME).
+/// How long a confirmed entry stays reachable (RFC 4861 10).
 const REACHABLE_TIME: Duration = Duration::from_secs(30);
-/// How long somebody's traffic may confirm a stale entry before we ask.
+/// The delay between using a stale entry and probing it.
 const DELAY_FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
-/// Time between two questions.
+/// The time between solicitations.
 const RETRANS_TIMER: Duration = Duration::from_secs(1);
-/// New neighbours that are asked for; what is sent to further ones is lost.
+/// The rate limit for resolving new neighbours; packets to further ones are dropped.
 const RESOLUTIONS_PER_S: u64 = 1_000;
-/// Questions before a neighbour counts as silent.
+/// Solicitations sent before a neighbour counts as unreachable.
 const SOLICITATIONS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NeighbourState {
-    /// Asked for, to all.
+    /// Being resolved by broadcast or multicast.
     Incomplete {
         attempts: u8,
         retry_at: Instant,
@@ -40,13 +39,13 @@ pub enum NeighbourState {
     Reachable {
         until: Instant,
     },
-    /// Believed, not confirmed; the next packet starts the delay.
+    /// Usable but unconfirmed; the next packet moves it to `Delay`.
     Stale,
-    /// In use; asked for when nothing confirms it.
+    /// In use; probing starts at `until`.
     Delay {
         until: Instant,
     },
-    /// Asked for, directly.
+    /// Being confirmed by unicast.
     Probe {
         attempts: u8,
         retry_at: Instant,
@@ -73,7 +72,7 @@ impl NeighbourState {
     }
 }
 
-/// A packet whose next hop is being asked for.
+/// A packet that waits for its next hop to be resolved.
 #[derive(Debug)]
 pub struct PendingPacket {
     pub buffer: PacketBuffer,
@@ -91,7 +90,7 @@ struct Neighbour {
     pending: Option<PendingPacket>,
 }
 
-/// A neighbour as tables show it.
+/// A cache entry, for display.
 #[derive(Clone, Copy, Debug)]
 pub struct NeighbourView {
     pub interface: usize,
@@ -101,28 +100,28 @@ pub struct NeighbourView {
     pub updated_at: Instant,
 }
 
-/// What a packet to a neighbour needs.
+/// The result of looking up a packet's next hop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NeighbourLookup {
     Known(EthernetAddress),
-    /// The packet has to wait; `must_ask` says that nobody has asked yet.
+    /// The packet must wait. If `must_solicit` is set, the caller sends the first solicitation.
     Unknown {
         must_solicit: bool,
     },
-    /// There are too many questions; the packet is lost.
+    /// The table or the rate limit is exhausted; the packet must be dropped.
     Full,
 }
 
-/// What is to be done about a neighbour whose time has come.
+/// The action to take when an entry's timer expires.
 #[derive(Debug)]
 pub enum NeighbourTimeout {
-    /// Ask all on the link, or the neighbour itself.
+    /// Send a solicitation, to the whole link unless `unicast` is set.
     Solicit {
         interface: usize,
         address: IpAddr,
         unicast: Option<EthernetAddress>,
     },
-    /// It does not answer; the packet that waited is handed back.
+    /// The neighbour did not answer; its pending packet is returned.
     Unreachable {
         interface: usize,
         address: IpAddr,
@@ -130,15 +129,15 @@ pub enum NeighbourTimeout {
     },
 }
 
-/// What somebody said about an address.
+/// An address binding from an ARP or neighbour discovery message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeighbourClaim {
     pub interface: usize,
     pub address: IpAddr,
     pub mac: EthernetAddress,
-    /// An answer to a question of ours.
+    /// Whether the message replies to a solicitation.
     pub is_solicited: bool,
-    /// May it make a new entry?
+    /// Whether a new entry may be created.
     pub may_add: bool,
 }
 
@@ -148,14 +147,14 @@ pub struct NeighbourCache {
     entries: Table<Neighbour, NEIGHBOURS_MAX>,
     seed: u64,
     refused: u64,
-    /// Of a question that gave way.
+    /// The pending packet of an evicted incomplete entry.
     displaced: Option<PendingPacket>,
-    /// Strangers make us ask for whom they like, so questions are bounded.
+    /// Remote hosts can trigger resolution of any address, so it is rate-limited.
     resolution_limit: TokenBucket,
 }
 
 impl NeighbourCache {
-    /// Takes all the memory that it will ever use.
+    /// Preallocates all memory.
     pub fn new(seed: u64) -> Self {
         Self {
             keys: Vec::with_capacity(NEIGHBOURS_MAX),
@@ -167,7 +166,7 @@ impl NeighbourCache {
         }
     }
 
-    /// Where to send a packet, and what is to be done if that is not known.
+    /// Looks up a next hop, and starts resolution if it is unknown.
     pub fn lookup(&mut self, now: Instant, interface: usize, address: IpAddr) -> NeighbourLookup {
         if let Some(entry) = self.find(interface, address) {
             entry.used_at = Some(now);
@@ -195,7 +194,7 @@ impl NeighbourCache {
         }
     }
 
-    /// Keeps a packet until its neighbour answers; one that waited before is handed back.
+    /// Queues a packet until its neighbour is resolved; returns a displaced packet, if any.
     pub fn enqueue(
         &mut self,
         interface: usize,
@@ -209,11 +208,11 @@ impl NeighbourCache {
             }
             _ => Some(pending),
         };
-        // A new question has no packet yet, so there is one of them at most.
+        // A new entry has no packet yet, so at most one of these is set.
         before.or(displaced)
     }
 
-    /// The hardware address of a neighbour that has answered; nobody new is asked.
+    /// The MAC address of a resolved neighbour; never starts a resolution.
     pub fn cached(
         &mut self,
         now: Instant,
@@ -227,13 +226,13 @@ impl NeighbourCache {
         }
     }
 
-    /// Is there a question about this address that nobody has answered?
+    /// Whether the address has an incomplete entry.
     pub fn is_resolving(&mut self, interface: usize, address: IpAddr) -> bool {
         let entry = self.find(interface, address);
         entry.is_some_and(|entry| matches!(entry.state, NeighbourState::Incomplete { .. }))
     }
 
-    /// Takes in what somebody said; hands out the packet that waited for it.
+    /// Applies a claim; returns the pending packet if it can now be sent.
     pub fn on_claim(&mut self, now: Instant, claim: NeighbourClaim) -> Option<PendingPacket> {
         if !claim.mac.is_unicast() || claim.mac.0 == [0; 6] {
             return None;
@@ -249,7 +248,7 @@ impl NeighbourCache {
         None
     }
 
-    /// The next neighbour whose time has come; asked until there is none.
+    /// The next expired timer; call until it returns `None`.
     pub fn poll_timeout(&mut self, now: Instant) -> Option<NeighbourTimeout> {
         let is_due = |entry: &Neighbour| entry.state.deadline().is_some_and(|at| at <= now);
         let index = self.entries.iter().position(is_due)?;
@@ -276,7 +275,7 @@ impl NeighbourCache {
         entries.filter_map(|entry| entry.state.deadline()).min()
     }
 
-    /// Forgets a neighbour of the interface, any of them, and hands out what waited for it.
+    /// Removes any one neighbour of the interface, and returns its pending packet.
     pub fn remove_one(&mut self, interface: usize) -> Option<Option<PendingPacket>> {
         let mut entries = self.entries.iter();
         let index = entries.position(|entry| entry.interface == interface)?;
@@ -331,7 +330,7 @@ impl NeighbourCache {
         None
     }
 
-    /// A number that is quick to compare and hard to choose for strangers.
+    /// A seeded hash: cheap to compare, and hard for remote hosts to choose.
     fn key(&self, interface: usize, address: IpAddr) -> u64 {
         let bits = match address {
             IpAddr::V4(address) => u128::from(address.to_bits()),
@@ -370,7 +369,7 @@ impl NeighbourCache {
         self.entries.last_mut()
     }
 
-    /// Gives up the stale entry that was not used for the longest time.
+    /// Evicts the least recently used idle entry.
     fn evict_idle(&mut self, now: Instant) -> bool {
         let is_idle = |entry: &Neighbour| match entry.state {
             NeighbourState::Stale => true,
@@ -415,8 +414,8 @@ impl Neighbour {
         let is_unknown = matches!(self.state, NeighbourState::Incomplete { .. });
         let is_soliciting = is_unknown || matches!(self.state, NeighbourState::Probe { .. });
         if self.mac != claim.mac && !is_unknown {
-            // Anybody may claim an address. The one we know is asked first, and only
-            // when it is silent, all are asked again: so a liar breaks no connection.
+            // Claims are unauthenticated. Probe the known address first and resolve again only if it does not answer,
+            // so that spoofing cannot break connections.
             if !is_soliciting {
                 self.state = NeighbourState::Delay { until: now };
             }
@@ -433,7 +432,7 @@ impl Neighbour {
         self.pending.take()
     }
 
-    /// Whom to ask; `None` when it was asked often enough.
+    /// The target of the next solicitation (`Some(None)` is the whole link); `None` after the last attempt.
     fn next_solicitation(&mut self, now: Instant) -> Option<Option<EthernetAddress>> {
         let retry_at = now + RETRANS_TIMER;
         match &mut self.state {

@@ -1,8 +1,8 @@
-//! The network of a machine: all its parts, and the order of their work.
+//! The `Network` subsystem: its components and the order in which they run.
 //!
-//! In each tick the kernel calls `receive`, then `step`, and `transmit` at its end.
-//! Limits: `FRAMES_A_TICK_MAX` of each port a tick, ports in turn; the rest stays in
-//! the device, so a flood on one port or for one tenant does not stop the others.
+//! In each tick the kernel calls `receive`, then `step`, and finally `transmit`.
+//! Limits: `FRAMES_A_TICK_MAX` frames per NIC and tick, read round-robin. The rest stay in the device, so a flood on
+//! one NIC or for one tenant does not starve the others.
 
 use super::conflict::AddressConflict;
 use super::directory::ServiceDirectory;
@@ -31,21 +31,21 @@ use rayos_socket::address::Prefix;
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::Tcp;
 
-/// What is known before there is a network.
+/// The boot-time configuration of the network.
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
-    /// Random, and nobody else's to know.
+    /// Secret random seed.
     pub secret: [u8; 32],
-    /// The machine's memory, from which the number of flows follows.
+    /// The machine's memory size, which determines the size of the flow table.
     pub memory_bytes: u64,
-    /// What the buffers of all TCP connections may take together.
+    /// The total buffer budget of all TCP connections.
     pub tcp_buffer_bytes: usize,
-    /// Where the address of the first port comes from.
+    /// How the first NIC gets its address.
     pub address: AddressSource,
     pub gateway: Option<Ipv4Addr>,
-    /// The address of the second port, in the network between the nodes of a cluster.
+    /// The address of the second NIC, on the cluster network.
     pub lan: Option<Prefix>,
-    /// What is offered from the start to measure the network.
+    /// The test services enabled at boot.
     pub services: TestServiceSet,
 }
 
@@ -53,7 +53,7 @@ pub struct Network {
     pub directory: ServiceDirectory,
     pub host_name: HostName,
     pub(super) stack: Stack,
-    /// Virtual networks and queues, once somebody has asked for them.
+    /// Virtual networks and queues; created on first use.
     pub(super) fabric: Option<Box<Fabric>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
@@ -63,16 +63,16 @@ pub struct Network {
     services: Box<ServiceHost>,
     pub(super) dhcp_outputs: Box<rayos_dhcp::DhcpOutputs>,
     pub(super) config: NetworkConfig,
-    /// What was last seen of each port.
+    /// The last observed state of each NIC.
     pub(super) nic_states: [Option<NicInfo>; NETWORK_PORTS_MAX],
-    /// Did the last `receive` leave frames where they were?
+    /// Whether the last `receive` left frames in a device.
     has_more: bool,
-    /// Pings that somebody waits for.
+    /// Pings whose result a caller awaits.
     pub(super) awaited_pings: Vec<(Sender<PingView>, PingId), PINGS_MAX>,
 }
 
 impl Network {
-    /// Takes all the memory that it will ever use.
+    /// Preallocates all memory.
     pub fn new(config: NetworkConfig) -> Self {
         let [a, b, c, d, e, f, g, h, rest @ ..] = config.secret;
         let mut secret = [0; 16];
@@ -101,7 +101,7 @@ impl Network {
         }
     }
 
-    /// Looks after the ports and takes in what has arrived.
+    /// Checks the links and processes received frames.
     pub fn receive(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         self.poll_links(now, nics, handlers);
         self.stack.scatter_gather.sync_pins(nics, &mut self.tcp);
@@ -141,7 +141,7 @@ impl Network {
         self.has_more = is_empty.contains(&false);
     }
 
-    /// Does what its time has come for.
+    /// Runs expired timers and steps the services.
     pub fn step(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         let mut rx = self.rx(now, nics, handlers);
         rx.step_neighbours();
@@ -163,7 +163,7 @@ impl Network {
         self.complete_pings();
     }
 
-    /// Offers these services for measuring and no others.
+    /// Enables exactly these test services.
     pub fn offer_services(
         &mut self,
         now: Instant,
@@ -184,7 +184,7 @@ impl Network {
         &self.services
     }
 
-    /// Sends what connections have to send, and tells the devices.
+    /// Sends pending segments and notifies the devices.
     pub fn transmit(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         let mut tx = Tx {
             stack: &mut self.stack,
@@ -202,7 +202,7 @@ impl Network {
         }
     }
 
-    /// When it wants to be called again though nothing arrives; the past is at once.
+    /// When the next tick is needed if nothing arrives; a time in the past means at once.
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_more || self.services.has_more() || !self.stack.loopback.is_empty() {
             return Some(Instant::ZERO);
@@ -226,7 +226,7 @@ impl Network {
         own.into_iter().flatten().chain(addresses).min()
     }
 
-    /// The way out for services, between `receive` and `transmit`.
+    /// Borrows the transmit path, for use between `receive` and `transmit`.
     pub fn tx<'a>(
         &'a mut self,
         now: Instant,
@@ -276,7 +276,7 @@ impl Network {
         &self.stack.firewall
     }
 
-    /// Another machine claims an address of ours, and the log does not say so yet.
+    /// Takes an address conflict that has not been logged yet.
     pub const fn take_conflict(&mut self) -> Option<AddressConflict> {
         self.stack.conflicts.take_unlogged()
     }
@@ -288,7 +288,7 @@ impl Network {
         &mut self.stack.firewall
     }
 
-    /// Begins to ask a host whether it is there; `stop_ping` forgets it.
+    /// Starts a ping; `stop_ping` releases it.
     pub fn start_ping(&mut self, now: Instant, request: PingRequest) -> Result<PingId, Full> {
         self.stack.pings.start(now, request)
     }
@@ -301,7 +301,7 @@ impl Network {
         self.stack.pings.stop(id);
     }
 
-    /// A user wants something of the DHCP client of an interface, or of all clients.
+    /// Sends a command to one interface's DHCP client, or to all clients.
     pub fn command_dhcp(
         &mut self,
         now: Instant,
@@ -319,7 +319,7 @@ impl Network {
             if is_selected {
                 let mut rx = self.rx(now, nics, handlers);
                 let outcome = rx.command_dhcp(index, command);
-                // Of several clients, one that can is enough.
+                // Succeeds if any client accepts the command.
                 result = result.or(outcome);
             }
         }
@@ -333,7 +333,7 @@ impl Network {
         found.map(|(index, _)| index)
     }
 
-    /// Interfaces of a port, the first one included.
+    /// All interfaces on a port, including the primary one.
     pub(super) fn interfaces_of(&self, port: usize) -> impl Iterator<Item = usize> {
         let interfaces = self.stack.interfaces.iter();
         let is_on_port = move |medium: Medium| medium == Medium::Port(port);

@@ -1,8 +1,8 @@
-//! The machine's network ports, as the stack asks for them.
+//! The stack's access to the machine's NICs.
 
 use rayos_base::network_port::NetworkPort;
 
-/// Ports by their number; one that was unplugged is `None` until it is back.
+/// NICs by index; an unplugged one is `None` until it returns.
 pub trait Nics {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort>;
 }

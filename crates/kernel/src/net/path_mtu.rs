@@ -6,9 +6,9 @@ use rayos_base::limits::PATH_MTUS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// Afterwards larger packets are tried again (RFC 1191 6.3).
+/// After this time, larger packets are tried again (RFC 1191 6.3).
 const LIFETIME: Duration = Duration::from_secs(600);
-/// Nobody can make us send smaller packets than these (RFC 1191 3, RFC 8200 5).
+/// Lower bounds for a reported MTU (RFC 1191 3, RFC 8200 5).
 const IPV4_MTU_MIN: usize = 576;
 const IPV6_MTU_MIN: usize = 1280;
 
@@ -21,19 +21,19 @@ struct Path {
 
 #[derive(Debug)]
 pub struct PathMtuCache {
-    /// In the order in which they were told; the oldest makes room.
+    /// In insertion order; the oldest is evicted first.
     paths: Vec<Path>,
 }
 
 impl PathMtuCache {
-    /// Takes all the memory that it will ever use.
+    /// Preallocates all memory.
     pub fn new() -> Self {
         Self {
             paths: Vec::with_capacity(PATH_MTUS_MAX),
         }
     }
 
-    /// A router says what its next link carries; an answer says what we believe.
+    /// Records the MTU from an ICMP error; returns the resulting path MTU.
     pub fn on_too_big(&mut self, now: Instant, to: IpAddr, reported: usize) -> usize {
         let min = match to {
             IpAddr::V4(_) => IPV4_MTU_MIN,
@@ -43,7 +43,7 @@ impl PathMtuCache {
         let until = now + LIFETIME;
         let mut paths = self.paths.iter_mut();
         if let Some(path) = paths.find(|path| path.to == to) {
-            // Only downwards: a forged message must not undo a true one.
+            // Only decrease: a forged message must not undo a genuine one.
             path.mtu = path.mtu.min(mtu);
             path.until = until;
             return path.mtu;

@@ -1,4 +1,4 @@
-//! The firewall rules that a node has again after a reboot.
+//! Saves and restores firewall rules across reboots.
 
 use super::network::Network;
 use crate::subsystem::{KernelContext, SavedSettings};
@@ -10,7 +10,7 @@ use rayos_firewall::parser::parse_rule;
 const LIST: &str = "firewall";
 
 impl Network {
-    /// Interfaces may have other numbers after a reboot.
+    /// Interfaces are saved by name, since their indices may change after a reboot.
     pub(super) fn saved_name(&self, interface: usize) -> Option<String> {
         Some(self.stack.interfaces.get(interface)?.name.to_string())
     }
@@ -28,7 +28,7 @@ impl Network {
         );
     }
 
-    /// They go before rules that were added while the disk was being read.
+    /// Restored rules go before any that were added while the disk was being read.
     pub(super) fn restore_rules(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         let mut count = 0;
         saved.restore(

@@ -1,7 +1,6 @@
 //! Ping: echo requests, their round trips and losses.
 //!
-//! Limits: `PINGS_MAX` at the same time. A reply counts once, and only when it
-//! comes from the host that was asked before its time is over.
+//! Limits: `PINGS_MAX` concurrent pings. A reply counts once, and only if it comes from the target before the timeout.
 
 use crate::net::unreachable::Unreachable;
 use core::net::IpAddr;
@@ -11,17 +10,17 @@ use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
-/// What is asked for.
+/// The parameters of a ping.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PingRequest {
     pub tenant: Tenant,
     pub target: IpAddr,
     /// Requests to be sent.
     pub count: u32,
-    /// Bytes behind the echo header.
+    /// Payload bytes after the echo header.
     pub size: usize,
     pub interval: Duration,
-    /// How long the reply to one request is waited for.
+    /// The timeout for each reply.
     pub timeout: Duration,
 }
 
@@ -34,26 +33,25 @@ impl PingRequest {
             count: 4,
             size: 56,
             interval: Duration::from_secs(1),
-            // Neighbours are asked for during three seconds; then the reason is known.
+            // Longer than neighbour resolution (3 s), so that its failure can be reported.
             timeout: Duration::from_secs(4),
         }
     }
 }
 
-/// How a ping stands.
+/// A ping's progress and statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PingView {
     pub target: IpAddr,
     pub size: usize,
     pub sent: u32,
     pub received: u32,
-    /// Replies that came a second time.
     pub duplicates: u32,
     /// Requests that could not be sent: no route, no link, no memory.
     pub unsent: u32,
-    /// Requests that came to nobody.
+    /// Requests reported as undeliverable.
     pub unreachable: u32,
-    /// Why the last one did not arrive, where that is known.
+    /// The reason for the latest failure, if known.
     pub error: Option<Unreachable>,
     /// `None` before the first reply.
     pub rtt_min: Option<Duration>,
@@ -96,7 +94,7 @@ struct Ping {
     sum_squares: u128,
 }
 
-/// All pings that are under way or not yet taken away.
+/// All running pings, and finished ones that have not been collected.
 #[derive(Debug, Default)]
 pub struct Pings {
     pings: Pool<Ping, PINGS_MAX>,
@@ -117,7 +115,7 @@ impl Pings {
         })
     }
 
-    /// Ends a ping and forgets it.
+    /// Ends a ping and discards its statistics.
     pub fn stop(&mut self, id: PingId) {
         self.pings.remove(id);
     }
@@ -126,7 +124,7 @@ impl Pings {
         self.pings.get(id).map(|ping| ping.view)
     }
 
-    /// The next request that is due; asked until there is none.
+    /// The next request that is due; call until it returns `None`.
     pub fn due(&mut self, now: Instant) -> Option<EchoRequest> {
         let mut ids: Vec<PingId, PINGS_MAX> = Vec::new();
         for (id, _) in self.pings.iter() {
@@ -150,7 +148,7 @@ impl Pings {
         None
     }
 
-    /// A request that was due did not get out; why, unless the next one may.
+    /// Records a request that could not be sent. `reason` is `None` for transient failures.
     pub fn on_unsent(&mut self, id: PingId, reason: Option<Unreachable>) {
         if let Some(ping) = self.pings.get_mut(id) {
             ping.view.unsent += 1;
@@ -160,7 +158,7 @@ impl Pings {
         }
     }
 
-    /// Says whether the reply belongs to a ping.
+    /// Returns whether the reply belongs to a ping.
     pub fn on_reply(
         &mut self,
         now: Instant,
@@ -222,7 +220,7 @@ impl PingView {
 }
 
 impl Ping {
-    /// The number of the request that is to be sent now.
+    /// Returns the sequence number of the request to send now, if any.
     fn step(&mut self, now: Instant) -> Option<u16> {
         if self.view.is_done {
             return None;
@@ -242,7 +240,7 @@ impl Ping {
             return None;
         }
         if self.outstanding.is_full() {
-            // The oldest can no longer be told from one that is lost.
+            // Treat the oldest request as lost.
             self.outstanding.remove(0);
         }
         let sequence = (self.view.sent & 0xffff) as u16;
@@ -257,8 +255,7 @@ impl Ping {
         Some(sequence)
     }
 
-    /// Nobody waits for the rest of a ping that cannot be answered; one that was answered
-    /// before counts what is lost.
+    /// An error ends the ping early unless a reply has been received; then it continues and counts losses.
     fn on_error(&mut self, reason: Unreachable) {
         self.view.error = Some(reason);
         self.view.is_done |= self.view.received == 0;

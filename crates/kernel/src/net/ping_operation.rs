@@ -8,7 +8,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 
 impl Network {
-    /// Pings a host for somebody who waits for the figures.
+    /// Starts a ping whose statistics are sent to `reply` when it ends.
     pub fn ping_for(
         &mut self,
         now: Instant,
@@ -22,7 +22,7 @@ impl Network {
         Ok(())
     }
 
-    /// Answers those that are over, and ends those that nobody waits for.
+    /// Reports finished pings, and stops those whose receiver was dropped.
     pub(super) fn complete_pings(&mut self) {
         while let Some(index) = self.awaited_pings.iter().position(|(reply, id)| {
             reply.is_closed() || self.ping(*id).is_none_or(|view| view.is_done)
@@ -79,7 +79,7 @@ pub fn report(view: &PingView, report: &mut Report) {
 }
 
 impl PingRequest {
-    /// How long it takes at most.
+    /// An upper bound on the ping's duration.
     pub const fn max_duration(&self) -> Duration {
         let spans = self.interval.as_nanos().saturating_mul(self.count as u64);
         let waits = self.timeout.as_nanos().saturating_mul(2);

@@ -15,14 +15,14 @@ use rayos_http::http3::Http3;
 use rayos_http::quic::{Quic, QuicHandshakeResult, QuicPath};
 use rayos_socket::packet::protocol;
 
-/// About what a key exchange and a signature take.
+/// Approximate time for a key exchange and a signature.
 const COST: Duration = Duration::from_micros(300);
-/// Even a node with a full heap takes a connection, so that it can be administered.
+/// Even a node with a full heap accepts a connection, so that it can be administered.
 const BYTES_MIN: usize = 512 << 10;
 
 pub struct QuicSockets {
     pub http3: Http3,
-    /// With their ports. Those whose service has ended stay until their connections have, as does that of our requests.
+    /// Listening sockets and their ports. Like `client`, each stays open while a connection uses it.
     sockets: Vec<(u16, UdpSocket)>,
     client: Option<UdpSocket>,
     jobs: Vec<(u32, Receiver<QuicHandshakeResult>)>,
@@ -47,7 +47,7 @@ impl QuicSockets {
 }
 
 impl Network {
-    /// Takes HTTP/3 requests at a UDP port for the service of a TCP port, with which it closes.
+    /// Accepts HTTP/3 on UDP `port` for the service on TCP port `service`, until that service closes.
     pub fn open_http3(
         &mut self,
         port: u16,
@@ -64,7 +64,7 @@ impl Network {
         Ok(())
     }
 
-    /// Runs before the services do.
+    /// Receives datagrams; called before the services run.
     pub(super) fn step_quic(&mut self, cx: &mut KernelContext) {
         let (now, own) = (cx.now(), &mut *self.quic);
         let quic = &mut own.http3.quic;
@@ -106,7 +106,7 @@ impl Network {
         own.http3.step();
     }
 
-    /// Runs after the services have.
+    /// Sends datagrams; called after the services have run.
     pub(super) fn send_quic(&mut self, cx: &mut KernelContext) {
         self.start_quic_jobs(cx);
         let (now, own) = (cx.now(), &mut *self.quic);
@@ -125,7 +125,7 @@ impl Network {
                 own.client = tx.bind_udp(Tenant::KERNEL, None, 0).ok();
             }
             if let Some(socket) = listening.map(|(_, it)| *it).or(own.client) {
-                // Why it did not leave is counted below; to QUIC it is lost.
+                // The layer below counts send errors; QUIC treats them as loss.
                 let _ =
                     tx.send_udp_from(socket, listening.map(|_| local.address), remote, datagram);
             }
@@ -165,7 +165,7 @@ impl Network {
         }
     }
 
-    /// Does a handshake of TLS or QUIC wait for a worker, or for certificates?
+    /// Whether a TLS or QUIC handshake is waiting for a worker or for certificates.
     pub fn has_waiting_handshakes(&self) -> bool {
         self.tls.has_waiting_handshakes() || self.quic.http3.quic.has_waiting_handshakes()
     }

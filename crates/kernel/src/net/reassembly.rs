@@ -1,8 +1,7 @@
 //! Reassembly of fragmented datagrams (RFC 791, RFC 8200 4.5, RFC 5722).
 //!
-//! Limits: `REASSEMBLIES_MAX`, the oldest makes room; `DATAGRAM_BYTES_MAX`;
-//! `REASSEMBLY_PIECES_MAX`. Pieces that overlap spoil their datagram: nothing of it
-//! is ever delivered, and its memory is free at once.
+//! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_PIECES_MAX`. Overlapping
+//! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
 use super::ip::{Fragment, IpHeader, OutgoingIpHeader};
 use core::net::IpAddr;
@@ -13,7 +12,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};
 
-/// RFC 791 suggests 15 to 30 s, RFC 8200 demands 60 s; the memory is worth more.
+/// RFC 791 suggests 15 to 30 s and RFC 8200 requires 60 s; the shorter time saves memory.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,31 +32,31 @@ struct Datagram {
     protocol: u8,
     hop_limit: u8,
     ecn: u8,
-    /// Bytes of the whole payload, once the last piece is here.
+    /// The total payload size, known once the last fragment has arrived.
     total: Option<usize>,
-    /// What is here, in order, neighbours joined.
+    /// The received byte ranges, sorted and merged.
     ranges: Vec<Range<usize>, REASSEMBLY_PIECES_MAX>,
-    /// `None` when the datagram is spoilt.
+    /// `None` once the datagram is invalid.
     buffer: Option<PacketBuffer>,
 }
 
-/// What became of a piece.
+/// The result of adding a fragment.
 #[derive(Debug)]
 pub enum FragmentOutcome {
     Incomplete,
-    /// The whole packet; its header says so.
+    /// The reassembled packet, with an unfragmented header.
     Complete(PacketBuffer),
-    /// It spoils its datagram, whose memory is handed back.
+    /// The fragment invalidated its datagram, whose buffer is returned.
     Invalid(Option<PacketBuffer>),
     NoMemory,
 }
 
-/// A datagram that was given up.
+/// An incomplete datagram that expired or was evicted.
 #[derive(Debug)]
 pub struct AbandonedDatagram {
     pub interface: usize,
     pub buffer: Option<PacketBuffer>,
-    /// Is its beginning here, so that the sender can be told (RFC 8200 4.5)?
+    /// Bytes available to quote in an ICMP error; 0 if the first fragment is missing (RFC 8200 4.5).
     pub quoted_bytes: usize,
 }
 
@@ -67,7 +66,7 @@ pub struct Reassembly {
 }
 
 impl Reassembly {
-    /// Takes one piece. When there is no room, `make_room` must have been called before.
+    /// Adds a fragment. Call `evict_if_full` first.
     pub fn on_fragment(
         &mut self,
         now: Instant,
@@ -81,7 +80,7 @@ impl Reassembly {
             interface,
             source: header.source,
             destination: header.destination,
-            // RFC 8200 leaves the protocol out, and the first piece's counts.
+            // RFC 8200 omits the protocol from the key; that of the first fragment applies.
             protocol: if header.is_ipv6() { 0 } else { header.protocol },
             identification: fragment.identification,
         };
@@ -134,14 +133,14 @@ impl Reassembly {
         Some(self.datagrams.len() - 1)
     }
 
-    /// Gives up the oldest datagram when all places or all memory are in use.
+    /// Evicts the oldest datagram if all slots or all buffers are in use.
     pub fn evict_if_full(&mut self, pool: &PacketPool) -> Option<AbandonedDatagram> {
         let is_needed = self.datagrams.is_full() || pool.is_exhausted();
-        // They lie in the order of their beginning.
+        // Datagrams are stored in order of arrival.
         is_needed.then(|| self.datagrams.remove(0))??.abandon()
     }
 
-    /// Gives up a datagram whose time is over; asked until there is none.
+    /// Removes an expired datagram; call until it returns `None`.
     pub fn pop_expired(&mut self, now: Instant) -> Option<AbandonedDatagram> {
         let mut datagrams = self.datagrams.iter();
         let index = datagrams.position(|datagram| datagram.until <= now)?;
@@ -157,11 +156,11 @@ impl Reassembly {
     }
 }
 
-/// The pieces of a datagram contradict each other.
+/// The fragments of a datagram are inconsistent.
 struct Invalid;
 
 impl Datagram {
-    /// Says whether that was the last piece that was missing.
+    /// Stores a fragment; returns whether the datagram is now complete.
     fn put(
         &mut self,
         header: &IpHeader,
@@ -184,7 +183,7 @@ impl Datagram {
         let mut ranges = self.ranges.iter();
         if let Some(known) = ranges.find(|known| known.start < range.end && range.start < known.end)
         {
-            // A copy made on the way is harmless; anything else is an attack.
+            // An exact duplicate is harmless; any other overlap is an attack.
             let is_copy = known.start <= range.start && range.end <= known.end && target == payload;
             return if is_copy { Ok(false) } else { Err(Invalid) };
         }
@@ -206,7 +205,7 @@ impl Datagram {
         Ok(*self.ranges == [whole])
     }
 
-    /// Joins a piece with its neighbours.
+    /// Inserts a range, merging it with adjacent ones.
     fn insert_range(&mut self, range: Range<usize>) -> Result<(), Invalid> {
         let index = self
             .ranges
@@ -231,7 +230,7 @@ impl Datagram {
         Ok(())
     }
 
-    /// The packet as if it had come in one piece.
+    /// Builds the reassembled packet.
     fn finish(self) -> Option<PacketBuffer> {
         let total = self.total?;
         self.write_header(total)

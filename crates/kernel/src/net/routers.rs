@@ -1,8 +1,7 @@
 //! The routers of a link and what they announce (RFC 4861 6.3.4).
 //!
-//! Any station can call itself a router, under as many addresses as it likes. So every
-//! router has a bounded share, and a new one takes the place of one that has never
-//! answered a neighbour solicitation. Those that have answered keep theirs.
+//! Any host can claim to be a router, under any number of addresses. So each router's state is bounded, and a new
+//! router evicts only one that has not answered a neighbour solicitation.
 //!
 //! Limits: `ROUTERS_MAX`; `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX` of each.
 
@@ -28,7 +27,7 @@ struct NameServer {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reachability {
-    /// Not asked yet whether it is there.
+    /// No neighbour solicitation has been sent yet.
     New,
     Solicited,
     Reachable,
@@ -39,16 +38,16 @@ pub struct Router {
     address: Ipv6Addr,
     reachability: Reachability,
     advertised_at: Instant,
-    /// How long it is a default router; `None` when it is none.
+    /// The end of the router lifetime; `None` if it is not a default router.
     default_until: Option<Instant>,
     mtu: Option<u32>,
-    /// The one announced last at the end.
+    /// The most recently advertised prefix is last.
     prefixes: Vec<RouterPrefix, ROUTER_PREFIXES_MAX>,
     name_servers: Vec<NameServer, ROUTER_NAME_SERVERS_MAX>,
 }
 
 impl Router {
-    /// Does it announce the prefix that the address was made from?
+    /// Whether the router advertises the prefix from which `address` was formed.
     pub fn advertises(&self, address: Ipv6Addr) -> bool {
         self.prefixes.iter().any(|known| {
             known.prefix.length == SLAAC_PREFIX_LENGTH && known.prefix.contains(IpAddr::V6(address))
@@ -106,8 +105,8 @@ pub struct RouterList {
 }
 
 impl RouterList {
-    /// Takes in an advertisement, and hands out the router whose place its sender needed.
-    /// `Full` when every place has a router that has answered.
+    /// Applies an advertisement; returns the router evicted for its sender, if any. Fails if all slots hold reachable
+    /// routers.
     pub fn on_advertisement(
         &mut self,
         now: Instant,
@@ -139,7 +138,7 @@ impl RouterList {
         Ok(displaced)
     }
 
-    /// Takes out the router that was silent for longest, of those that never answered.
+    /// Removes the unconfirmed router whose last advertisement is oldest.
     fn displace(&mut self) -> Option<Router> {
         let routers = self.known.iter().enumerate();
         let unproven = routers.filter(|(_, router)| router.reachability != Reachability::Reachable);
@@ -147,7 +146,7 @@ impl RouterList {
         self.known.remove(index)
     }
 
-    /// The link was away: it may be another one.
+    /// Marks all routers as unconfirmed, since the link may have changed while it was down.
     pub fn reset_reachability(&mut self) {
         for router in self.known.iter_mut() {
             router.reachability = Reachability::New;
@@ -162,7 +161,7 @@ impl RouterList {
         Some(router.address)
     }
 
-    /// Says whether it is a router that was asked.
+    /// Marks a solicited router as reachable; returns false for any other address.
     pub fn on_reachable(&mut self, address: Ipv6Addr) -> bool {
         let solicited = self.find(address);
         let solicited = solicited.filter(|router| router.reachability == Reachability::Solicited);
@@ -172,7 +171,7 @@ impl RouterList {
         })
     }
 
-    /// A router no longer answers; says whether it did before.
+    /// Marks a router as unconfirmed; returns whether it was reachable before.
     pub fn on_unreachable(&mut self, address: Ipv6Addr) -> bool {
         let lost = self.find(address);
         let lost = lost.filter(|router| router.reachability == Reachability::Reachable);
@@ -182,7 +181,7 @@ impl RouterList {
         })
     }
 
-    /// Says whether anything has ended.
+    /// Returns whether anything expired.
     pub fn expire(&mut self, now: Instant) -> bool {
         let mut has_changed = false;
         for router in self.known.iter_mut() {
@@ -204,7 +203,7 @@ impl RouterList {
         ends.min()
     }
 
-    /// Default routers, those that have answered first (RFC 4861 6.3.6).
+    /// Default routers, reachable ones first (RFC 4861 6.3.6).
     pub fn defaults(&self) -> impl Iterator<Item = Ipv6Addr> {
         let routers = self.in_order();
         let defaults = routers.filter(|router| router.default_until.is_some());
@@ -225,7 +224,7 @@ impl RouterList {
         on_link.map(|known| known.prefix)
     }
 
-    /// Name servers, those of routers that have answered first.
+    /// Name servers, those of reachable routers first.
     pub fn name_servers(&self) -> impl Iterator<Item = Ipv6Addr> {
         let servers = self
             .in_order()
@@ -233,12 +232,12 @@ impl RouterList {
         servers.map(|known| known.address)
     }
 
-    /// The least MTU that a router announces.
+    /// The lowest advertised MTU.
     pub fn mtu(&self) -> Option<u32> {
         self.known.iter().filter_map(|router| router.mtu).min()
     }
 
-    /// Does any router announce the prefix that the address was made from?
+    /// Whether any router advertises the prefix from which `address` was formed.
     pub fn any_advertises(&self, address: Ipv6Addr) -> bool {
         self.known.iter().any(|router| router.advertises(address))
     }
@@ -276,7 +275,7 @@ fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
     invariant!(pushed.is_ok(), "no room was made in a list");
 }
 
-/// Says whether there was something to remove.
+/// Returns whether anything was removed.
 pub(super) fn remove<T, const N: usize>(
     list: &mut Vec<T, N>,
     is_unwanted: impl Fn(&T) -> bool,
@@ -293,7 +292,7 @@ pub(super) fn remove<T, const N: usize>(
     list.len() != before
 }
 
-/// The end of a life that was told in seconds; all ones is for ever.
+/// The expiry of a lifetime in seconds; `None` for infinity (all ones).
 pub(super) fn until(now: Instant, seconds: u32) -> Option<Instant> {
     (seconds != u32::MAX).then(|| now + Duration::from_secs(u64::from(seconds)))
 }

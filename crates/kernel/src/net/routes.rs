@@ -6,10 +6,10 @@ use rayos_base::limits::ROUTES_MAX;
 use rayos_base::metric::Usage;
 use rayos_socket::address::Prefix;
 
-/// Who told us about a route.
+/// The origin of a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RouteSource {
-    /// The prefix of an own address.
+    /// The prefix of a local address.
     Address,
     Dhcp,
     /// A router advertisement.
@@ -44,7 +44,7 @@ pub struct RouteTable {
 }
 
 impl RouteTable {
-    /// Adds a route; the same prefix with the same gateway and interface is there once.
+    /// Adds a route, unless one with the same prefix, gateway and interface exists.
     pub fn add(&mut self, entry: RouteEntry) -> Result<(), Full> {
         let entry = RouteEntry {
             prefix: entry.prefix.network(),
@@ -65,7 +65,7 @@ impl RouteTable {
         self.entries.retain(|entry| !is_unwanted(entry));
     }
 
-    /// The best route over an interface that is `usable`; of equals the oldest.
+    /// The longest match on a `usable` interface; the oldest route wins a tie.
     pub fn find(
         &self,
         destination: IpAddr,

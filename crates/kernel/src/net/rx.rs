@@ -1,4 +1,4 @@
-//! The way in: from a frame to the protocol that takes it, without copying.
+//! The receive path: from a frame to its protocol, without copying.
 
 use super::counters::DropReason;
 use super::frame_port::remote_port;
@@ -23,23 +23,23 @@ use rayos_tcp::Tcp;
 use rayos_tcp::segment::IncomingSegment;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 
-/// The interface that a packet came in on, and how it came.
+/// Where and how a packet arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ingress {
     pub interface: usize,
     pub tenant: Tenant,
     /// The source of the frame.
     pub from: EthernetAddress,
-    /// Was it meant for more than one host?
+    /// Whether the destination is multicast or broadcast.
     pub is_multicast: bool,
-    /// Are the checksums known to be right?
+    /// Whether the checksums are known to be valid.
     pub is_checksum_valid: bool,
 }
 
-/// What becomes of the memory that a packet lies in.
+/// The disposition of a received packet's buffer.
 pub(super) enum Disposition {
     Recycle,
-    /// A socket keeps it.
+    /// Queue the buffer on a UDP socket.
     Enqueue(UdpDelivery),
 }
 
@@ -49,17 +49,17 @@ pub(super) struct UdpDelivery {
     window: Range<usize>,
 }
 
-/// Everything that a frame can reach.
+/// The receive path; borrows all state that an incoming frame can affect.
 pub struct Rx<'a> {
     pub tx: Tx<'a>,
     pub tcp: &'a mut Tcp,
     pub dhcp: &'a mut rayos_dhcp::DhcpClients,
-    /// Empty between two steps; too large for a stack.
+    /// Scratch space, empty between steps; too large for the call stack.
     pub dhcp_outputs: &'a mut rayos_dhcp::DhcpOutputs,
 }
 
 impl Rx<'_> {
-    /// Hands a frame of a port to every interface on it that takes the frame.
+    /// Delivers a frame to every interface on the port that accepts it.
     pub(super) fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
         let is_checksum_valid = buffer.checksums() == ChecksumStatus::Trusted;
         let mut waiting = Some(buffer);
@@ -93,7 +93,7 @@ impl Rx<'_> {
         }
     }
 
-    /// The first interface from `next` on that takes the frame.
+    /// The first interface at or after `next` that accepts the frame.
     fn next_recipient(
         &self,
         port: usize,
@@ -118,7 +118,7 @@ impl Rx<'_> {
         Some((index, ingress))
     }
 
-    /// Counts a frame that no interface of the port takes, at the first one.
+    /// Counts a frame that no interface accepts as a drop on the port's first interface.
     fn count_stray(&mut self, port: usize, bytes: &[u8]) {
         let interfaces = &self.tx.stack.interfaces;
         let is_on_port = |iface: &Interface| iface.medium == Medium::Port(port);
@@ -241,7 +241,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Why a packet must be dropped, if so. Notes whether it was sent to a group.
+    /// Returns a drop reason if the source or destination is unacceptable. Sets `is_multicast` for group destinations.
     fn check_addresses(&self, ingress: &mut Ingress, header: &IpHeader) -> Option<DropReason> {
         if ingress.interface == LOOPBACK {
             return None;
@@ -313,12 +313,11 @@ impl Rx<'_> {
         }
     }
 
-    /// A packet that was put together from its fragments.
     fn on_reassembled(&mut self, ingress: &Ingress, buffer: PacketBuffer) {
         let disposition = match IpHeader::parse(buffer.bytes()) {
             // Some headers are visible only now.
             Ok(header) if header.fragment.is_none() => {
-                // The device has not checked the checksum of the whole.
+                // The device cannot verify the checksum of a fragmented packet.
                 let ingress = Ingress {
                     is_checksum_valid: false,
                     ..*ingress
@@ -486,7 +485,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Gives a frame to the socket that keeps it.
+    /// Queues the buffer on its socket.
     fn enqueue_udp(&mut self, ingress: &Ingress, delivery: UdpDelivery, buffer: PacketBuffer) {
         let (index, now) = (ingress.interface, self.tx.now);
         let datagram = Datagram::new(delivery.endpoints, index, now, buffer, delivery.window);

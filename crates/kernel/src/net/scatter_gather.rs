@@ -1,7 +1,7 @@
-//! TCP data that a card reads from the connection's buffer, without a copy.
+//! Scatter-gather transmit: the NIC reads TCP data from the send buffer.
 //!
-//! Invariant: TCP gives a piece to no other connection until the card has read it, whatever
-//! the peer acknowledges.
+//! Invariant: TCP does not reuse a chunk for another connection until the NIC has read it, even if the peer has
+//! acknowledged it.
 
 use super::nics::Nics;
 use super::tx::{Hop, Tx, TxPath, write_ethernet};
@@ -16,15 +16,15 @@ use smoltcp::wire::{EthernetAddress, EthernetProtocol};
 
 #[derive(Default)]
 pub struct ScatterGather {
-    /// Addresses of pieces that were handed to a card, and that TCP has not heard of yet.
+    /// Addresses of chunks that were submitted to a NIC but are not pinned in TCP yet.
     submitted: Vec<usize>,
-    /// Pieces that each card has.
+    /// The number of chunks that each NIC holds.
     in_flight: [usize; NETWORK_PORTS_MAX],
     pub bytes: u64,
 }
 
 impl ScatterGather {
-    /// Tells TCP which pieces the cards have got, and which they are done with.
+    /// Pins newly submitted chunks and unpins completed ones.
     pub fn sync_pins(&mut self, nics: &mut dyn Nics, tcp: &mut Tcp) {
         while let Some(address) = self.submitted.pop() {
             tcp.pin(address);
@@ -43,7 +43,7 @@ impl ScatterGather {
 }
 
 impl Tx<'_> {
-    /// The next hop, if nothing between here and the card needs the payload in the frame.
+    /// The next hop's MAC address, if the payload can be sent by scatter-gather.
     pub(super) fn scatter_gather_hop(
         &mut self,
         path: &TxPath,
@@ -61,7 +61,7 @@ impl Tx<'_> {
         self.stack.neighbours.cached(self.now, path.interface, next)
     }
 
-    /// As `hand_over`, for a frame that holds only the headers.
+    /// Like `submit`, for a frame that holds only the headers.
     pub(super) fn submit_gathered(
         &mut self,
         (path, to): (&TxPath, EthernetAddress),
@@ -98,7 +98,7 @@ impl Tx<'_> {
                 scatter_gather.in_flight[port] += tail.len();
                 scatter_gather.bytes += tail_bytes as u64;
             }
-            // The card has counted the loss.
+            // The NIC has counted the drop.
             Err(headers) => nic.recycle(headers),
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! TCP segments on their way out; rows are cut by the device, or here.
+//! Transmits TCP segments, with TSO or software segmentation.
 
 use super::counters::DropReason;
 use super::ip::{HOP_LIMIT, OutgoingIpHeader};
@@ -12,19 +12,19 @@ use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::packet::protocol;
 use rayos_tcp::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 
-/// Bytes of a TCP header without options; with all of them.
+/// The size of a TCP header without options.
 const TCP_HEADER_BYTES: usize = 20;
 const TCP_HEADER_BYTES_MAX: usize = 60;
-/// The codepoint of a packet whose ends can be told of congestion (RFC 3168).
+/// The ECT(0) codepoint: ECN-capable transport (RFC 3168).
 const ECN_ECT0: u8 = 0b10;
-/// Places in the TCP header.
+/// Field offsets in the TCP header.
 const SEQUENCE: core::ops::Range<usize> = 4..8;
 const FLAGS: usize = 13;
 const CHECKSUM_OFFSET: u16 = 16;
-/// Flags that only the last segment of a row carries, and the one for the first.
+/// After segmentation, only the last segment carries FIN and PSH, and only the first CWR.
 const FIN_AND_PUSH: u8 = 0b0000_1001;
 const CWR: u8 = 0b1000_0000;
-/// An IP packet's length has 16 bits, also where the device cuts it.
+/// The IP length field has 16 bits, even with TSO.
 const PACKET_BYTES_MAX: usize = u16::MAX as usize;
 
 impl SegmentSink for Tx<'_> {
@@ -71,7 +71,7 @@ impl SegmentSink for Tx<'_> {
             if start == 0 {
                 result?;
             } else if result.is_err() {
-                // What is gone is gone: the rest counts as lost on the way.
+                // Earlier segments are already sent, so treat the rest as lost in transit.
                 return Ok(());
             }
             start = end;
@@ -88,7 +88,7 @@ const fn ip_header_bytes(path: &TxPath) -> usize {
 }
 
 impl Tx<'_> {
-    /// One segment of a row; `range` is its part of the payload.
+    /// Sends the part `range` of the payload as one segment.
     fn send_segment(
         &mut self,
         path: &TxPath,
@@ -106,7 +106,7 @@ impl Tx<'_> {
         })
     }
 
-    /// The whole row in one frame, for the device to cut.
+    /// Sends the whole payload in one frame, for the device to segment.
     fn send_tso(
         &mut self,
         path: &TxPath,
@@ -117,7 +117,7 @@ impl Tx<'_> {
         let content = content(segment, header_bytes + total);
         let ip: OutgoingIpHeader = self.header(path, &content);
         let start = ETHERNET_HEADER_BYTES + ip.bytes();
-        // So many bytes lie in whole pieces of TCP's memory, never in a slip.
+        // A payload of this size is in TCP's full-size chunks, never in a small buffer.
         let is_long = total >= TCP_CHUNK_BYTES;
         let hop = is_long
             .then(|| self.scatter_gather_hop(path, segment.payload))
@@ -177,7 +177,7 @@ const fn content(segment: &OutgoingSegment<'_>, bytes: usize) -> IpParameters {
     }
 }
 
-/// Makes the header of a row that of one of its segments.
+/// Adjusts the sequence number and flags for the segment at payload offset `start`.
 pub(super) fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
     if let Some(target) = header.get_mut(SEQUENCE)
         && let Ok(bytes) = <[u8; 4]>::try_from(&*target)
@@ -195,7 +195,7 @@ pub(super) fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
     }
 }
 
-/// Copies the part of the pieces that begins at `start` and fills `place`.
+/// Fills `target` from the concatenated chunks, beginning at offset `start`.
 fn copy_chunks(chunks: &[&[u8]], start: usize, mut target: &mut [u8]) {
     let mut skip = start;
     for chunk in chunks {

@@ -26,8 +26,7 @@ const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewal
 pub type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
 
 impl Network {
-    /// Listens for requests at a port of the kernel's, and lets the outside in. Clients that
-    /// say nothing are let go after `patience`.
+    /// Listens on a kernel port and opens it in the firewall. Clients that send nothing are dropped after `timeout`.
     pub fn open_service(
         &mut self,
         services: &mut ServicePorts,
@@ -39,8 +38,7 @@ impl Network {
         self.open_in_firewall(port)
     }
 
-    /// The same for a server that hears of clients before they say something; so many may
-    /// wait to be accepted.
+    /// Like `open_service`, but clients can be accepted before they send data; up to `backlog` may wait.
     pub fn open_port(
         &mut self,
         services: &mut ServicePorts,
@@ -65,7 +63,7 @@ impl Network {
         offered.map_err(|_| NOT_OPENED)
     }
 
-    /// Nobody comes in there any more. Connections that were accepted stay.
+    /// Stops listening and closes the port in the firewall. Accepted connections stay open.
     pub fn close_service(&mut self, services: &mut ServicePorts, port: u16) {
         services.unlisten(&mut self.tcp, port);
         self.quic.http3.unlisten(port);
@@ -76,13 +74,13 @@ impl Network {
         }
     }
 
-    /// The same, and its clients are reset.
+    /// Like `close_service`, but also resets the accepted connections.
     pub fn abort_service(&mut self, services: &mut ServicePorts, port: u16) {
         self.close_service(services, port);
         self.tcp.kill_clients_of(port);
     }
 
-    /// Listens for datagrams at a port of the kernel's, and lets the outside in.
+    /// Binds a kernel UDP port and opens it in the firewall.
     pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
         let stack = &mut self.stack;
         let socket = stack
@@ -119,7 +117,7 @@ impl Network {
         .close_udp(socket);
     }
 
-    /// Replies to the datagrams that have arrived at a socket, where `reply` has a reply.
+    /// Passes each queued datagram to `reply`, and sends back what that returns.
     pub fn answer_datagrams(
         &mut self,
         now: Instant,
@@ -143,8 +141,8 @@ impl Network {
         }
     }
 
-    /// Our address in the network in which other machines are likely to be ours: that of the
-    /// second port, or else of the first.
+    /// This node's address on the network most likely to contain its peers: that of the second NIC, or else of the
+    /// first.
     pub fn peer_network(&self) -> Option<Prefix> {
         let interfaces = self.stack.interfaces.iter().map(|(_, iface)| iface);
         let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
@@ -212,18 +210,18 @@ impl Network {
         })
     }
 
-    /// Does it lead back to this machine?
+    /// Whether the address belongs to this machine.
     pub fn is_local_address(&self, address: IpAddr) -> bool {
         let interfaces = &self.stack.interfaces;
         interfaces.owner(Tenant::KERNEL, address).is_some()
     }
 
-    /// Servers for names: those of the configuration, or else of leases and routers.
+    /// The configured DNS servers, or else those from DHCP leases and router advertisements.
     pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
         let mut servers = NameServers::new();
         let mut add = |server: IpAddr| {
             if !servers.contains(&server) {
-                // More than there is room for are never asked.
+                // Excess servers are ignored.
                 let _ = servers.push(server);
             }
         };
@@ -242,14 +240,14 @@ impl Network {
         servers
     }
 
-    /// Time servers that the DHCP servers name.
+    /// The time servers from DHCP leases.
     pub fn time_servers(&self) -> LeaseAddresses {
         let mut servers = LeaseAddresses::new();
         for client in self.dhcp.views() {
             let leased = client.client.lease.iter();
             for server in leased.flat_map(|lease| lease.parameters.time_servers.iter()) {
                 if !servers.contains(server) {
-                    // More than there is room for are never asked.
+                    // Excess servers are ignored.
                     let _ = servers.push(*server);
                 }
             }

@@ -1,7 +1,7 @@
-//! IPv6 addresses of an interface: creates, checks, expires (RFC 4862).
+//! IPv6 stateless address autoconfiguration (RFC 4862).
 //!
-//! Invariants: an address is used only after nobody on the link has defended it;
-//! preferred lifetimes are at most valid lifetimes.
+//! Invariants: an address is used only after duplicate address detection (DAD) has passed; preferred lifetimes are at
+//! most valid lifetimes.
 
 use super::advertisement::{RouterAdvertisement, SLAAC_PREFIX_LENGTH};
 use super::routers::{Router, RouterList, remove, until};
@@ -12,25 +12,25 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::{eui64_address, is_link_local};
 use smoltcp::wire::EthernetAddress;
 
-/// Time for a defence of an address (RFC 4861 10, RETRANS_TIMER).
+/// How long to wait for a reply to a DAD probe (RFC 4861 10, RETRANS_TIMER).
 const DAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two router solicitations, and how many there are (RFC 4861 10).
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(4);
 const SOLICITATIONS_MAX: u8 = 3;
-/// A router cannot shorten a life below this without proof of who it is (RFC 4862 5.5.3).
+/// An unauthenticated advertisement cannot shorten a valid lifetime below this (RFC 4862 5.5.3).
 const TWO_HOURS: Duration = Duration::from_secs(7200);
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 
-/// Where an address stands on its way.
+/// The DAD state of an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AddressState {
-    /// To be asked about, or asked about and not yet silent for long enough.
+    /// Waiting to send the DAD probe, or for its timeout.
     Tentative {
         is_probed: bool,
         at: Instant,
     },
     Valid,
-    /// Somebody else has it.
+    /// Another host has the address.
     Duplicate,
 }
 
@@ -39,7 +39,7 @@ pub struct SlaacAddress {
     pub address: Ipv6Addr,
     pub prefix_length: u8,
     pub state: AddressState,
-    /// No new connections come from it afterwards; `None` is for ever.
+    /// When the address is deprecated for new connections; `None` means never.
     pub preferred_until: Option<Instant>,
     pub valid_until: Option<Instant>,
     is_deprecated: bool,
@@ -64,16 +64,16 @@ impl SlaacAddress {
     }
 }
 
-/// What is to be sent.
+/// An action that the caller must perform.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SlaacAction {
-    /// Does anybody have this address?
+    /// Send a DAD probe for this address.
     SendDadProbe(Ipv6Addr),
-    /// Is there a router?
+    /// Send a router solicitation.
     SolicitRouters,
-    /// Is the router with this address there?
+    /// Send a neighbour solicitation to this router.
     ProbeRouter(Ipv6Addr),
-    /// Routes are to be taken anew: something has come or gone.
+    /// Addresses or routers have changed; rebuild the routes.
     Changed,
 }
 
@@ -90,12 +90,12 @@ pub struct Slaac {
     solicitation: Option<Solicitation>,
     mac: EthernetAddress,
     has_changed: bool,
-    /// Advertisements, and addresses, that there was no place for.
+    /// Advertisements and addresses dropped because a table was full.
     refused: u64,
 }
 
 impl Slaac {
-    /// The link is there: all addresses are checked, routers are asked for.
+    /// Restarts DAD for all addresses, and solicits routers.
     pub fn on_link_up(&mut self, now: Instant, mac: EthernetAddress, delay: Duration) {
         if self.mac != mac {
             self.addresses.clear();
@@ -112,7 +112,7 @@ impl Slaac {
         self.has_changed = true;
     }
 
-    /// Nothing is asked while there is no link; what is known stays.
+    /// Stops soliciting routers; addresses and routers are retained.
     pub fn on_link_down(&mut self) {
         self.solicitation = None;
     }
@@ -134,13 +134,13 @@ impl Slaac {
         own.is_some_and(SlaacAddress::is_usable)
     }
 
-    /// Is it asked about at the moment? Then a question of somebody else is a defence, too.
+    /// Whether DAD is in progress for the address, in which case another host's probe is a conflict too.
     pub fn is_tentative(&self, address: Ipv6Addr) -> bool {
         let own = self.find(address);
         own.is_some_and(|own| matches!(own.state, AddressState::Tentative { .. }))
     }
 
-    /// Somebody has an address that we wanted (RFC 4862 5.4.5).
+    /// Marks an address as a duplicate (RFC 4862 5.4.5).
     pub fn on_duplicate(&mut self, address: Ipv6Addr) {
         let mut own = self.addresses.iter_mut();
         if let Some(own) = own.find(|own| own.address == address) {
@@ -173,7 +173,7 @@ impl Slaac {
         }
     }
 
-    /// Somebody on the link answers for this address; routers are asked when they are new.
+    /// Handles a solicited neighbour advertisement, which may confirm a new router.
     pub fn on_neighbour(&mut self, address: Ipv6Addr) {
         if self.routers.on_reachable(address) {
             self.has_changed = true;
@@ -183,18 +183,18 @@ impl Slaac {
         }
     }
 
-    /// A neighbour does not answer any more: another router is better.
+    /// Demotes a router that no longer answers.
     pub fn on_unreachable(&mut self, address: Ipv6Addr) {
         self.has_changed |= self.routers.on_unreachable(address);
     }
 
-    /// May there be an address soon that is not there yet?
+    /// Whether router solicitation or DAD is still in progress.
     pub fn is_configuring(&self) -> bool {
         let is_tentative = |own: &SlaacAddress| matches!(own.state, AddressState::Tentative { .. });
         self.solicitation.is_some() || self.addresses.iter().any(is_tentative)
     }
 
-    /// The next thing to be done; asked until there is none.
+    /// The next action; call until it returns `None`.
     pub fn due(&mut self, now: Instant) -> Option<SlaacAction> {
         self.expire(now);
         if core::mem::take(&mut self.has_changed) {
@@ -239,7 +239,7 @@ impl Slaac {
         Some(SlaacAction::SolicitRouters)
     }
 
-    /// What was due could not be sent: it is due again.
+    /// Reschedules an action whose message could not be sent.
     pub fn reschedule(&mut self, now: Instant, due: SlaacAction) {
         match due {
             SlaacAction::SendDadProbe(address) => {
@@ -259,7 +259,7 @@ impl Slaac {
                     at: now + SOLICIT_INTERVAL,
                 });
             }
-            // Its next advertisement has it asked again.
+            // The router's next advertisement triggers another probe.
             SlaacAction::ProbeRouter(_) | SlaacAction::Changed => {}
         }
     }
@@ -313,7 +313,7 @@ impl Slaac {
         self.refused += u64::from(added.is_err());
     }
 
-    /// Makes room: the routers announce fewer prefixes than there are places.
+    /// Removes an address whose prefix is no longer advertised. There are more slots than advertised prefixes.
     fn evict_orphan(&mut self) {
         let mut own = self.addresses.iter();
         let orphan = own.position(|own| {
@@ -352,7 +352,7 @@ impl Slaac {
             (_, Some(remaining)) if remaining <= TWO_HOURS => own.valid_until,
             _ => Some(now + TWO_HOURS),
         };
-        // Both were told by the same router; the life that was kept may be the shorter one.
+        // The retained valid lifetime may be shorter than the new preferred one.
         if let (Some(preferred), Some(valid)) = (own.preferred_until, own.valid_until) {
             own.preferred_until = Some(preferred.min(valid));
         }

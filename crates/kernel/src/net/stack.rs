@@ -28,7 +28,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 pub const ETHERNET_HEADER_BYTES: usize = 14;
-/// Long frames that incoming fragments cannot take: what we send has to be cut, too.
+/// Long buffers that reassembly cannot use, reserved for fragmenting outgoing datagrams.
 const LONG_FRAMES_FOR_SENDING: usize = 2;
 
 pub struct Stack {
@@ -46,10 +46,9 @@ pub struct Stack {
     pub handoff: FabricHandoff,
     pub scatter_gather: ScatterGather,
     pub pools: PacketPools,
-    /// Frames on their way from the machine to itself.
     pub loopback: VecDeque<(Tenant, PacketBuffer)>,
     pub protocols: ProtocolStats,
-    /// Bounds the ICMP errors that we send.
+    /// Rate-limits outgoing ICMP errors.
     pub icmp_error_limit: TokenBucket,
     pub icmp_errors_withheld: u64,
     pub prng: Prng,
@@ -57,7 +56,7 @@ pub struct Stack {
 }
 
 impl Stack {
-    /// Takes all the memory that it will ever use. The seed must be secret.
+    /// Preallocates all memory. The seed must be secret.
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         let mut prng = Prng::new(seed);
         let mut firewall = Firewall::new(prng.next_u64(), memory_bytes);

@@ -1,4 +1,4 @@
-//! The network's turn in a tick, and its entry in the roster.
+//! The network's `Subsystem` implementation and registry entry.
 
 use super::network::{Network, NetworkConfig};
 use super::nics::Nics;
@@ -12,8 +12,8 @@ use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
 use rayos_socket::address::Prefix;
 
-/// The part that buffers of TCP connections get of the memory beyond what a small machine
-/// needs for the rest: a quarter of the heap, and less in a small machine.
+/// TCP buffers get this fraction of the memory beyond `RESERVED_BYTES`: a quarter of the heap, or less on a small
+/// machine.
 const BUFFER_MEMORY_DIVISOR: u64 = 32;
 const RESERVED_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES_MIN: u64 = 512 << 10;
@@ -37,7 +37,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// What the configuration, the memory and the entropy of a machine make of its network.
+/// Builds the network configuration from the boot settings, the memory size and a random seed.
 fn network_config(cx: &mut KernelContext) -> NetworkConfig {
     let memory_bytes = cx.memory().total_bytes;
     let share = memory_bytes.saturating_sub(RESERVED_BYTES) / BUFFER_MEMORY_DIVISOR;

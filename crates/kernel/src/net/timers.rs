@@ -1,4 +1,4 @@
-//! What the stack does when time has passed.
+//! Timer handling for neighbours, SLAAC, reassembly and pings.
 
 use super::counters::DropReason;
 use super::icmp::IcmpError;
@@ -47,7 +47,7 @@ impl Rx<'_> {
         }
     }
 
-    /// A frame of ours found no neighbour: its sender gets the error that a router would send.
+    /// Reports a failed neighbour resolution to the frame's sender as "host unreachable".
     fn on_undelivered(&mut self, interface: usize, frame: &[u8]) {
         let packet = frame.get(ETHERNET_HEADER_BYTES..).unwrap_or_default();
         let Some(quoted) = transport::parse_quoted(packet) else {
@@ -109,7 +109,7 @@ impl Rx<'_> {
                         Ok(())
                     }
                 };
-                // Over a quota, or not allowed yet: the neighbour was not asked, so it was not silent.
+                // Over quota or not yet permitted: nothing was sent, so silence would prove nothing.
                 if sent == Err(SendError::Busy)
                     && let Some(iface) = self.tx.stack.interfaces.get_mut(index)
                 {
@@ -119,7 +119,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Makes the routes of an interface those that its routers announce.
+    /// Rebuilds the interface's routes from its router advertisements.
     fn sync_router_routes(&mut self, index: usize) {
         let stack = &mut self.tx.stack;
         let is_of_routers =

@@ -1,4 +1,4 @@
-//! What stands behind an IP header: ports, flags, types, the checksum.
+//! Transport headers: ports, flags, ICMP types and checksums.
 
 use super::ip::IpHeader;
 use core::net::IpAddr;
@@ -8,12 +8,12 @@ use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
-/// Bytes of a quoted packet that are always there: its ports (RFC 792).
+/// Transport bytes needed from a quoted packet: its ports, which are always included (RFC 792).
 const QUOTED_BYTES: usize = 4;
 const UDP_HEADER_BYTES: usize = 8;
 const ICMP_HEADER_BYTES: usize = 8;
 
-/// The headers of a transport protocol, read once.
+/// A parsed TCP, UDP or ICMP header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TransportHeader {
     pub source_port: u16,
@@ -27,7 +27,7 @@ pub struct TransportHeader {
 }
 
 impl TransportHeader {
-    /// `None` when the header contradicts the length; protocols that are not known have none.
+    /// `None` if the header is inconsistent with the length. Unknown protocols get an empty header.
     pub fn parse(number: u8, bytes: &[u8]) -> Option<Self> {
         let all = Self {
             bytes: bytes.len(),
@@ -133,7 +133,7 @@ impl TransportHeader {
     }
 }
 
-/// Whose packet an error repeats; what is repeated is mostly cut off.
+/// Parses the packet quoted in an ICMP error, which is usually truncated.
 pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
     let (source, destination, number, start) = match bytes.first()? >> 4 {
         4 => {
@@ -175,7 +175,7 @@ pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
     })
 }
 
-/// Is the checksum of a transport packet right? `bytes` is the packet, padding left out.
+/// Verifies the transport checksum. `bytes` must exclude link-layer padding.
 pub fn verify_checksum(header: &IpHeader, bytes: &[u8]) -> bool {
     let mut sum = match header.protocol {
         protocol::ICMP => InternetChecksum::new(),
@@ -190,7 +190,7 @@ pub fn verify_checksum(header: &IpHeader, bytes: &[u8]) -> bool {
     sum.checksum() == 0
 }
 
-/// Where the checksum of a protocol stands in its header.
+/// The offset of the checksum in the protocol's header.
 const fn checksum_offset(number: u8) -> Option<usize> {
     match number {
         protocol::ICMP | protocol::ICMPV6 => Some(2),
@@ -202,7 +202,7 @@ const fn checksum_offset(number: u8) -> Option<usize> {
 
 /// Fills the checksum of a packet that is to be sent, or leaves it to the device.
 ///
-/// `start` is where `bytes` lie in the frame, `completes` says what the device can do.
+/// `start` is the offset of `bytes` in the frame; `has_offload` is whether the device can complete checksums.
 pub fn fill_checksum(
     (source, destination): (IpAddr, IpAddr),
     number: u8,
@@ -229,7 +229,7 @@ pub fn fill_checksum(
     }
     sum.add(bytes);
     let value = match (number, sum.checksum()) {
-        // Zero says that there is none.
+        // In UDP, zero means that there is no checksum.
         (protocol::UDP, 0) => u16::MAX,
         (_, value) => value,
     };

@@ -1,4 +1,4 @@
-//! The way out: a packet is built in its frame, checked and handed over.
+//! The transmit path: builds packets in place, checks them and submits them.
 
 use super::counters::DropReason;
 use super::fabric::{NICS, POOL};
@@ -22,7 +22,7 @@ use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 
-/// What sending needs: the stack, the ports, the quotas and the time.
+/// The transmit path; borrows the stack, the NICs and the quotas.
 pub struct Tx<'a> {
     pub stack: &'a mut Stack,
     pub nics: &'a mut dyn Nics,
@@ -30,16 +30,16 @@ pub struct Tx<'a> {
     pub now: Instant,
 }
 
-/// The next stop of a packet.
+/// The link-layer destination of a packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hop {
     Loopback,
-    /// A hardware address that is known without asking.
+    /// A MAC address that needs no resolution.
     Direct(EthernetAddress),
     Neighbour(IpAddr),
 }
 
-/// The first hop of a packet: interface, addresses, next stop.
+/// The result of a route look-up: interface, addresses, next hop and MTU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxPath {
     pub interface: usize,
@@ -50,7 +50,7 @@ pub struct TxPath {
     pub mtu: usize,
 }
 
-/// The other fields of a packet's IP header.
+/// The IP header fields that the `TxPath` does not determine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IpParameters {
     pub protocol: u8,
@@ -60,7 +60,7 @@ pub struct IpParameters {
 }
 
 impl Tx<'_> {
-    /// The way to `destination`; `on` names the interface for groups and link-local addresses.
+    /// Finds the path to `destination`; `on` selects the interface for multicast and link-local addresses.
     pub fn path(
         &self,
         tenant: Tenant,
@@ -69,7 +69,7 @@ impl Tx<'_> {
         on: Option<usize>,
     ) -> Option<TxPath> {
         let interfaces = &self.stack.interfaces;
-        // A floating address may leave, so its clients here act as if it were on another node.
+        // A floating address may migrate, so local clients treat it as if it were on another node.
         let node = self.stack.floating.routes.get(&destination).copied();
         if let Some(owner) = interfaces.owner(tenant, destination) {
             let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
@@ -147,8 +147,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Sends one packet whose transport header and data `fill` writes, in fragments when
-    /// it is too large for the way.
+    /// Sends a packet, fragmenting it if it exceeds the path MTU. `fill` writes the transport header and the data.
     pub fn send_packet(
         &mut self,
         path: &TxPath,
@@ -179,7 +178,7 @@ impl Tx<'_> {
         self.resolve_and_send(path, buffer, offload)
     }
 
-    /// Sends a packet whose loss does no harm. Refusals are counted where they happen.
+    /// Sends a packet and ignores errors, which are already counted as drops.
     pub(super) fn send_best_effort(
         &mut self,
         path: &TxPath,
@@ -279,7 +278,7 @@ impl Tx<'_> {
         let egress = (path.interface, path.tenant);
         let addresses = (path.source, path.destination);
         let facts = parsed.facts(Direction::Out, egress, addresses, number, content.bytes);
-        // Only TCP itself sends its segments, so nobody has to be asked about them.
+        // Outgoing segments come from TCP itself, so no connection look-up is needed.
         match self.stack.firewall.check(self.now, &facts, || true) {
             Verdict::Allow => Ok(()),
             Verdict::Deny | Verdict::Reject => {
@@ -288,7 +287,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Counts why a packet does not get out.
+    /// Counts an outgoing drop and returns `error`.
     pub(super) fn count_drop(
         &mut self,
         interface: usize,
@@ -314,7 +313,7 @@ impl Tx<'_> {
         }
     }
 
-    /// An empty frame of the interface's medium.
+    /// Allocates a buffer for sending on the interface.
     pub(super) fn allocate(
         &mut self,
         interface: usize,
@@ -351,7 +350,7 @@ impl Tx<'_> {
         }
     }
 
-    /// A port outlives its card, so the frames of one that is unplugged come home too.
+    /// A port outlives its device, so this also works for the frames of an unplugged NIC.
     pub(super) fn recycle_frame(&mut self, owner: usize, frame: Frame) {
         if owner == POOL {
             self.stack.handoff.pool.put(frame);
@@ -360,7 +359,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Finds the hardware address of the next hop; without one the packet waits.
+    /// Writes the Ethernet header and submits the packet, or queues it until the next hop is resolved.
     pub(super) fn resolve_and_send(
         &mut self,
         path: &TxPath,
@@ -408,7 +407,7 @@ impl Tx<'_> {
             }
             NeighbourLookup::Full => {
                 self.recycle(buffer);
-                // Lost, as on any other link: who tried again at once would find no more room.
+                // Treat it as packet loss: an immediate retry would fail too.
                 let stack = &mut self.stack;
                 stack.count_drop(path.interface, Direction::Out, DropReason::NeighbourFull);
                 Ok(())
@@ -416,7 +415,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Sends a packet whose neighbour has answered.
+    /// Sends a packet whose next hop has been resolved.
     pub(super) fn send_pending(
         &mut self,
         interface: usize,
@@ -428,11 +427,11 @@ impl Tx<'_> {
         };
         let tenant = iface.tenant;
         set_destination(pending.buffer.bytes_mut(), mac);
-        // A refusal is counted; the sender was told long ago that the packet is on its way.
+        // A drop is counted; the original send call has already returned success.
         let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
     }
 
-    /// The last step: capability, quota, counters, the device.
+    /// The last step: checks capability and quota, counts the frame and passes it to the device.
     pub(super) fn submit(
         &mut self,
         interface: usize,

@@ -1,8 +1,8 @@
 //! UDP sockets with their queues.
 //!
-//! A datagram stays in the frame in which it came until its consumer releases it.
-//! Limits: `UDP_SOCKETS_MAX`, `UDP_QUEUE_MAX` a socket, `UDP_HELD_MAX` together, so
-//! that slow consumers cannot keep all the frames of a port.
+//! A datagram stays in its receive buffer until the consumer releases it.
+//! Limits: `UDP_SOCKETS_MAX` sockets; `UDP_QUEUE_MAX` datagrams per socket and `UDP_HELD_MAX` in total, so that slow
+//! consumers cannot hold all of a NIC's buffers.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -18,9 +18,9 @@ use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet_buffer::PacketBuffer;
 
-/// The first port that a socket gets when it does not name one (RFC 6335).
+/// The first ephemeral port (RFC 6335).
 const EPHEMERAL_FIRST: u16 = 49_152;
-/// Ports that are tried before it counts as full: many times the number of sockets.
+/// Random ports tried before binding fails; far more than there are sockets.
 const EPHEMERAL_TRIES: usize = 16 * UDP_SOCKETS_MAX;
 
 /// Queues that are allocated at boot; further sockets allocate theirs as datagrams arrive.
@@ -45,12 +45,12 @@ impl fmt::Display for UdpError {
     }
 }
 
-/// A datagram that has arrived, in the memory in which it came.
+/// A received datagram, still in its receive buffer.
 #[derive(Debug)]
 pub struct Datagram {
     pub local: Endpoint,
     pub remote: Endpoint,
-    /// The interface's place in the table of interfaces.
+    /// The interface index.
     pub interface: usize,
     pub at: Instant,
     buffer: PacketBuffer,
@@ -58,7 +58,7 @@ pub struct Datagram {
 }
 
 impl Datagram {
-    /// `window` is where the payload lies in the carrier's bytes.
+    /// `window` is the payload's range within the buffer.
     pub const fn new(
         (local, remote): (Endpoint, Endpoint),
         interface: usize,
@@ -104,11 +104,11 @@ pub struct UdpCounters {
     pub received_bytes: u64,
     pub sent: u64,
     pub sent_bytes: u64,
-    /// Datagrams that came faster than they were taken.
+    /// Datagrams dropped because a queue limit was reached.
     pub dropped: u64,
 }
 
-/// A socket as tables show it.
+/// A socket's state, for display.
 #[derive(Clone, Copy, Debug)]
 pub struct UdpView {
     pub tenant: Tenant,
@@ -121,7 +121,7 @@ pub struct UdpView {
 #[derive(Debug)]
 pub struct Udp {
     sockets: Pool<Socket, UDP_SOCKETS_MAX>,
-    /// Queues that no socket has.
+    /// Spare queues for new sockets.
     queues: Vec<VecDeque<Datagram>>,
     held: usize,
     held_high_water: usize,
@@ -140,14 +140,14 @@ impl Udp {
         }
     }
 
-    /// Should a tick that has read so many frames leave the others in the card, lest a queue overflow?
+    /// Whether a tick that has read `frames` frames should stop, so that no queue overflows.
     ///
-    /// It may always read a whole queue, so a socket that nobody reads does not hold up the others.
+    /// A tick may always read one queue's worth, so an unread socket does not stall the others.
     pub const fn needs_reading(&self, frames: usize) -> bool {
         frames >= UDP_QUEUE_MAX && self.held >= UDP_QUEUE_MAX
     }
 
-    /// Listens on a port; port 0 asks for a free one that is hard to guess.
+    /// Binds a port; port 0 selects a random free one.
     pub fn bind(
         &mut self,
         tenant: Tenant,
@@ -186,7 +186,7 @@ impl Udp {
         })
     }
 
-    /// Forgets the socket. What it holds must be taken and released before.
+    /// Closes the socket. Its datagrams must be taken and released first.
     pub fn close(&mut self, socket: UdpSocket) {
         if let Some(socket) = self.sockets.remove(socket)
             && self.queues.len() < PREALLOCATED_QUEUES
@@ -205,7 +205,7 @@ impl Udp {
         Some((socket.tenant, socket.address, socket.port))
     }
 
-    /// Who takes what arrives there; one that named the address goes before one that did not.
+    /// The socket bound to `local`; an exact address takes precedence over a wildcard.
     pub fn listener(&self, tenant: Tenant, local: Endpoint) -> Option<UdpSocket> {
         let mut found = None;
         for (handle, socket) in self.sockets.iter() {
@@ -221,7 +221,7 @@ impl Udp {
         found
     }
 
-    /// Hands a datagram to its socket, or back when there is no room.
+    /// Queues a datagram on its socket, or returns it if a limit is reached.
     #[expect(
         clippy::result_large_err,
         reason = "the error is the datagram itself, which its owner has to release"
@@ -243,12 +243,12 @@ impl Udp {
         Ok(())
     }
 
-    /// The oldest datagram of a socket; whoever takes it releases its memory.
+    /// Dequeues the oldest datagram; the caller must release it.
     pub fn take(&mut self, socket: UdpSocket) -> Option<Datagram> {
         self.sockets.get_mut(socket)?.queue.pop_front()
     }
 
-    /// Counts that a datagram's memory has gone back.
+    /// Records that a datagram's buffer was released.
     pub fn on_released(&mut self) {
         invariant!(self.held > 0, "a datagram was released twice");
         self.held -= 1;
@@ -290,7 +290,7 @@ impl Default for Udp {
 }
 
 impl Socket {
-    /// Would a socket of that kind receive what this one receives?
+    /// Whether a binding with these parameters would conflict with this socket.
     fn collides(&self, tenant: Tenant, address: Option<IpAddr>, port: u16) -> bool {
         let is_same_address = match (self.address, address) {
             (Some(one), Some(other)) => one == other,

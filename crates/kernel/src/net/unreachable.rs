@@ -1,4 +1,4 @@
-//! Reasons why a packet of ours does not arrive.
+//! Reasons why an outgoing packet cannot be delivered.
 
 use rayos_tcp::TcpCloseReason;
 use rayos_tcp::segment::SendError;
@@ -11,18 +11,18 @@ pub enum Unreachable {
     Blocked,
     /// A router has no route.
     Network,
-    /// Nobody answers for the address on its link.
+    /// Address resolution failed on the destination's link.
     Host,
     /// Nothing listens there.
     Port,
     /// A firewall on the way blocks it.
     Filtered,
-    /// Too many routers are on the way, or it went round in circles.
+    /// The hop limit expired: the path is too long or has a loop.
     TimeExceeded,
 }
 
 impl Unreachable {
-    /// By the code of an ICMPv4 "destination unreachable" (RFC 792, RFC 1812 5.2.7.1).
+    /// Maps an ICMPv4 "destination unreachable" code (RFC 792, RFC 1812 5.2.7.1).
     pub const fn from_icmpv4(code: u8) -> Self {
         match code {
             0 | 5 | 6 | 11 => Self::Network,
@@ -32,7 +32,7 @@ impl Unreachable {
         }
     }
 
-    /// The same of ICMPv6 (RFC 4443 3.1).
+    /// Maps an ICMPv6 "destination unreachable" code (RFC 4443 3.1).
     pub const fn from_icmpv6(code: u8) -> Self {
         match code {
             0 | 6 => Self::Network,
@@ -42,7 +42,7 @@ impl Unreachable {
         }
     }
 
-    /// Why a packet was not sent; `None` when another one may be.
+    /// Maps a send error; `None` if other packets may still get through.
     pub const fn from_send_error(error: SendError) -> Option<Self> {
         match error {
             SendError::Unreachable => Some(Self::NoRoute),
@@ -51,7 +51,7 @@ impl Unreachable {
         }
     }
 
-    /// How a connection ends that was about to be opened.
+    /// The reason with which a TCP connection attempt fails.
     pub const fn close_reason(self) -> TcpCloseReason {
         match self {
             Self::NoRoute | Self::Network => TcpCloseReason::Unreachable,
@@ -61,7 +61,7 @@ impl Unreachable {
         }
     }
 
-    /// In the words of `ping`.
+    /// The message that `ping` prints.
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoRoute => "network is unreachable",

@@ -1,4 +1,4 @@
-//! What can be seen of the network.
+//! Read-only access to the network's state, and its metrics.
 
 use super::counters::{InterfaceCounters, ProtocolStats};
 use super::interface::{Interface, LOOPBACK};
@@ -15,7 +15,7 @@ use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_link_local;
 use rayos_tcp::Tcp;
 
-/// The network, to be read.
+/// A read-only view of the network.
 #[derive(Clone, Copy)]
 pub struct NetworkView<'a>(&'a Network);
 
@@ -29,7 +29,7 @@ impl<'a> NetworkView<'a> {
         interface.map_or("", |interface| interface.name.as_str())
     }
 
-    /// The first address that is not the loopback's: of IPv4 where there is one.
+    /// The first non-loopback address, preferring IPv4.
     pub fn first_address(self) -> Option<(IpAddr, u8)> {
         let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
         let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
@@ -65,7 +65,7 @@ impl<'a> NetworkView<'a> {
         self.0.stack.protocols
     }
 
-    /// ICMP errors that were not sent, because there were too many.
+    /// ICMP errors suppressed by the rate limit.
     pub const fn errors_withheld(self) -> u64 {
         self.0.stack.icmp_errors_withheld
     }
@@ -87,8 +87,8 @@ impl<'a> NetworkView<'a> {
 }
 
 impl Network {
-    /// Can that address be reached, or will waiting not help? `None` stands for hosts whose
-    /// names are still to be looked up: that needs what an IPv4 address needs.
+    /// Whether address configuration for reaching `target` is complete, or waiting will not help. `None` means a name
+    /// that is still to be resolved, and is treated as IPv4.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
         let external = || {
             let interfaces = self.stack.interfaces.iter();

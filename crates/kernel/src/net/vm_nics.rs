@@ -1,6 +1,7 @@
-//! Virtual machines behind a port of the node, as behind a switch.
+//! Bridges the NICs of virtual machines to the node's ports.
 //!
-//! Limits: `STATIONS_MAX`, and `STATION_FRAMES_MAX` frames that wait for each; more are dropped and counted.
+//! Limits: `STATIONS_MAX` VM NICs, with `STATION_FRAMES_MAX` queued frames each; further frames are dropped and
+//! counted.
 
 use super::network::Network;
 use super::nics::Nics;
@@ -21,10 +22,10 @@ limits! {
     STATION_FRAMES_MAX = 256;
 }
 
-/// Of the frames that wait for a station; a joined segment has up to 64 KiB.
+/// The byte limit of a VM's receive queue; a coalesced segment has up to 64 KiB.
 pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// A frame for a station. What the node's own card would have completed is still to be done.
+/// A frame for a VM, with any offload that is still pending.
 pub struct VmFrame {
     pub bytes: Vec<u8>,
     pub offload: Offload,
@@ -57,7 +58,7 @@ pub struct VmNics {
 }
 
 impl VmNics {
-    /// Gives a frame to those that it is for; says whether it is for one of them alone.
+    /// Queues a frame for the VMs that it is addressed to; returns true if it was unicast to one of them.
     pub fn deliver(&mut self, port: usize, bytes: &[u8], offload: Offload) -> bool {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
             return false;
@@ -75,7 +76,7 @@ impl VmNics {
         is_consumed
     }
 
-    /// Gives a frame to one station; `None` if it has no room.
+    /// Queues a frame for one VM; `None` if the VM is unknown or its queue is full.
     pub(super) fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
         let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
         let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
@@ -101,7 +102,7 @@ impl VmNics {
 }
 
 impl Network {
-    /// Connects a station to the port of that name.
+    /// Bridges a VM NIC to the named port.
     pub fn attach_vm_nic(&mut self, port: &str, mac: [u8; 6]) -> Result<(), &'static str> {
         let named = |index: &usize| self.nic_states[*index].is_some_and(|it| it.name == port);
         let port = (0..NETWORK_PORTS_MAX).find(named);
@@ -130,7 +131,7 @@ impl Network {
         vm_nics.retain(|it| it.mac.0 != mac);
     }
 
-    /// The oldest frame that waits for a station.
+    /// Dequeues the oldest frame for a VM.
     pub fn take_vm_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
         let mut vm_nics = self.stack.vm_nics.entries.iter_mut();
         let vm_nic = vm_nics.find(|it| it.mac.0 == mac)?;
@@ -139,11 +140,11 @@ impl Network {
         Some(delivery)
     }
 
-    /// The longest TCP segment that a station may leave to its port to cut; 0 if the port cuts none.
+    /// The largest TSO frame that a VM may send; 0 if its port has no TSO.
     pub fn vm_tso_bytes_max(&self, mac: [u8; 6]) -> usize {
         let mut vm_nics = self.stack.vm_nics.entries.iter();
         let vm_nic = vm_nics.find(|it| it.mac.0 == mac);
-        // A virtual network cuts them where it has to.
+        // A virtual network segments in software where necessary.
         if vm_nic.is_some_and(|it| it.port >= NETWORK_PORTS_MAX) {
             return u16::MAX.into();
         }
@@ -156,8 +157,8 @@ impl Network {
         vm_nics.any(|it| it.mac.0 == mac && !it.inbox.is_empty())
     }
 
-    /// Sends a frame of a station to whom it is for: the node itself, other stations, the outside. A station speaks only
-    /// for itself. Says false if the port has no room now.
+    /// Delivers a VM's frame to the node, other VMs or the wire. Frames whose source is not a VM's address are dropped.
+    /// Returns false if the port has no free buffer.
     pub fn send_from_vm(
         &mut self,
         now: Instant,
@@ -202,7 +203,7 @@ impl Network {
     }
 }
 
-/// The same bytes in a frame of the port; none while it has no memory left.
+/// Copies the bytes into one of the port's frames; `None` if none is free.
 fn copy(port: &mut dyn NetworkPort, bytes: &[u8]) -> Option<Frame> {
     let mut frame = port.take_frame(bytes.len())?;
     frame.truncate(bytes.len());

@@ -1,4 +1,4 @@
-//! L6: looks at views of the floors below and says what people should know.
+//! L6: observes the lower layers and reports on them to operators.
 
 pub mod commands;
 pub mod exporter;

@@ -1,6 +1,6 @@
-//! Looks at everything once in a while.
+//! Periodic observation tasks.
 //!
-//! At full tables, at the panel of the display, and at input that nobody else takes.
+//! Checks for full tables, updates the display's status panel and collects unclaimed input.
 
 use super::commands::metrics;
 use super::panel::PanelWriter;
@@ -36,7 +36,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 #[derive(Default)]
 pub struct Observer {
-    /// What pointers and touch screens have done.
+    /// Events from pointing devices and touch screens.
     pub pointers: InputQueue,
     /// Which tables were full, and since when.
     pub rejections: RejectionTracker,
@@ -49,7 +49,7 @@ impl Subsystem for Observer {
         cx.machine.route_input(&mut |event| pointers.push(*event));
     }
 
-    /// Writes to the log which tables have refused something since the last look.
+    /// Logs the tables that have rejected something since the last check.
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if !self.rejections.maybe_begin_check(now) {

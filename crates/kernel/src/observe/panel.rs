@@ -1,4 +1,4 @@
-//! What the panel of the virtual display says, put together once a second.
+//! Updates the status panel of the virtual display once a second.
 
 use crate::subsystem::KernelContext;
 use core::fmt;
@@ -14,15 +14,15 @@ pub type AddressText = Text<40>;
 
 #[derive(Default)]
 pub struct PanelWriter {
-    /// `None` while there is no display, which then is looked for every tick.
+    /// `None` while there is no display; every tick then checks for one.
     next: Option<Instant>,
-    /// Busy and idle nanoseconds of all cores when the load was taken last.
+    /// Busy and idle nanoseconds of all cores at the previous update.
     before: Option<(u64, u64)>,
     load: Option<u64>,
 }
 
 impl PanelWriter {
-    /// Writes the panel when it is time; `address` is the machine's first one.
+    /// Updates the panel if due; `address` provides the machine's first address.
     pub fn maybe_show(
         &mut self,
         cx: &mut KernelContext,
@@ -44,12 +44,12 @@ impl PanelWriter {
         }
     }
 
-    /// When it wants to be written again though nothing happens.
+    /// The time of the next update.
     pub const fn next_deadline(&self) -> Option<Instant> {
         self.next
     }
 
-    /// The share of all cores' time, since it was taken last, in which threads ran.
+    /// Computes the busy share of all cores since the previous update.
     fn update_load(&mut self, cpu: &CpuView) {
         let cores = cpu.cores.iter();
         let sums = cores.fold((0, 0), |(busy, idle), core| {

@@ -1,16 +1,16 @@
 //! Writes protocol buffers into bounded memory.
 //!
-//! Invariant: a field is written as a whole or not at all, so after `Full` the bytes
-//! are still a valid message, and the writer can go on with something shorter.
+//! Invariant: a field is written completely or not at all, so after `Full` the bytes are still a valid message, and the
+//! caller can continue with a shorter field.
 
 use rayos_base::fixed::Full;
 
-/// Bytes of the longest varint.
+/// The maximum length of a varint.
 const VARINT_MAX: usize = 10;
-/// Bytes that may stand in front of a message, for its length.
+/// Bytes reserved for the length prefix of a nested message.
 const LENGTH_MAX: usize = 5;
 
-/// How the value of a field is stored.
+/// The wire type of a field.
 #[derive(Clone, Copy)]
 enum WireType {
     Varint = 0,
@@ -21,7 +21,7 @@ enum WireType {
 pub struct Writer<'a> {
     bytes: &'a mut [u8],
     len: usize,
-    /// Bytes that may be written now: the rest is for the lengths of the messages around.
+    /// The end of the writable part; the rest is reserved for the length prefixes of enclosing messages.
     limit: usize,
 }
 
@@ -35,7 +35,7 @@ impl<'a> Writer<'a> {
         &self.bytes[..self.len]
     }
 
-    /// Fields of the types `uint32`, `uint64`, `bool` and `enum`, and of `int64` by `as u64`.
+    /// Writes a `uint32`, `uint64`, `bool` or `enum` field, or an `int64` cast to `u64`.
     pub fn uint(&mut self, field: u32, value: u64) -> Result<(), Full> {
         self.atomically(|out| {
             out.key(field, WireType::Varint)?;
@@ -43,7 +43,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Fields of the type `fixed64`, and of `double` by `f64::to_bits`.
+    /// Writes a `fixed64` field, or a `double` converted with `f64::to_bits`.
     pub fn fixed64(&mut self, field: u32, value: u64) -> Result<(), Full> {
         self.atomically(|out| {
             out.key(field, WireType::Fixed64)?;
@@ -70,8 +70,8 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// A message within this one; `fill` writes its fields. It may go on after `Full`: what it
-    /// has written by then fits.
+    /// Writes a nested message, whose fields `fill` writes. `fill` may continue after `Full`: the fields written so far
+    /// still fit.
     pub fn message(
         &mut self,
         field: u32,
@@ -84,7 +84,7 @@ impl<'a> Writer<'a> {
             let filled = fill(out);
             out.limit = limit;
             filled?;
-            // The length stands in front, but is known only now.
+            // The length is known only now, so append it and rotate it to the front.
             let end = out.len;
             out.varint((end - start) as u64)?;
             out.bytes[start..out.len].rotate_right(out.len - end);
@@ -92,7 +92,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Takes back what `fill` has written if not all of it fits.
+    /// Runs `fill`, and rolls back its output if it does not fit.
     fn atomically(&mut self, fill: impl FnOnce(&mut Self) -> Result<(), Full>) -> Result<(), Full> {
         let start = self.len;
         fill(self).inspect_err(|_| self.len = start)
@@ -127,7 +127,7 @@ impl<'a> Writer<'a> {
 mod tests {
     use super::*;
 
-    /// The examples of the specification's page on encoding.
+    /// The examples from the encoding page of the specification.
     #[test]
     fn matches_the_examples_of_the_specification() {
         let mut bytes = [0xa5; 64];

@@ -1,11 +1,11 @@
-//! Notices when a full table refuses or drops something.
+//! Reports when a full table rejects or drops something.
 //!
 //! Each table gets a line in the log: the first at once, then at most one a minute.
 //!
-//! Every bounded table counts its refusals (`Usage::refused`). They are compared once a
-//! second while the machine is awake, so that nothing is paid where packets pass.
+//! Every bounded table counts its rejections (`Usage::refused`). The counts are polled once a second while the machine
+//! is awake, which adds no cost to the packet path.
 //!
-//! Limits: one entry for each name of a limit.
+//! Limits: one entry per limit name.
 
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Which command shows more about limits whose names begin like this.
+/// The command that shows details, by prefix of the limit's name.
 const DETAIL_COMMANDS: [(&str, &str); 13] = [
     ("FLOWS_", "firewall flows"),
     ("FIREWALL_RULES_", "firewall list"),
@@ -37,18 +37,18 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct RejectionTracker {
     entries: Vec<LimitRejections>,
     next_check: Instant,
-    /// Something has happened since the last look.
+    /// Whether a tick has run since the last check, so that another check is needed.
     is_check_pending: bool,
 }
 
-/// What a table has refused since boot.
+/// A table's rejections since boot.
 #[derive(Clone, Copy, Debug)]
 pub struct LimitRejections {
     pub usage: Usage,
     pub count: u64,
     pub first_at: Instant,
     pub last_at: Instant,
-    /// What the usages of this look add up to so far.
+    /// Running total of the current check.
     sum: u64,
     logged: u64,
     logged_at: Option<Instant>,
@@ -73,7 +73,7 @@ pub struct RejectionNotice<'a> {
 pub struct LimitName(pub &'static str);
 
 impl RejectionTracker {
-    /// Says whether it is time to look. If not, `next_deadline` says when it will be.
+    /// Begins a check if one is due; otherwise schedules one through `next_deadline`.
     pub fn maybe_begin_check(&mut self, now: Instant) -> bool {
         self.is_check_pending = now < self.next_check;
         if !self.is_check_pending {
@@ -87,7 +87,7 @@ impl RejectionTracker {
         self.is_check_pending.then_some(self.next_check)
     }
 
-    /// Takes the usage of a table into account. A name may come more than once.
+    /// Adds a table's usage to the current check. A name may occur more than once.
     pub fn on_usage(&mut self, now: Instant, usage: &Usage) {
         let refused = usage.refused.unwrap_or_default();
         let mut known = self.entries.iter_mut();
@@ -106,7 +106,7 @@ impl RejectionTracker {
         }
     }
 
-    /// Ends a look and hands out the lines that are due.
+    /// Ends a check and emits the log lines that are due.
     pub fn end_check(&mut self, now: Instant, write: &mut dyn FnMut(&RejectionNotice<'_>)) {
         for entry in &mut self.entries {
             if entry.sum > entry.count {
@@ -174,7 +174,7 @@ mod tests {
     use std::string::{String, ToString};
     use std::vec::Vec;
 
-    /// A second in which the tables report these refusals.
+    /// Runs a check at `second` with these usages; returns the log lines.
     fn check(tracker: &mut RejectionTracker, second: u64, usages: &[Usage]) -> Vec<String> {
         let now = Instant::ZERO + Duration::from_secs(second);
         assert!(tracker.maybe_begin_check(now));
@@ -205,7 +205,7 @@ mod tests {
             check(&mut tracker, 65, &[flows(64)]),
             ["flows: limit of 1024 reached, 61 more dropped; see firewall flows"]
         );
-        // Nothing new: nothing to say.
+        // Nothing is logged without new rejections.
         assert!(check(&mut tracker, 200, &[flows(64)]).is_empty());
         let at = |secs| Instant::ZERO + Duration::from_secs(secs);
         let entry = tracker.iter().next().unwrap();

@@ -1,4 +1,4 @@
-//! What keeps a machine's work over failures and restarts.
+//! Persistent settings and logs, and kernel updates.
 
 pub mod log;
 pub mod settings;

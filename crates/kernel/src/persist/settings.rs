@@ -1,7 +1,7 @@
-//! Keeps what subsystems save on the disk in use, for the next boot.
+//! Persists the settings of all subsystems on the system disk.
 //!
-//! All of it goes to the log as one copy in several parts; the newest copy that is there whole counts. So a power cut
-//! never leaves a machine without its network, or a port forward without its firewall rule.
+//! All settings are logged as one snapshot in several parts, and the newest complete snapshot is used. A power cut
+//! therefore never leaves a machine without its network, or a port forward without its firewall rule.
 
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
@@ -21,14 +21,14 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 const LOG: LogArea = LogArea::small("settings", 24, 1);
 const PART_BYTES: usize = 4096;
-/// Bits in the first byte of a part.
+/// Flags in the first byte of a part.
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
-/// Without it, the copy is from a kernel that saved only the list of virtual machines.
+/// If clear, the snapshot is from a kernel that saved only the list of virtual machines.
 const NAMED: u8 = 4;
-/// A script of many changes does not write a copy for each.
+/// Minimum interval between snapshots, so that a burst of changes is coalesced.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
-/// The log must hold the old copy until the new one is whole, and gives up a part of itself at a time.
+/// The log must hold the old snapshot until the new one is complete, and it reclaims space a part at a time.
 const SNAPSHOTS_IN_LOG: u64 = 4;
 
 counters! {
@@ -43,9 +43,9 @@ counters! {
 
 #[derive(Default)]
 struct SettingsStore {
-    /// What the disk has or is getting, including lists that only a newer kernel knows.
+    /// The snapshot on disk or being written, including lists that only a newer kernel knows.
     saved: SavedSettings,
-    /// The log is open, and subsystems have got its lists.
+    /// Whether the log is open and the subsystems have restored their lists.
     is_restored: bool,
     is_too_large: bool,
     not_before: Instant,
@@ -73,7 +73,7 @@ impl SettingsStore {
         }
     }
 
-    /// Says whether the log is open.
+    /// Replays the log and appends pending parts; returns whether the log is open.
     fn step_log(&mut self, cx: &mut KernelContext) -> bool {
         let (now, storage) = (cx.now(), cx.get_mut::<Storage>());
         let log = storage.step_log(&LOG, now, &mut |_, record| self.replay(record));
@@ -83,7 +83,7 @@ impl SettingsStore {
             }
             return false;
         };
-        // What a busy log does not take is tried again in the next tick.
+        // If the log is busy, retry in the next tick.
         while self
             .unwritten
             .front()
@@ -136,7 +136,7 @@ impl Subsystem for SettingsStore {
         if !self.step_log(cx) {
             return;
         }
-        // Networks name cards.
+        // Wait for devices, because network settings refer to NICs.
         if !self.is_restored && cx.machine.are_devices_started() {
             cx.each(|it, cx| it.restore(cx, &self.saved));
             (self.is_restored, cx.is_unsaved) = (true, true);

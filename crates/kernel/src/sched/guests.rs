@@ -1,6 +1,6 @@
-//! Runs a virtual processor on the core of the thread that asks.
+//! Runs a vCPU on the calling thread's core.
 //!
-//! A guest may compute for ever, so whoever runs one has an alarm: the scheduler sets the core's timer for it.
+//! A guest may never exit by itself, so its thread has an alarm, for which the scheduler sets the core's timer.
 
 use super::jobs;
 use super::table::{CURRENT, THREADS};
@@ -16,7 +16,7 @@ use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
 use rayos_platform::memory::{self, SharedMemory};
 use x86_64::instructions::interrupts::without_interrupts;
 
-/// How long an interrupt waits for a guest that cannot report its opening.
+/// Maximum delay of an interrupt while the guest is in an interrupt shadow, where no window exit is requested.
 const SHADOW_TIMEOUT: Duration = Duration::from_micros(200);
 
 struct Guest {
@@ -25,7 +25,7 @@ struct Guest {
     _tables: SharedMemory,
 }
 
-/// A processor that reaches this memory.
+/// Creates a vCPU attached to `memory`.
 pub fn create(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
     if let Some(reason) = svm::unsupported_reason() {
         return Err(reason);
@@ -47,7 +47,7 @@ fn interrupt(core: usize) {
     }
 }
 
-/// When that thread wants to be interrupted next.
+/// The thread's pending alarm, if any.
 #[inline]
 pub(super) fn alarm(slot: usize, now: Instant) -> Option<Instant> {
     let alarm = Instant::from_nanos(THREADS[slot].alarm.load(Relaxed));

@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_realtime::schedule::Schedule;
 use rayos_realtime::spec::{Band, NEVER};
 
-/// How soon an isolated core comes back to evict a thread whose stack it was still on.
+/// Retry delay for evicting a thread whose stack the isolated core was still using.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
 
 pub struct CorePolicy {
@@ -43,13 +43,13 @@ impl CorePolicy {
         self.ordinary.take(|it| self.is_isolated && may_move(it))
     }
 
-    /// Has the last decision put a task before the control loop?
+    /// Whether the last decision ranked a task above the control loop.
     #[inline]
     pub fn is_urgent(&self) -> bool {
         self.schedule.as_ref().is_some_and(|it| it.is_urgent())
     }
 
-    /// Comes before `preempts`, `pick` and `slice` if there is a schedule. `last` has run until now.
+    /// Must precede `preempts`, `pick` and `slice` if there is a schedule. `last` is the thread that ran until now.
     pub fn decide(&mut self, last: Runnable, is_awake: bool, now: Instant) {
         let Some(schedule) = &mut self.schedule else {
             return;

@@ -1,7 +1,7 @@
 //! Isolated cores, which run only real-time tasks.
 //!
-//! Ordinary threads leave such a core when they become ready on it. Pinned ones are exiles: they run on any other core,
-//! and return with their first wake-up after the isolation.
+//! Ordinary threads are evicted from such a core when they become ready on it. Pinned ones run on any other core
+//! meanwhile, and return on their first wake-up after the isolation ends.
 
 use super::table::{THREADS, Thread, ThreadId};
 use super::threads::{CORES, add_ready, notify, unpark};
@@ -53,7 +53,7 @@ pub fn evict(core: usize) {
     }
 }
 
-/// Pins a waking exile again if it may return, and says where.
+/// Re-pins an evicted thread if its core is no longer isolated; returns that core.
 pub fn maybe_return(thread: &Thread) -> Option<usize> {
     let core = thread.evicted_from.load(Relaxed);
     (core != 0 && !is_isolated(core)).then(|| {
@@ -63,7 +63,7 @@ pub fn maybe_return(thread: &Thread) -> Option<usize> {
     })
 }
 
-/// Lets those return that only their timer would wake.
+/// Wakes the threads evicted from `core`, so that those with only timer wake-ups return too.
 pub fn wake_evicted(core: usize) {
     for (slot, thread) in THREADS.iter().enumerate() {
         let generation = thread.generation.load(Relaxed);

@@ -1,9 +1,9 @@
-//! Workers: threads that run jobs on the cores that the control loop leaves.
+//! Workers: threads that run jobs on the cores not used by the control loop.
 //!
-//! Their priority is low, so on a machine with one core they run while the loop sleeps. One more worker has the long jobs;
-//! it shares a core with another worker when no core is idle.
-//! A job that panics ends with its worker, and another worker takes its place.
-//! A tenant that has real-time tasks has their threads as its workers, and no others.
+//! Workers have low priority, so on a single-core machine they run while the loop sleeps. One extra worker runs the
+//! long jobs; it shares a core with another worker when no core is idle.
+//! A panicking job terminates its worker, which is then replaced.
+//! A tenant with real-time tasks uses only their threads as workers.
 
 use super::spawn::{SpawnError, SpawnOptions, end, prepare};
 use super::table::{ThreadId, current};
@@ -24,7 +24,7 @@ enum Role {
     Long,
     /// Short jobs of one tenant.
     Task(TaskId, Option<Tenant>),
-    /// Its task was deleted; it ends after its job.
+    /// The worker's task was deleted; it exits after its current job.
     Retired,
 }
 
@@ -43,16 +43,16 @@ impl Role {
 struct Worker {
     thread: ThreadId,
     role: Role,
-    /// What it runs: its number, and whose it is.
+    /// Number and tenant of the running job.
     job: Option<(u64, Tenant)>,
 }
 
 struct Jobs {
     queue: JobQueue,
     workers: Vec<Worker, WORKERS_MAX>,
-    /// By tenant; follows from `workers`.
+    /// Whether each tenant has a real-time task; derived from `workers`.
     has_task: [bool; TENANTS_MAX],
-    /// Not taken yet; as many as may wait and run.
+    /// Finished jobs not yet collected; sized for all queued and running jobs.
     ended: Vec<FinishedJob, { JOBS_MAX + WORKERS_MAX }>,
 }
 
@@ -64,9 +64,9 @@ static JOBS: IrqLock<Jobs> = IrqLock::new(Jobs {
     has_task: [false; _],
     ended: Vec::new(),
 });
-/// How often a panic tries to get the lock: some milliseconds.
+/// Lock attempts of the panic handler; they take a few milliseconds.
 const LOCK_TRIES: usize = 1_000_000;
-/// Tells the control loop that a job has ended.
+/// Wakes the control loop when a job has ended.
 static WAKE: Once<fn()> = Once::new();
 
 pub fn start_workers(wake: fn()) -> Result<(), SpawnError> {
@@ -132,7 +132,7 @@ fn set_role(task: TaskId, role: Role) {
             let _ = all.push(worker.thread);
         }
     });
-    // Waiting jobs may be another worker's now.
+    // Queued jobs may now belong to another worker.
     all.iter().for_each(|worker| unpark(*worker));
 }
 
@@ -206,14 +206,14 @@ pub(super) fn wake_loop() {
     }
 }
 
-/// Does the running thread run a job? Then it is its panic, and nobody else's.
+/// Whether the current thread runs a job, in which case a panic affects only that job.
 pub fn is_job_running() -> bool {
     let thread = current();
     let find = |jobs: &mut Jobs| {
         let mut workers = jobs.workers.iter();
         workers.any(|worker| worker.thread == thread && worker.job.is_some())
     };
-    // Others hold the lock for a few moves only; whoever panics with it in hand is no job.
+    // Other threads hold the lock only briefly; a thread that panics while holding it is not in a job.
     let tries = core::iter::repeat_with(|| {
         core::hint::spin_loop();
         JOBS.try_with(find)
@@ -237,7 +237,7 @@ pub fn fail() -> ! {
     });
     if let Some(Worker { role, job, .. }) = worker {
         match role {
-            // Without memory for another worker, the other ones have more to do.
+            // If there is no memory for a replacement, the remaining workers take over.
             Role::Short(_) | Role::Long => drop(start_worker(role)),
             Role::Task(task, _) => retire(task),
             Role::Retired => {}

@@ -11,16 +11,15 @@ pub struct Runnable {
     pub slot: usize,
     /// Higher runs first.
     pub priority: u8,
-    /// Is it pinned to its core?
+    /// Whether the thread is pinned to its core.
     pub is_pinned: bool,
-    /// Its index among the real-time tasks of its core; then `priority` does not count.
+    /// Index among the real-time tasks of its core; if set, `priority` is ignored.
     pub task: Option<u8>,
 }
 
 /// The ready threads of one core, without the running one.
 pub trait SchedulingPolicy {
-    /// Adds a ready thread; false if there is no room, which cannot happen with the size of the
-    /// thread table.
+    /// Adds a ready thread; false if the queue is full, which the size of the thread table rules out.
     fn add(&mut self, thread: Runnable, now: Instant) -> bool;
 
     /// Removes and returns the thread to run next.
@@ -29,7 +28,7 @@ pub trait SchedulingPolicy {
     /// Removes and returns a thread for another core; `may_move` is checked last.
     fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable>;
 
-    /// Should a ready thread pre-empt `running`, which has run for `ran`?
+    /// Whether a ready thread should pre-empt `running`, which has run for `ran`.
     fn preempts(&self, running: &Runnable, ran: Duration) -> bool;
 
     /// The time slice of `running`, if it has one.
@@ -60,7 +59,7 @@ impl FixedPriority {
         self.threads.last().map(|next| next.priority)
     }
 
-    /// Removes the most urgent thread that is wanted.
+    /// Removes the most urgent thread that matches `is_wanted`.
     pub fn take(&mut self, is_wanted: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         let index = self.threads.iter().rposition(is_wanted)?;
         self.threads.remove(index)

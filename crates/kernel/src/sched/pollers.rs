@@ -11,12 +11,12 @@ use rayos_base::limits::{CORES_MAX, STACK_BYTES};
 use rayos_base::sync::IrqLock;
 use rayos_platform::arch::core_local;
 
-/// Work whose thread has not begun yet, with its core.
+/// Poll functions whose thread has not started yet, with their core.
 static STARTING: IrqLock<Vec<(usize, PollFn)>> = IrqLock::new(Vec::new());
-/// Of each core; one that ends may overlap with the next.
+/// Number of pollers on each core; an exiting one may overlap with its successor.
 static POLLERS: [AtomicU8; CORES_MAX] = [const { AtomicU8::new(0) }; CORES_MAX];
 
-/// All but the control loop's.
+/// All cores except the control loop's.
 fn spare_cores() -> impl Iterator<Item = usize> {
     core_local::online()
         .map(|(core, _)| core)

@@ -27,7 +27,7 @@ pub(super) const NO_THREAD: &str = "cannot start a thread; see limits and mem";
 /// From the creation of a task to its first period, so that its thread is ready by then.
 const START_AFTER: Nanos = 1_000_000;
 
-/// Threads of a load end when this changes.
+/// Generation of the synthetic load; its threads exit when it changes.
 static LOAD: AtomicUsize = AtomicUsize::new(0);
 
 /// The cores of this machine.
@@ -78,7 +78,7 @@ impl RealTimeCores for Cores {
     }
 
     fn delete(&self, id: TaskId) {
-        // It is freed outside of the lock.
+        // The task is freed outside the lock.
         let _task = CORES[id.core].queue.with(|queue| {
             let task = queue.policy.schedule.as_mut()?.remove(id.index, now())?;
             if let Some(slot) = task.slot.filter(|slot| is_thread_of(id, *slot)) {
@@ -157,7 +157,7 @@ fn is_thread_of(id: TaskId, slot: usize) -> bool {
     is_alive && thread.task() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
 }
 
-/// Changes a core's policy, which has a schedule meanwhile and keeps it only if it needs one.
+/// Changes a core's policy. A schedule exists during the change, and is dropped afterwards if unused.
 fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
     // The heap is not used under the lock.
     let mut spare = Some(Box::<Schedule>::default());
@@ -170,7 +170,7 @@ fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
     without_interrupts(|| notify(core));
 }
 
-/// Calls the schedule as the running task; `None` if that was deleted.
+/// Calls the schedule on behalf of the running task; `None` if the task was deleted.
 fn with_schedule<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
     without_interrupts(|| {
         let core = core_local::index();
@@ -181,7 +181,7 @@ fn with_schedule<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Opti
     })
 }
 
-/// The same for calls after which the task may have to wait.
+/// Like `with_schedule`, for calls after which the task may have to wait.
 fn wait(call: impl FnOnce(&mut Schedule, usize, Nanos)) {
     without_interrupts(|| {
         with_schedule(call);
@@ -213,7 +213,7 @@ fn run_service(_: usize) {
     }
 }
 
-/// Keeps the processor busy until the job has had this much of it, or is dropped.
+/// Spins until the job has used `total` processor time, or is dropped.
 fn compute(total: Nanos) {
     let used = || with_schedule(|schedule, index, now| schedule.used(index, now)).flatten();
     while used().is_some_and(|used| used < total) {

@@ -1,8 +1,8 @@
-//! Samples of the cores: which functions run at moments that nobody foresees.
+//! Sampling profiler: records each core's call stack at random times.
 //!
-//! Each period of each core has one moment, chosen at random, so that regular work is neither missed nor seen too often.
-//! The scheduler sets the timer for it, unless the core is idle: that one sleeps on. A sample is taken with interrupts
-//! off, without locks and without allocating.
+//! Each core takes one sample per period at a random offset, so that periodic work is neither missed nor oversampled.
+//! The scheduler sets the timer for it, unless the core is idle. A sample is taken with interrupts off, without locks
+//! and without allocating.
 
 use super::table::CURRENT;
 use super::threads::{idle_slot, reschedule};
@@ -20,9 +20,9 @@ use rayos_platform::memory::{heap_samples, image, stacks};
 use spin::Once;
 
 struct Core {
-    /// There since the first start.
+    /// Allocated when sampling first starts.
     ring: Once<SampleRing>,
-    /// When its next sample is due, in nanoseconds; 0 while nobody wants any.
+    /// Time of the next sample in nanoseconds; 0 while sampling is off.
     next: AtomicU64,
     samples: AtomicU64,
     cost_nanos: AtomicU64,
@@ -41,20 +41,20 @@ static CORES: [Core; CORES_MAX] = [const {
 /// Nanoseconds; 0 while sampling is off.
 static PERIOD: AtomicU64 = AtomicU64::new(0);
 
-/// Runs behind the outermost interrupt handler.
+/// Runs after the outermost interrupt handler.
 pub fn after_interrupt(frame: &TrapFrame) {
     maybe_take(core_local::index(), Some(frame.rip), frame.rbp, frame.rsp);
     reschedule();
 }
 
-/// Before the running thread leaves the core: a moment that has passed is its own.
+/// Attributes an overdue sample to the running thread before it is switched out.
 #[inline(always)]
 pub(super) fn before_switch(core: usize) {
     let frame = backtrace::frame_pointer();
     maybe_take(core, None, frame, frame);
 }
 
-/// When the core, which is busy, wants an interrupt for its next sample.
+/// Time of a busy core's next sample.
 #[inline]
 pub(super) fn next(core: usize) -> Option<Instant> {
     let next = CORES[core].next.load(Relaxed);
@@ -90,7 +90,7 @@ fn take(core: usize, now: Instant, at: Option<u64>, (frame_pointer, stack_pointe
     state.longest_nanos.fetch_max(cost, Relaxed);
 }
 
-/// Collects the functions that are running, innermost first.
+/// Collects the call stack, innermost first.
 fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: u64) -> usize {
     let Some(end) = stacks::end_of(stack_pointer) else {
         return 0;
@@ -103,18 +103,18 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
         }
     };
     at.into_iter().for_each(&mut add);
-    // Assembly may use the register for something else, so each frame has to lie above the last.
+    // Assembly may use `rbp` for something else, so each frame must lie above the previous one.
     let above = Cell::new(stack_pointer);
     let is_readable = |frame: u64, bytes: u64| {
         let is_above = above.replace(frame + 1) <= frame;
         is_above && frame <= end - bytes
     };
-    // A call is right before the address that it returns to.
+    // The call instruction ends just before the return address.
     backtrace::walk(frame_pointer, is_readable, |address| add(address - 1));
     count
 }
 
-/// Lets the heap know who allocates.
+/// Gives the heap profiler a way to capture call stacks.
 pub fn watch_heap() {
     heap_samples::set_callers(|frames| {
         let frame = backtrace::frame_pointer();
@@ -122,7 +122,7 @@ pub fn watch_heap() {
     });
 }
 
-/// The next moment of that core behind `now`; 0 once nobody wants any.
+/// The core's next sample time after `now`; 0 if sampling is off.
 fn next_sample_time(now: Instant, core: usize) -> u64 {
     let period = PERIOD.load(Relaxed);
     if period == 0 {
@@ -137,7 +137,7 @@ fn next_sample_time(now: Instant, core: usize) -> u64 {
     moments[usize::from(moments[0] <= now.as_nanos())]
 }
 
-/// The cores of this machine.
+/// The profiler for this machine's cores.
 pub struct Sampler;
 
 impl Profiler for Sampler {
@@ -148,7 +148,7 @@ impl Profiler for Sampler {
             CORES[core].ring.call_once(SampleRing::default);
             CORES[core].next.store(next_sample_time(now, core), Release);
             if core != core_local::index() {
-                // So that it sets its timer.
+                // Make the core set its timer.
                 apic::send_reschedule(state.apic_id.load(Relaxed));
             }
         }

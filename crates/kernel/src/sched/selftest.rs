@@ -22,7 +22,7 @@ use rayos_platform::arch::{clock, core_local, selftest};
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;
-/// A wake-up is considered lost after so many checks without progress: 5 s, not counting pauses of the whole machine.
+/// A wake-up is considered lost after this many checks without progress: 5 s, not counting pauses of the whole machine.
 const STALLED_CHECKS_MAX: u32 = 2_500;
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -206,7 +206,7 @@ fn wake_player(number: usize) {
     }
 }
 
-/// Wakes every player to look at the turn and the goal.
+/// Wakes every thread of the ring to check the turn and the goal.
 fn open_ring() {
     IS_OPEN.store(true, Release);
     (0..PLAYERS.load(Acquire)).for_each(wake_player);

@@ -1,6 +1,6 @@
 //! Counting semaphores, and bounded mailboxes made of them.
 //!
-//! They have no owner, so nobody inherits a priority through them.
+//! They have no owner, so there is no priority inheritance.
 
 use super::table::{THREADS, ThreadId, current};
 use super::threads::{park, unpark};
@@ -20,7 +20,7 @@ pub struct Semaphore {
 
 struct Waiting {
     threads: Vec<ThreadId, THREADS_MAX>,
-    /// Units for threads that were not in the list yet.
+    /// Permits released for waiters that were not in the list yet.
     early: usize,
 }
 

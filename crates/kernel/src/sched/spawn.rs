@@ -51,7 +51,7 @@ pub(super) fn prepare(
     let thread = &THREADS[slot];
     let old_stack = thread.info.with(|label| label.stack);
     let stack = match old_stack {
-        // A smaller stack is lost. There are two sizes, so that happens at most once per slot.
+        // A smaller stack is leaked. There are two sizes, so that happens at most once per slot.
         Some(stack) if stack.bytes() >= options.stack_bytes as u64 => {
             memory::rename_stack(stack, options.name);
             stack

@@ -1,7 +1,6 @@
 //! The thread table: permanent slots for threads.
 //!
-//! `state` and `home` of a slot are only changed under the lock of the core that is its
-//! home at that time (`threads.rs`).
+//! A slot's `state` and `core` change only under the lock of the core that it currently belongs to (`threads.rs`).
 
 use super::view::{ThreadView, ThreadsView};
 use core::sync::atomic::{
@@ -95,18 +94,18 @@ pub(super) struct Thread {
     pub run_nanos: AtomicU64,
     /// When it became ready; 0 while it is not.
     pub ready_since: AtomicU64,
-    /// How long it was ready before it ran, altogether.
+    /// Total time spent waiting in a run queue.
     pub waited_nanos: AtomicU64,
     pub longest_wait_nanos: AtomicU64,
     pub switches: AtomicU64,
-    /// When it wants to be interrupted while it runs; the past counts for nothing.
+    /// Time at which to interrupt the running thread; ignored if in the past.
     pub alarm: AtomicU64,
-    /// The deepest use of its stack when that was looked at last, and when that was.
+    /// Stack high-water mark at the last scan, and the time of that scan.
     stack_high_water: AtomicU64,
     pub stack_scanned_at: AtomicU64,
 }
 
-/// A look at a stack reads all that was never used of it.
+/// Scans are rate-limited, because each reads the whole unused part of the stack.
 const STACK_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Thread {
@@ -164,7 +163,7 @@ impl Thread {
             .store(index.map_or(0, |index| index as u8 + 1), Relaxed);
     }
 
-    /// It leaves the run queue for a core.
+    /// Records the wait when the thread leaves the run queue to run.
     #[inline]
     pub fn end_wait(&self, now: Instant) {
         let since = Instant::from_nanos(self.ready_since.swap(0, Relaxed));
@@ -183,7 +182,7 @@ impl Thread {
 pub(super) static THREADS: [Thread; THREADS_MAX] = [const { Thread::new() }; THREADS_MAX];
 /// The running thread of each core.
 pub(super) static CURRENT: [AtomicUsize; CORES_MAX] = [const { AtomicUsize::new(0) }; CORES_MAX];
-/// When it started to run.
+/// When each core's current thread started to run.
 pub(super) static RUNNING_SINCE: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 pub(super) static REFUSED: Counter = Counter::new();
 static HIGH_WATER: AtomicUsize = AtomicUsize::new(0);
@@ -246,7 +245,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
             id: slot as u64,
             name,
             state: match (state, thread.task()) {
-                // Only the schedule knows whether it waits for its period or for the core.
+                // Only the schedule knows whether the task waits for its period or for the core.
                 (ThreadState::Ready, Some(_)) => "waiting",
                 _ => state.name(),
             },
@@ -260,7 +259,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
             stack_bytes: stack.map_or(0, |stack| stack.bytes()),
             stack_high_water_bytes: stack.map_or(0, |stack| thread.stack_high_water(stack, now)),
         };
-        // The view has a place for each slot.
+        // Cannot fail: the view has a row for each slot.
         let _ = view.threads.push(row);
     }
     view.refused = REFUSED.get();
@@ -276,7 +275,7 @@ pub fn current_name() -> Option<Text<THREAD_NAME_MAX>> {
         .filter(|name| !name.is_empty())
 }
 
-/// Where a thread is, for panic reports.
+/// A thread's core and saved stack, for panic reports.
 pub struct ThreadLocation {
     pub core: usize,
     /// Its saved stack pointer, unless it is running.

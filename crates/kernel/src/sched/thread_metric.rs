@@ -1,4 +1,4 @@
-//! The eight tests of Thread-Metric, written after the suite's description.
+//! The eight tests of Thread-Metric, written from the suite's description.
 //!
 //! One test runs at a time, on one core, above all other ordinary threads.
 
@@ -19,12 +19,12 @@ use rayos_platform::arch::{apic, clock, core_local, interrupts};
 const TEST_THREADS_MAX: usize = 5;
 
 struct Test {
-    /// Of its threads.
+    /// The priority of each thread.
     priorities: &'static [u8],
-    /// Gets the number of the thread.
+    /// Called with the thread's index.
     body: fn(usize),
     handler: fn(usize),
-    /// The threads whose rounds are the result.
+    /// Number of threads whose rounds count towards the result.
     counted: usize,
 }
 
@@ -98,7 +98,7 @@ fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option
     .ok()
 }
 
-/// Runs above the threads of the test, which therefore stand still while it counts.
+/// Runs at a higher priority than the test's threads, so they are stopped while it counts.
 fn report(test: &Test) -> Result<u64, &'static str> {
     let count = test.priorities.len();
     let threads = core::array::from_fn(|index| {

@@ -1,10 +1,9 @@
 //! Runs threads on cores: wait, wake, pre-empt.
 //!
-//! Each core has a run queue with its own lock. A thread has one home core, and its state
-//! changes only under that core's lock. So a wake-up either finds the thread waiting, or
-//! sets `is_notified`, which its next wait checks; no wake-up is lost. A waiting or ready
-//! thread can move to another core, unless it is pinned or its old core is still on its
-//! stack.
+//! Each core has a run queue with its own lock. A thread belongs to one core, and its state changes only under that
+//! core's lock. So a wake-up either finds the thread waiting, or sets `is_notified`, which its next wait checks; no
+//! wake-up is lost. A waiting or ready thread can move to another core, unless it is pinned or its old core is still on
+//! its stack.
 
 use super::hierarchy::CorePolicy;
 use super::policy::{Runnable, SchedulingPolicy};
@@ -153,7 +152,7 @@ pub(super) fn add_ready(core: usize, slot: usize) {
 
 pub(super) fn enqueue(core: usize, queue: &mut RunQueue, slot: usize, now: Instant) {
     let thread = runnable(slot);
-    // One that another core has taken over has waited since before.
+    // A migrated thread keeps the start of its wait.
     let since = &THREADS[slot].ready_since;
     if since.load(Relaxed) == 0 && thread.task.is_none() {
         since.store(now.as_nanos(), Relaxed);
@@ -186,7 +185,7 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Has the running thread keep what compiled programs need of the processor; it costs each switch some 100 ns.
+/// Makes switches preserve the processor state that compiled programs need; costs the thread about 100 ns per switch.
 pub fn enable_programs() {
     THREADS[current_slot()].context.enable_programs();
 }
@@ -246,11 +245,11 @@ pub(super) fn suspend(state: ThreadState, deadline: Option<Instant>) {
 
 /// The result of a wake-up.
 enum Woken {
-    /// It was not waiting (now it is notified), or it has ended.
+    /// The thread was not waiting (and is now notified), or has ended.
     NotWaiting,
-    /// It is in the queue of its home core, since then.
+    /// The thread was queued on its own core at this time.
     Queued(Instant),
-    /// It is ready and has moved to this core, but is not in its queue yet.
+    /// The thread is ready and has moved to this core, but is not queued yet.
     Moved(usize),
 }
 
@@ -265,7 +264,7 @@ pub fn unpark(id: ThreadId) {
                 is_here.then(|| wake_locked(queue, id, core))
             });
             match woken {
-                // It has moved meanwhile.
+                // The thread has migrated meanwhile.
                 None => continue,
                 Some(Woken::NotWaiting) => return,
                 Some(Woken::Queued(now)) => return announce(core, id.slot, now),
@@ -278,7 +277,7 @@ pub fn unpark(id: ThreadId) {
     });
 }
 
-/// Called under the lock of `home`.
+/// Called under the lock of `core`.
 fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     let thread = &THREADS[id.slot];
     if thread.generation.load(Relaxed) != id.generation {
@@ -311,7 +310,7 @@ fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     }
 }
 
-/// An idle core that can run the thread while its home is busy, or the core that an exile returns to.
+/// An idle core for a thread whose own core is busy, or the core that an evicted thread returns to.
 fn idle_core_for(thread: &Thread, own_core: usize) -> Option<usize> {
     let may_move = !thread.is_pinned.load(Relaxed) && thread.context.is_saved();
     if may_move && let Some(core) = isolation::maybe_return(thread) {
@@ -396,7 +395,8 @@ fn choose(queue: &mut RunQueue, core: usize, (from, idle): (usize, usize), now: 
     if queue.policy.schedule.is_some() || queue.defers_devices {
         let is_awake = is_running || THREADS[from].state() == ThreadState::Ready;
         queue.policy.decide(runnable(from), is_awake, now);
-        // Handlers only wake the control loop, which has to wait anyway. This way they cost a task nothing.
+        // Device handlers only wake the control loop, which has to wait anyway; deferring them saves the task their
+        // cost.
         if queue.defers_devices != queue.policy.is_urgent() {
             queue.defers_devices = !queue.defers_devices;
             apic::defer_devices(queue.defers_devices);

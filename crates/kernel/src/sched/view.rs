@@ -21,7 +21,7 @@ pub struct ThreadView {
     /// Higher runs first.
     pub priority: u8,
     pub core: usize,
-    /// Is it pinned to its core?
+    /// Whether the thread is pinned to its core.
     pub is_pinned: bool,
     pub run_time: Duration,
     pub switches: u64,

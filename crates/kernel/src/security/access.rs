@@ -1,4 +1,4 @@
-//! Checks what a workload uses in its tenant's name, and records denials.
+//! Checks a workload's accesses as its tenant, and records denials.
 
 use super::Security;
 use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as Did};
@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 use rayos_policy::{Effect, Object, Verb};
 
 impl Security {
-    /// Does the policy allow the access?
+    /// Checks that the policy allows the access.
     pub fn check_access(
         &mut self,
         now: Instant,
@@ -37,7 +37,7 @@ impl Security {
         Ok(())
     }
 
-    /// Does the subject hold the capability? Nothing is used up.
+    /// Checks that the subject holds the capability, without consuming any of its limits.
     pub fn check_capability(
         &mut self,
         now: Instant,
@@ -48,7 +48,7 @@ impl Security {
         self.enforce(handlers);
         let (subject, name) = (request.subject, request.capability.name());
         let why = match handlers.grants().explain(now, request) {
-            // These two pass with time.
+            // These two errors are transient.
             Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
                 return Ok(());
             }

@@ -37,7 +37,7 @@ impl Security {
     }
 }
 
-/// The others have never held a right.
+/// Tenants in the grant table, except the kernel; all others have never held a right.
 fn tenants(handlers: &DeviceHandlers) -> impl Iterator<Item = Tenant> {
     handlers
         .grants()

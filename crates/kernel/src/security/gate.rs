@@ -96,7 +96,7 @@ counters! {
 }
 
 impl Security {
-    /// May this command run once?
+    /// Authorises one run of a command.
     pub fn authorize_command(
         &mut self,
         now: Instant,
@@ -147,7 +147,7 @@ impl Security {
                 capabilities: capability.into(),
                 missing,
             })?;
-            // A command ends with its answer; long work that it starts has quotas of its own.
+            // A command ends with its response; long-running work that it starts has its own quotas.
             if let Some(ticket) = passed.ticket {
                 grants.release(ticket);
             }

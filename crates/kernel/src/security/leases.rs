@@ -1,6 +1,6 @@
 //! Leases tenants to workloads, so that each has rights and quotas of its own.
 //!
-//! Invariant: a leased tenant has no capability and no quota of its predecessor.
+//! Invariant: a leased tenant inherits no capability or quota from its previous lease.
 
 use super::Security;
 use crate::subsystem::KernelContext;
@@ -9,7 +9,7 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
 impl Security {
-    /// A free tenant with these standing capabilities and the default quotas.
+    /// Leases a free tenant with these standing capabilities and the default quotas.
     pub fn lease_tenant(
         cx: &mut KernelContext,
         capabilities: CapabilitySet,

@@ -33,17 +33,17 @@ pub struct Security {
     pub compliance: Compliance,
     pub measured: Box<MeasuredBoot>,
     gate: GateCounts,
-    /// The epoch of the policy that device operations are checked against, and for how many subjects.
+    /// Policy epoch and subject count that device operations are currently checked against.
     enforced: Option<(u64, usize)>,
     /// The tenants that workloads have leased.
     leased: BTreeSet<Tenant>,
     /// Compiled programs that are in the event log, which bounds their number.
     programs: BTreeSet<Digest>,
-    /// The digest of the kernel's code, on its way.
+    /// Pending digest of the kernel's code.
     code: Option<Receiver<SizedDigest>>,
     /// The pending anchor, and the number of its measurement.
     anchoring: Option<(Anchor, Sequence)>,
-    /// The state of the measured boot that has been recorded in the trail.
+    /// Measured boot state last recorded in the audit trail.
     audited: subsystem::AuditedBootState,
     secrets: SecretFacts,
     /// Saved on the disk for the random number generator.
@@ -51,7 +51,7 @@ pub struct Security {
     pause_cursor: PauseCursor,
 }
 
-/// What the machine provides at boot.
+/// Boot-time inputs of the security subsystem.
 pub struct SecuritySetup {
     pub inputs: BootInputs,
     /// The boot path.
@@ -91,7 +91,7 @@ impl Security {
         })
     }
 
-    /// What is in force, as the TPM keeps it.
+    /// The active policy and the audit head, in the form stored in the TPM.
     pub fn record(&self) -> PolicyRecord {
         let head = self.audit.head();
         PolicyRecord {

@@ -1,4 +1,4 @@
-//! The security subsystem's turn in a tick, and its entry in the roster.
+//! The security subsystem's step, and its entry in the registry.
 
 use super::audit::compliance::SecretFacts;
 use super::audit::{AnchorError, AnchoredIn, Kind, TrailEvent};
@@ -33,9 +33,9 @@ use rayos_base::verdict::Verdict;
 use rayos_policy::{Effect, command_name};
 use rayos_tpm::client::TpmError;
 
-/// What a simulated core takes to hash a byte.
+/// Time that a simulated core takes to hash a byte.
 const HASH_NANOS: u64 = 5;
-/// Consoles whose lines are all remembered: those that a virtual machine's owner reaches.
+/// Consoles whose lines are all recorded: those accessible to the owner of a virtual machine.
 const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)];
 const SAVED_SEED: &str = "random seed";
 
@@ -44,7 +44,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(new)
 };
 
-/// Asks the TPM, with the owner's secret from the settings.
+/// Starts a TPM request, with the owner secret from the settings.
 pub fn request_tpm(
     cx: &mut KernelContext,
     request: TpmRequest,
@@ -68,7 +68,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     security
 }
 
-/// What the machine was booted from and what of it is secret.
+/// Collects the boot inputs and the facts about configured secrets.
 fn setup(cx: &mut KernelContext) -> SecuritySetup {
     let seed = cx.seed();
     let config = &cx.boot().config;
@@ -101,7 +101,7 @@ pub(super) struct AuditedBootState {
 }
 
 impl Security {
-    /// Does everything that is due.
+    /// Advances the measured boot, the audit trail and the compliance checks.
     pub fn step(&mut self, now: Instant, tpm: Option<&mut dyn TpmPort>, handlers: &DeviceHandlers) {
         self.measured.step(now, tpm, &self.policy);
         self.audit_boot(now);
@@ -126,7 +126,7 @@ impl Security {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Records completed boot phases, and changes of where the PCRs are kept.
+    /// Records completed boot phases, and changes of the root of trust.
     fn audit_boot(&mut self, now: Instant) {
         while let Some(phase) = MeasuredPhase::ALL.get(self.audited.phases)
             && let Some((_, Some(_))) = self.measured.phases().nth(self.audited.phases)
@@ -170,7 +170,7 @@ impl Security {
         if !self.measured.is_complete() {
             return;
         }
-        // A new anchor is only due after the trail has given up the pending one.
+        // A new anchor is only due after the pending one has timed out.
         let Some(anchor) = self.audit.anchor_due(now) else {
             return;
         };
@@ -189,7 +189,7 @@ impl Security {
 }
 
 impl Security {
-    /// Has another core hash the kernel's code: that takes many ticks.
+    /// Hashes the kernel's code on another core, because it takes many ticks.
     fn measure_code(&mut self, cx: &mut KernelContext) {
         let Some(parts) = self.measured.code() else {
             return;
@@ -210,7 +210,7 @@ impl Security {
                 None
             }
         };
-        // Without help, one long tick is better than a boot that nobody vouches for.
+        // Without a worker, one long tick is better than an unmeasured boot.
         let code = code.unwrap_or_else(|| SizedDigest::of_parts(&parts));
         self.code = None;
         self.measured.on_code(cx.now(), &code, &self.policy);
@@ -218,7 +218,7 @@ impl Security {
 }
 
 impl Subsystem for Security {
-    /// Rights that are over end, before anything is asked in this tick.
+    /// Expires rights before any check in this tick.
     fn receive(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.handlers.grants_mut().on_time(now);
@@ -302,7 +302,7 @@ impl Subsystem for Security {
         emit_counters(("policy_decisions", help), "effect", decided, visit);
     }
 
-    /// Nobody is listened to before a TPM has what was booted.
+    /// No commands are accepted until the TPM has measured the boot.
     fn accepts_commands(&self) -> bool {
         self.measured.accepts_commands()
     }
@@ -316,7 +316,7 @@ impl Subsystem for Security {
         let full = FullName { command, action };
         let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
         let name = command_name(&full_name);
-        // What may be done may be something else since the last command.
+        // Permissions may have changed since the last command.
         self.enforce(&mut cx.handlers);
         let gate_request = GateRequest {
             subject: request.subject,

@@ -1,4 +1,4 @@
-//! The one table of commands: those of the shell, and what subsystems bring.
+//! The command table, merged from the shell and all subsystems.
 
 use super::commands;
 use crate::registry::REGISTRY;
@@ -6,13 +6,13 @@ use crate::subsystem::Command;
 use alloc::vec::Vec;
 use spin::Once;
 
-/// All of them, by group, in the order in which `help` lists them.
+/// All commands, by group, in the order that `help` lists them.
 pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
     static ALL: Once<Vec<Command>> = Once::new();
     ALL.call_once(merge_rows).iter()
 }
 
-/// One noun is one command, whoever adds to it.
+/// Merges rows of the same name into one command, whichever subsystems define them.
 fn merge_rows() -> Vec<Command> {
     let registered = REGISTRY.iter().flat_map(|entry| entry.commands);
     let rows = || {

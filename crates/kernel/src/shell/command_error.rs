@@ -7,7 +7,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{SCRIPT_DEPTH_MAX, TENANTS_MAX};
 use rayos_base::verdict::Verdict;
 
-/// Errors of commands; those of a line's syntax are `ParseError`.
+/// Command errors; see `ParseError` for syntax errors.
 pub enum CommandError {
     UnknownCommand {
         word: Excerpt,
@@ -18,7 +18,7 @@ pub enum CommandError {
         word: Excerpt,
         suggestion: Option<&'static str>,
     },
-    /// The command does nothing without a subcommand.
+    /// The command requires a subcommand.
     MissingAction {
         command: &'static Command,
     },
@@ -56,7 +56,7 @@ pub enum CommandError {
         command: &'static Command,
         action: &'static Action,
     },
-    /// A request gets one answer, and a script has many.
+    /// A request gets one response, but a script produces many.
     ScriptNeedsAConsole,
     ScriptTooDeep,
     WatchNotInteractive,
@@ -66,7 +66,7 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    /// What a program is told that asked.
+    /// The error class reported to API clients.
     pub const fn verdict(&self) -> Verdict {
         match self {
             Self::UnknownCommand { .. } | Self::UnknownAction { .. } => Verdict::Unknown,

@@ -1,4 +1,4 @@
-//! A command as it was called: found in the catalog, its arguments checked.
+//! Command lookup and argument validation.
 
 use crate::shell::catalog;
 use crate::shell::command_error::CommandError;
@@ -8,7 +8,7 @@ use rayos_base::closest::closest;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
-/// Finds and checks what the words ask for.
+/// Resolves `words` to a validated call.
 pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, CommandError> {
     if let Some(call) = help_call(words, subject) {
         return Ok(call);
@@ -29,8 +29,8 @@ pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, C
     Ok(call)
 }
 
-/// `net ping --help` is `help net ping`. Behind arguments it is one of them, so that every
-/// text can be printed and written to files.
+/// Treats `net ping --help` as `help net ping`. After other arguments `--help` is an ordinary argument, so that any
+/// text can be printed or written to a file.
 fn help_call<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
     let (&("--help" | "-h"), arguments) = words.split_last()? else {
         return None;
@@ -69,7 +69,7 @@ fn check(call: &Call<'_>) -> Result<(), CommandError> {
     }
 }
 
-/// What stands at that place, the last argument again when it may be repeated.
+/// The argument at `index`; past the end, the last argument if it is repeatable.
 pub fn argument_at(action: &'static Action, index: usize) -> Option<&'static Argument> {
     let repeated = action.arguments.last().filter(|last| last.is_repeated);
     action.arguments.get(index).or(repeated)

@@ -1,4 +1,4 @@
-//! L7: from bytes to commands to reports.
+//! The shell: edits and parses lines, runs commands, renders reports.
 
 pub mod catalog;
 pub mod command_error;

@@ -1,9 +1,9 @@
-//! Which command was meant by a word that is none.
+//! Suggestions for unknown commands.
 
 use crate::shell::catalog::commands;
 use rayos_base::closest::closest;
 
-/// What other systems call it.
+/// Command names of other systems, and their equivalents here.
 const EQUIVALENTS: [(&str, &str); 41] = [
     ("?", "help"),
     ("cls", "clear"),
@@ -48,7 +48,7 @@ const EQUIVALENTS: [(&str, &str); 41] = [
     ("wget", "net fetch"),
 ];
 
-/// The command that was meant by a word that is none.
+/// The command that an unknown word most likely means.
 pub fn command(word: &str) -> Option<&'static str> {
     let equivalent = EQUIVALENTS.iter().find(|(name, _)| *name == word);
     let closest = || closest(word, commands().map(|command| command.name));

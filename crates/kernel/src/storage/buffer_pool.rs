@@ -1,9 +1,9 @@
-//! DMA buffers that storage machines have returned, for the next one.
+//! A pool of released DMA buffers, for reuse by storage components.
 //!
 //! The kernel never frees such memory, so a disk that is plugged in again and again must
 //! not take more each time.
 //!
-//! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are lost and counted.
+//! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are leaked and counted.
 
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Vec;
@@ -17,7 +17,7 @@ pub struct DmaBufferPool {
     refused: u64,
 }
 
-/// Takes buffers from the shelf first, then from the machine.
+/// Allocates from the pool first, then from the machine.
 pub struct PooledMemory<'a> {
     pool: &'a mut DmaBufferPool,
     machine: &'a mut dyn IoMemory,
@@ -42,7 +42,7 @@ impl DmaBufferPool {
         usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).ring()
     }
 
-    /// The smallest that is long enough and not twice as long as that.
+    /// Takes the smallest buffer that is large enough, but less than twice the size.
     fn take(&mut self, bytes: usize) -> Option<Buffer> {
         let buffers = self.buffers.iter().enumerate();
         let fits = buffers.filter(|(_, buffer)| {
@@ -89,7 +89,7 @@ mod tests {
         };
         assert_eq!(taken(512), (Some(4096), 2));
         assert_eq!(taken(6000), (Some(8192), 1));
-        // The last one is more than twice as long: the machine gives one.
+        // The last buffer is more than twice as large, so a new one is allocated.
         assert_eq!(taken(6000), (Some(6000), 1));
         assert_eq!(taken(65_536), (Some(65_536), 0));
     }

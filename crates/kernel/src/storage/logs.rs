@@ -1,7 +1,7 @@
-//! The logs of subsystems on the disk that is in use.
+//! The subsystems' write-ahead logs on the system disk.
 //!
-//! Whoever has asked for one in its `Entry` lets it go on in its turn (`step`) and appends to it;
-//! what was appended in a tick is on its way to the disk at the end of it.
+//! A subsystem that declares a log in its registry entry calls `step` and appends to it. Records appended during a tick
+//! are submitted at the end of that tick.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ pub struct SubsystemLogs {
 struct OpenLog {
     area: &'static LogArea,
     log: Box<Log>,
-    /// When it is read anew after its disk has failed it.
+    /// Schedules reopening after a disk failure.
     retry: DiskBackoff,
 }
 
@@ -58,7 +58,7 @@ pub const fn accept_loss_message(error: LogError) -> &'static str {
 impl SubsystemLogs {
     pub const NO_DISK: &str = "nothing is stored: no disk is in use; see storage format";
 
-    /// `identity` is random, for those that the disk does not have yet.
+    /// `identity` is random, and used for logs that do not exist yet.
     #[inline(never)]
     pub fn open(
         layout: &DiskLayout,
@@ -86,7 +86,7 @@ impl SubsystemLogs {
         Ok(Self { entries })
     }
 
-    /// One that a subsystem has asked for.
+    /// Panics if no subsystem declared this log.
     pub fn get(&self, area: &LogArea) -> &Log {
         let found = self.entries.iter().find(|entries| entries.area == area);
         found.map_or_else(|| absent(area), |entries| &entries.log)
@@ -101,8 +101,8 @@ impl SubsystemLogs {
         found.unwrap_or_else(|| absent(area))
     }
 
-    /// Lets a log go on. `recovered` gets what was in it when it was opened; if its disk has
-    /// failed it, it is read anew after a while, and its owner learns anew what is in it.
+    /// Advances a log, passing recovered records to `recovered`. After a disk failure, the log is reopened with a delay
+    /// and its records are replayed.
     pub fn step(
         &mut self,
         area: &LogArea,
@@ -123,7 +123,7 @@ impl SubsystemLogs {
         }
     }
 
-    /// What was appended goes to the disk.
+    /// Submits the appended records.
     pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let open = self
             .entries
@@ -132,7 +132,7 @@ impl SubsystemLogs {
         open.for_each(|entries| entries.log.step(now, io, &mut |_, _| {}));
     }
 
-    /// When the disks have nothing of them: their memory goes to the next ones.
+    /// Releases the buffers of all logs, which must be idle.
     pub fn close(self, release: &mut dyn FnMut(Buffer)) {
         self.entries
             .into_iter()
@@ -158,7 +158,7 @@ impl SubsystemLogs {
             .entries
             .iter()
             .filter_map(|entries| match entries.log.may_reopen() {
-                // When it is tried again is said by the next step.
+                // The next step schedules the retry.
                 true => entries.retry.next_deadline().or(Some(Instant::ZERO)),
                 false => entries.log.next_deadline(),
             });
@@ -173,7 +173,7 @@ impl SubsystemLogs {
         })
     }
 
-    /// Have the disks nothing of them?
+    /// Whether no log has I/O in flight.
     pub fn are_idle(&self) -> bool {
         self.entries.iter().all(|entries| entries.log.is_idle())
     }

@@ -1,4 +1,4 @@
-//! Commands on single sectors of a disk, and what they answer.
+//! Raw disk commands on single sectors, and their output.
 
 use alloc::boxed::Box;
 use core::fmt;
@@ -9,9 +9,9 @@ use rayos_base::report::{ByteCount, dump_from};
 use rayos_base::time::Duration;
 use rayos_block::overwrite::OverwritePermit;
 
-/// Sectors that one command reads.
+/// Maximum number of sectors that one command reads.
 pub const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
-/// Any disk answers sooner, even one that has to spin up first.
+/// Long enough for any disk, even one that has to spin up first.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub enum RawDiskAction {
         text: Box<str>,
         permission: OverwritePermit,
     },
-    /// Of a kernel in its slot, or the boot state.
+    /// Writes part of a kernel slot, or the boot state.
     Update {
         sector: u64,
         bytes: Box<[u8]>,
@@ -51,14 +51,14 @@ pub enum RawDiskAction {
     },
 }
 
-/// Sectors as a sentence names them.
+/// Displays as "sector N" or "sectors N to M".
 struct SectorSpan {
     first: u64,
     count: u64,
 }
 
 impl RawDiskAction {
-    /// What writing needs; the disk's queue asks for it.
+    /// The permission that the disk queue requires for a write.
     pub const fn permission(&self) -> Option<OverwritePermit> {
         match self {
             Self::Read { .. } | Self::Update { .. } | Self::Flush => None,
@@ -68,7 +68,7 @@ impl RawDiskAction {
         }
     }
 
-    /// What a write puts at the start of its sectors.
+    /// The data of a write, stored from the start of its first sector.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Write { text, .. } => Some(text.as_bytes()),

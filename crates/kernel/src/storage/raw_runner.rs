@@ -1,8 +1,8 @@
-//! Runs commands on single sectors; each ends when its disk answers.
+//! Runs raw disk commands; each ends when its disk request completes.
 //!
 //! Limits: `DISK_ERRANDS_MAX` at the same time, `DISK_ERRAND_BYTES` each.
-//! Invariants: a buffer is with the disk or here; a command that was given up keeps its
-//! place until the disk has returned the buffer.
+//! Invariants: a buffer is owned by either the disk or its slot; a cancelled command keeps its slot until the disk has
+//! returned the buffer.
 
 use super::raw_command::{RawDiskAction, RawDiskCommand, SECTORS_MAX};
 use alloc::boxed::Box;
@@ -23,12 +23,12 @@ pub struct RawDiskRunner {
     slots: Vec<Slot, DISK_ERRANDS_MAX>,
     high_water: usize,
     refused: u64,
-    /// Answers that match no command.
+    /// Completions that match no command.
     completions_ignored: u64,
 }
 
 struct Slot {
-    /// `None` while a disk has it.
+    /// `None` while in use by a disk.
     buffer: Option<Buffer>,
     running: Option<Running>,
 }
@@ -39,12 +39,12 @@ struct Running {
     reply: Sender<RawDiskResult>,
 }
 
-/// A command that has ended.
+/// The result of a raw disk command.
 pub struct RawDiskResult {
     command: RawDiskCommand,
     facts: DiskInfo,
     result: Result<(), IoError>,
-    /// What was read.
+    /// The data read.
     bytes: Box<[u8]>,
 }
 
@@ -53,7 +53,7 @@ impl RawDiskRunner {
     pub const GONE: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for disk commands; give the machine more";
 
-    /// Adds the buffer of one more command; disks reach its memory.
+    /// Adds a slot for one more command. `buffer` must be DMA memory.
     pub fn add_buffer(&mut self, buffer: Buffer) {
         invariant!(
             buffer.capacity() >= DISK_ERRAND_BYTES,
@@ -64,7 +64,7 @@ impl RawDiskRunner {
             buffer: Some(buffer),
             running: None,
         };
-        // What is given beyond the capacity is not used.
+        // Buffers beyond the capacity are not used.
         let _ = self.slots.push(slot);
     }
 
@@ -97,7 +97,7 @@ impl RawDiskRunner {
         Ok(())
     }
 
-    /// A disk has answered.
+    /// Handles a completed disk request.
     pub fn on_done(&mut self, done: IoDone) {
         let index = done.request.tag.number as usize;
         let Some(slot) = self.slots.get_mut(index) else {
@@ -170,7 +170,7 @@ impl Slot {
     }
 }
 
-/// The disk request of the command in this place, without its buffer.
+/// Builds the disk request for the command in slot `index`, without its buffer.
 fn request(index: usize, command: &RawDiskCommand) -> IoRequest {
     let (operation, sector, sectors) = command.action.request();
     IoRequest {
@@ -193,7 +193,7 @@ fn request(index: usize, command: &RawDiskCommand) -> IoRequest {
 }
 
 impl RawDiskResult {
-    /// What was read.
+    /// Returns the data read.
     pub fn into_bytes(self) -> Result<Box<[u8]>, Failure> {
         let failure = |error| Failure::new(format_args!("{}: {error}", self.facts.name));
         self.result.map_err(failure).map(|()| self.bytes)

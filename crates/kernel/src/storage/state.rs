@@ -1,7 +1,7 @@
-//! All storage machines together, and the disk queues that they share.
+//! All storage state machines, and the disk queues that they share.
 //!
-//! In a tick, `receive` collects the disks' answers, `step` hands them to their owners and
-//! runs each of these, and `send` passes new requests to the disks.
+//! In a tick, `receive` collects the disks' completions, `step` dispatches them to their owners and runs each owner,
+//! and `send` passes new requests to the disks.
 
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
@@ -34,11 +34,11 @@ pub struct Storage {
     pub system_disk: SystemDisk,
     pub volumes: Box<Volumes>,
     pub pool: Box<DiskPool>,
-    /// Answers of disks for whoever loads them on purpose.
+    /// Completions for the load generator.
     pub load_completions: VecDeque<IoDone>,
     /// The id of the next pool that is created.
     pool_id: u64,
-    /// The logs that subsystems want on the disk in use.
+    /// The logs that subsystems need on the system disk.
     areas: Vec<&'static LogArea>,
     buffers: DmaBufferPool,
 }
@@ -95,7 +95,7 @@ impl Storage {
         }
         self.layouts.step(now, &mut self.queues);
         if let Some((disk, policy)) = self.benchmark.take_scheduler_change() {
-            // A disk that has gone needs none.
+            // Fails only if the disk is gone, and then it needs no scheduler.
             let _ = self
                 .queues
                 .apply(now, queues::IoSetting::Policy { disk, policy });
@@ -106,12 +106,12 @@ impl Storage {
         self.update_system_disk(now, memory);
         self.files.step(now, &mut self.queues);
         self.step_pool(now, memory);
-        // What was closed meanwhile makes room for the next in the same tick.
+        // If the system disk was closed meanwhile, open the next one in the same tick.
         self.update_system_disk(now, memory);
     }
 
-    /// Goes on with the log of a subsystem. What it held when it was opened goes to `recovered`.
-    /// `None` when no disk is in use.
+    /// Steps a subsystem's log. Records found when it is opened go to `recovered`. Returns `None` if there is no system
+    /// disk.
     pub fn step_log(
         &mut self,
         area: &LogArea,
@@ -147,9 +147,9 @@ impl Storage {
         pool.send(now, queues);
     }
 
-    /// Mounts the files of the disk that has come into use, or unmounts them.
+    /// Opens or closes the system disk, and mounts or unmounts its files.
     fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
-        // A disk that is formatted again must not take what its logs held before for theirs.
+        // A new identity keeps the logs of a reformatted disk from accepting old records.
         let identity = self.pool_id ^ now.as_nanos();
         let wanted = (&self.areas[..], identity);
         let buffers = &mut self.buffers;
@@ -172,7 +172,7 @@ impl Storage {
         }
     }
 
-    /// Is a disk about to be in use? What is wanted of it may wait a little.
+    /// Whether a disk is about to become usable, so that commands should wait for it.
     pub fn is_preparing(&self) -> bool {
         match &self.system_disk {
             SystemDisk::None => {

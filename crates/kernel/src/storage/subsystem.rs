@@ -1,4 +1,4 @@
-//! The storage's turn in a tick, and its entry in the roster.
+//! The `Subsystem` implementation and registry entry of storage.
 
 use super::Storage;
 use crate::subsystem::{KernelContext, Machine, Subsystem, SubsystemEntry};
@@ -75,7 +75,7 @@ impl Subsystem for Storage {
         self.volumes.flush();
     }
 
-    /// What was typed before the disk was in use is to be kept, too.
+    /// Also waits for a disk being prepared, so that commands typed before then are persisted.
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.is_preparing() && self.volumes.is_durable() && self.files.is_quiesced()
     }

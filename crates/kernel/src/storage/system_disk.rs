@@ -1,8 +1,7 @@
-//! The home disk: the first formatted disk whose logs can be opened.
+//! The system disk: the first formatted disk whose logs can be opened.
 //!
-//! It is taken into use when it is found, and given up when it goes or is formatted again.
-//! `pool` uses the other formatted disks. If there was no memory for the logs, they are
-//! opened again later.
+//! It is opened when it is found, and closed when it is unplugged or reformatted. `pool` uses the other formatted
+//! disks. If there was no memory for the logs, opening is retried later.
 
 use super::buffer_pool::DmaBufferPool;
 use super::logs::{SubsystemLogs, accept_loss_message};
@@ -22,9 +21,9 @@ pub enum SystemDisk {
         layout: DiskLayout,
         logs: SubsystemLogs,
     },
-    /// No longer in use, but the disk still has requests of its logs.
+    /// No longer in use, but log requests are still in flight.
     Closing(SubsystemLogs),
-    /// None of the formatted disks could be taken into use, and why.
+    /// None of the formatted disks could be opened.
     Failed {
         /// A bit for each disk that was tried.
         tried: u32,
@@ -110,7 +109,7 @@ impl SystemDisk {
                     *self = Self::InUse { layout, logs };
                     return Some(SystemDiskChange::Opened(layout));
                 }
-                // More memory may come, so that is what is remembered.
+                // This error takes precedence, because it is worth retrying.
                 Err(LogError::NoMemory) => failed = Some(LogError::NoMemory),
                 Err(error) => drop(failed.get_or_insert(error)),
             }
@@ -128,7 +127,7 @@ impl SystemDisk {
         None
     }
 
-    /// When it wants to be called even if no disk answers.
+    /// The time of the next step, if one is needed without a disk completion.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::InUse { logs, .. } => logs.next_deadline(),
@@ -170,13 +169,13 @@ impl SystemDisk {
         }
     }
 
-    /// A damaged log gives up what it has lost.
+    /// Discards the lost records of a damaged log.
     pub fn accept_loss(&mut self, name: &str) -> Result<(), &'static str> {
         let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK)?;
         logs.accept_loss(name).map_err(accept_loss_message)
     }
 
-    /// Also those that are being closed: they still get answers.
+    /// Includes logs that are being closed, which still receive completions.
     pub const fn any_logs_mut(&mut self) -> Option<&mut SubsystemLogs> {
         match self {
             Self::InUse { logs, .. } | Self::Closing(logs) => Some(logs),
@@ -189,7 +188,7 @@ fn is_present(layout: &DiskLayout, layouts: &DiskLayouts) -> bool {
     layouts.state(layout.pool.disk).layout() == Some(layout)
 }
 
-/// The disks that are formatted for the kernel, by their places.
+/// The layout of each disk formatted for RayOS, by disk index.
 type Formatted = [Option<DiskLayout>; DISKS_MAX];
 
 fn formatted(layouts: &DiskLayouts) -> Formatted {
@@ -337,7 +336,7 @@ mod tests {
         assert_eq!(system_disk.layout(), Some(&good));
     }
 
-    /// Opens the log, appends to it, and returns what was in it; or why it cannot be opened.
+    /// Opens the log and appends to it; returns the number of records recovered.
     fn open_and_append(area: &'static LogArea, rig: &mut Rig) -> Result<usize, LogError> {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         let mut logs = SubsystemLogs::open(&layout, &[area], 1, rig)?;
@@ -367,7 +366,7 @@ mod tests {
         let mut rig = Rig::new(&[SECTORS]);
         assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
         assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
-        // Another release that has the place for a longer log must not take it.
+        // Another release that puts a longer log in this area must not overwrite it.
         const LONGER: &LogArea = &LogArea::small("longer", LogArea::FREE_FIRST, 4);
         assert_eq!(
             open_and_append(LONGER, &mut rig),

@@ -1,6 +1,6 @@
-//! Tasks that a subsystem starts by itself, without a command and a session.
+//! Background tasks, which subsystems start without a command or session.
 //!
-//! Limits: whoever starts them bounds their number. Their reports are dropped.
+//! Limits: callers must bound the number of their tasks. The tasks' reports are discarded.
 
 use super::{ContextOwner, KernelContext, Task, TaskContext, TaskPurpose};
 use alloc::boxed::Box;
@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
 impl KernelContext {
-    /// The task takes no further step once the answer is dropped.
+    /// Starts a background task. Dropping the receiver cancels it.
     pub fn start_task<W>(&mut self, timeout: Duration, work: W) -> Receiver<Result<(), Failure>>
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,

@@ -1,4 +1,4 @@
-//! What a command is: a row for the shell, its help, completion and the book.
+//! Command definitions, used by the shell, help, completion and the book.
 
 use super::call::Call;
 use super::context::KernelContext;
@@ -9,35 +9,35 @@ use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 
-/// Shows something, and cannot change anything.
+/// A handler that only reads state.
 pub type ReadOnlyFn = fn(&Call<'_>, &KernelContext, &mut Report) -> Result<(), Failure>;
 
-/// Does something, or begins to.
+/// A handler that performs or starts an operation.
 pub type HandlerFn =
     fn(&Call<'_>, &mut KernelContext, &mut Report) -> Result<CommandOutcome, Failure>;
 
-/// What an action runs.
+/// The handler of an action.
 #[derive(Clone, Copy, Debug)]
 pub enum ActionHandler {
     ReadOnly(ReadOnlyFn),
     Change(GuardedHandler),
-    /// Shows something that has to be waited for, and changes nothing.
+    /// A read-only handler that has to wait for its result.
     ReadOnlyAsync(HandlerFn),
-    /// The session itself does it.
+    /// A built-in of the session.
     Session(SessionAction),
 }
 
-/// A change that only a permit opens.
+/// A mutating handler that can only be called with a `Permit`.
 #[derive(Clone, Copy, Debug)]
 pub struct GuardedHandler(HandlerFn);
 
-/// What concerns a session alone.
+/// Built-in actions that affect only the session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionAction {
     ClearScreen,
-    /// Long answers are shown page by page, or not.
+    /// Turns paging of long output on or off.
     Pager,
-    /// Shows the lines that it remembers.
+    /// Shows the command history.
     History,
     /// Ends a remote session.
     Exit,
@@ -79,41 +79,41 @@ pub struct Access {
     is_change: bool,
 }
 
-/// Shows what everybody may see who gets as far as asking.
+/// Read-only access that needs no capability.
 pub const READ_ONLY: Access = Access {
     needs: CapabilitySet::NONE,
     is_change: false,
 };
-/// Shows what is not for everybody: what others did.
+/// Read-only access to records of what others did.
 pub const AUDIT: Access = Access {
     needs: CapabilitySet::of(Capability::Audit),
     is_change: false,
 };
-/// Changes settings, rules, rights, the machine's power.
+/// Changes settings, rules, rights or the power state.
 pub const ADMINISTER: Access = Access::change(Capability::Administer);
-/// Packets leave because of it.
+/// Sends packets.
 pub const NET: Access = Access::change(Capability::Net);
 pub const DISK_READ: Access = Access::change(Capability::DiskRead);
 pub const DISK_WRITE: Access = Access::change(Capability::DiskWrite);
-/// Reads a file and writes it again.
+/// Reads and rewrites a file.
 pub const DISK_READ_WRITE: Access = Access {
     needs: CapabilitySet::of(Capability::DiskRead).with(Capability::DiskWrite),
     is_change: true,
 };
 
-/// Writes to a file what only an administrator may see.
+/// Writes administrator-only data to a file.
 pub const ADMINISTER_TO_FILE: Access = Access {
     needs: CapabilitySet::of(Capability::Administer).with(Capability::DiskWrite),
     is_change: true,
 };
-/// Changes something as a file says.
+/// Applies administrative changes from a file.
 pub const ADMINISTER_FROM_FILE: Access = Access {
     needs: CapabilitySet::of(Capability::Administer).with(Capability::DiskRead),
     is_change: true,
 };
 
 impl Access {
-    /// Changes something, be it only that a device has to do something.
+    /// Access with side effects, which include making a device do any work.
     const fn change(capability: Capability) -> Self {
         Self {
             needs: CapabilitySet::of(capability),
@@ -121,7 +121,7 @@ impl Access {
         }
     }
 
-    /// What has to be held; something, if it changes something.
+    /// The required capabilities; never empty if the access has side effects.
     pub const fn needs(self) -> CapabilitySet {
         self.needs
     }
@@ -131,7 +131,7 @@ impl Access {
     }
 }
 
-/// What an argument may be: for checking and for completion.
+/// The kind of an argument, for validation and completion.
 #[derive(Clone, Copy, Debug)]
 pub enum ArgumentKind {
     Keyword(&'static [&'static str]),
@@ -139,36 +139,35 @@ pub enum ArgumentKind {
         min: u64,
         max: u64,
     },
-    /// `1` or `tenant-1`; `least` is 0 where the kernel itself may be named.
+    /// `1` or `tenant-1`; `min` is 0 if the kernel's tenant is allowed.
     Tenant {
         min: usize,
     },
     /// The name of a command.
     Command,
-    /// Words of a small language, which the handler reads itself.
+    /// Arguments with their own grammar, which the handler parses.
     Phrase(CompleteFn),
     /// The path of a file or directory of the exchange partition.
     File,
     Text,
 }
 
-/// Offers the words that may stand behind those of a phrase.
+/// Offers completions for the next word of a phrase, given the words so far.
 pub type CompleteFn = fn(&[&str], &mut dyn FnMut(&'static str));
 
 #[derive(Debug)]
 pub struct Argument {
-    /// In capitals, as help shows it.
+    /// The upper-case name shown in help.
     pub name: &'static str,
     pub kind: ArgumentKind,
     pub is_required: bool,
-    /// May it be given more than once? Only the last one of an action.
+    /// Whether the argument may be repeated; only allowed for an action's last argument.
     pub is_repeated: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Action {
-    /// The subcommand, of one word or more; empty for the one thing that a command without
-    /// subcommands does.
+    /// The subcommand, of one or more words; empty if the command has no subcommands.
     pub name: &'static str,
     pub summary: &'static str,
     pub arguments: &'static [Argument],
@@ -202,7 +201,7 @@ impl Group {
     }
 }
 
-/// Where `help` lists a command.
+/// The section in which `help` lists a command.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Group {
     Shell,
@@ -215,7 +214,7 @@ pub enum Group {
     Workloads,
 }
 
-/// The commands of a file.
+/// The commands defined in one source file.
 pub type CommandTable = &'static [Command];
 
 #[derive(Clone, Debug)]
@@ -223,15 +222,15 @@ pub struct Command {
     pub group: Group,
     pub name: &'static str,
     pub summary: &'static str,
-    /// More to know, in whole sentences.
+    /// The long help text, in full sentences.
     pub details: &'static str,
     pub actions: &'static [Action],
-    /// Does the first action run when no subcommand is named?
+    /// Whether the first action runs if no subcommand is given.
     pub has_default: bool,
 }
 
 impl Argument {
-    /// As usage lines and errors show it: the word itself where only one is possible.
+    /// The name in usage lines and errors; the keyword itself if only one is allowed.
     pub const fn display_name(&self) -> &'static str {
         match self.kind {
             ArgumentKind::Keyword([word]) => word,
@@ -241,13 +240,13 @@ impl Argument {
 }
 
 impl Command {
-    /// Does it have subcommands?
+    /// Whether the command has subcommands.
     pub fn has_actions(&self) -> bool {
         !self.actions[0].name.is_empty()
     }
 
-    /// The action that these words begin with, and those behind it; of two the longer. Keywords
-    /// of the first one may stand without its name.
+    /// Returns the action with the longest name that `words` start with, and the remaining arguments. The default
+    /// action's name may be omitted before its keywords.
     pub fn action_of<'w, 't>(
         &'static self,
         words: &'w [&'t str],
@@ -276,20 +275,20 @@ impl Action {
         self.name.split(' ')
     }
 
-    /// Do the words begin with all of its name?
+    /// Whether `words` start with the action's full name.
     fn is_named_by(&self, words: &[&str]) -> bool {
         let own = self.words();
         own.clone().count() <= words.len()
             && own.eq(words.iter().copied().take(self.words().count()))
     }
 
-    /// Are these the first words of its name, or all?
+    /// Whether `words` are a prefix of the action's name, or all of it.
     pub fn begins_with(&self, words: &[&str]) -> bool {
         let mut own = self.words();
         words.iter().all(|word| own.next() == Some(*word))
     }
 
-    /// The word of its name behind these ones, if they are how it begins.
+    /// The next word of the action's name, if `words` are a prefix of it.
     pub fn next_word(&self, words: &[&str]) -> Option<&'static str> {
         let mut own = self.words();
         words
@@ -315,7 +314,7 @@ impl fmt::Display for FullName<'_> {
     }
 }
 
-/// How an action is written: `log [LEVEL...]`.
+/// The syntax of an action: `log [LEVEL...]`.
 pub struct UsageLine<'a> {
     pub command: &'a Command,
     pub action: &'a Action,
@@ -336,7 +335,7 @@ impl fmt::Display for UsageLine<'_> {
     }
 }
 
-/// Subcommands: the name, its arguments, what it does, who may do it, and what runs.
+/// Defines subcommands, each by name, arguments, summary, required access and handler.
 macro_rules! actions {
     ($( $name:literal $arguments:tt $summary:expr, $access:expr, $run:expr; )+) => {
         &[$( $crate::subsystem::action($name, $summary, &$arguments, $access, $run), )+]
@@ -344,7 +343,7 @@ macro_rules! actions {
 }
 pub(crate) use actions;
 
-/// A row whose first action runs when no subcommand is named.
+/// A command whose first action runs if no subcommand is given.
 pub const fn command(
     group: Group,
     name: &'static str,
@@ -362,7 +361,7 @@ pub const fn command(
     }
 }
 
-/// Subcommands for a command that is explained elsewhere.
+/// Adds subcommands to a command that is defined elsewhere.
 pub const fn extend_command(name: &'static str, actions: &'static [Action]) -> Command {
     Command {
         has_default: false,

@@ -1,7 +1,7 @@
-//! What subsystems and commands have around them: the machine, and each other.
+//! The kernel context: access to the machine and to other subsystems.
 //!
-//! Invariants: while a subsystem works it is out of its place, so that it can be handed all
-//! the rest; whoever looks for it there panics, which the order of the roster rules out.
+//! Invariant: a running subsystem is taken out of its slot, so that it can borrow the whole context. Looking it up
+//! meanwhile panics; the registry order prevents that.
 
 use super::jobs::Jobs;
 use super::machine::Machine;
@@ -36,7 +36,7 @@ use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::view::MemoryView;
 use rayos_wal::LogArea;
 
-/// How long the power waits at most for what is not on the disk yet.
+/// The maximum time that a power-off or reboot waits for pending disk writes.
 const POWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to seed the generator after the devices have started. Each measures jitter for some milliseconds.
 const SEED_ATTEMPTS: u32 = 100;
@@ -46,20 +46,20 @@ pub struct KernelContext {
     pub rng: SystemRng,
     pub handlers: Box<DeviceHandlers>,
     pub tick: TickView,
-    /// As far as it is known; `outbound` keeps it right.
+    /// The wall clock, which the NTP client keeps synchronised.
     pub clock: WallClock,
     pub pauses: PauseDetector,
     pub snapshot: Box<MachineSnapshot>,
-    /// What requests take, on the traces that they belong to.
+    /// The span recorder for request tracing.
     pub spans: SpanRecorder,
     pub jobs: Jobs,
-    /// What may be part of an attack; the threat monitor takes it in the same tick.
+    /// Evidence of possible attacks; the threat monitor consumes it in the same tick.
     pub evidence: EvidenceQueue,
-    /// Something has changed that `Subsystem::save` lists.
+    /// Whether the settings listed by `Subsystem::save` have changed.
     pub is_unsaved: bool,
-    /// Devices are not asked for interrupts after this tick; the next one comes by then.
+    /// If set, device interrupts are not armed after this tick, and the next tick runs by this time.
     pub polls_at: Option<Instant>,
-    /// Sessions that are to begin.
+    /// Remote sessions waiting to be started.
     pub logins: Vec<Login>,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
     pub(super) collection_stats: Cell<CollectionStats>,
@@ -68,18 +68,18 @@ pub struct KernelContext {
     wake_set: WakeSet,
     has_started: bool,
     pause_cursor: PauseCursor,
-    /// The power is to go once all is on the disk, or at that time.
+    /// The requested power action, performed once all subsystems are quiesced or at the deadline.
     pending_power: Option<(PowerAction, Instant)>,
 }
 
 struct Slot {
     type_id: TypeId,
-    /// `None` while it works.
+    /// `None` while the subsystem is running.
     subsystem: Option<Box<dyn Subsystem>>,
 }
 
 impl KernelContext {
-    /// Brings up the subsystems of a roster, each with those before it around.
+    /// Creates the subsystems in registry order; each can use the earlier ones.
     pub fn new(mut machine: Box<dyn Machine>, registry: &'static [SubsystemEntry]) -> Box<Self> {
         let mut cx = Box::new(Self {
             rng: wait_for_entropy(&mut *machine),
@@ -152,7 +152,7 @@ impl KernelContext {
         boxed_view(|view| self.machine.memory(view))
     }
 
-    /// What may still be taken of the heap for work that can be refused.
+    /// The heap bytes available for work that can be rejected.
     pub fn spare_bytes(&self) -> usize {
         self.machine
             .heap_free_bytes()
@@ -167,13 +167,13 @@ impl KernelContext {
         boxed_view(|view| self.machine.devices(view))
     }
 
-    /// Random bytes that are good for keys.
+    /// Cryptographically secure random bytes.
     pub fn seed<const BYTES: usize>(&mut self) -> [u8; BYTES] {
         self.rng
             .bytes(self.machine.now(), |source| self.machine.entropy(source))
     }
 
-    /// Looks anew at what only `seen` shows.
+    /// Refreshes the device state in `snapshot`.
     pub fn refresh_snapshot(&mut self) {
         self.snapshot.refresh(&mut *self.machine);
         // The device starts after the generator, and `status` should list it before the next key is made.
@@ -184,7 +184,7 @@ impl KernelContext {
         }
     }
 
-    /// Another subsystem.
+    /// Returns another subsystem.
     pub fn get<S: Subsystem>(&self) -> &S {
         let subsystem = self.slots[self.index_of::<S>()].subsystem.as_deref();
         let subsystem = subsystem.and_then(|it| (it as &dyn Any).downcast_ref());
@@ -199,7 +199,7 @@ impl KernelContext {
         subsystem.unwrap_or_else(|| absent::<S>())
     }
 
-    /// Lets a subsystem work with all the others around.
+    /// Runs `work` with mutable access to both a subsystem and the rest of the context.
     pub fn with<S: Subsystem, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
         let index = self.index_of::<S>();
         self.wake_set.touch(index);
@@ -217,18 +217,18 @@ impl KernelContext {
         found.unwrap_or_else(|| absent::<S>())
     }
 
-    /// Lets all of them work, in the roster's order.
+    /// Wakes all subsystems and runs `work` on each, in registry order.
     pub fn each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         self.wake_all();
         self.each_awake(work);
     }
 
-    /// Something has come that any of them may wait for.
+    /// Wakes all subsystems, after an event that any of them may be waiting for.
     pub const fn wake_all(&mut self) {
         self.wake_set.touch_all();
     }
 
-    /// A log is being read or written, and its owner must step it.
+    /// Wakes the subsystems that own a log, so that they can advance its I/O.
     pub fn wake_log_owners(&mut self) {
         let owners = self
             .registry
@@ -238,7 +238,7 @@ impl KernelContext {
         owners.for_each(|(index, _)| self.wake_set.touch(index));
     }
 
-    /// Chooses whom the tick visits.
+    /// Selects the subsystems that this tick visits.
     pub fn begin_tick(&mut self, now: Instant) {
         self.tick.ticks += 1;
         self.wake_set.begin_tick(now);
@@ -248,7 +248,7 @@ impl KernelContext {
         }
     }
 
-    /// Does this tick visit the one at that place of the roster?
+    /// Whether this tick visits the subsystem at this registry index.
     pub const fn is_awake(&self, index: usize) -> bool {
         self.wake_set.is_awake(index)
     }
@@ -257,7 +257,7 @@ impl KernelContext {
         self.wake_set.ends_round()
     }
 
-    /// Lets those work that this tick visits, in the roster's order.
+    /// Runs `work` on each awake subsystem, in registry order.
     pub fn each_awake(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         let mut next = 0;
         while let Some(index) = self.wake_set.awake_from(next) {
@@ -266,7 +266,7 @@ impl KernelContext {
         }
     }
 
-    /// The same, the last one first.
+    /// Like `each_awake`, in reverse order.
     pub fn each_awake_rev(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         let mut end = self.slots.len();
         while let Some(index) = self.wake_set.awake_before(end) {
@@ -275,7 +275,7 @@ impl KernelContext {
         }
     }
 
-    /// Finds out who can rest after this tick.
+    /// Removes idle subsystems from the wake set.
     pub fn end_tick(&mut self) {
         let mut next = 0;
         while let Some(index) = self.wake_set.awake_from(next) {
@@ -307,12 +307,12 @@ impl KernelContext {
         }
     }
 
-    /// The one at that place of the roster.
+    /// The subsystem at this registry index.
     pub fn subsystem_at(&mut self, index: usize) -> Option<&mut dyn Subsystem> {
         self.slots.get_mut(index)?.subsystem.as_deref_mut()
     }
 
-    /// The place in the roster of the one that can be restarted under that name, and its port.
+    /// The registry index and port of the restartable service `name`.
     pub fn find_service(&self, name: &str) -> Option<(usize, u16)> {
         let mut entries = self.registry.iter().enumerate();
         entries.find_map(|(index, it)| Some((index, it.service.filter(|it| it.0 == name)?.1)))
@@ -328,7 +328,7 @@ impl KernelContext {
         subsystem.is_some_and(|it| it.is_idle(self))
     }
 
-    /// Replaces one that has retired by a new one with what it has saved.
+    /// Replaces a retired subsystem with a new instance and restores its saved settings.
     pub fn restart(&mut self, index: usize) {
         let mut saved = SavedSettings::default();
         if let Some(old) = self.slots[index].subsystem.take() {
@@ -340,14 +340,14 @@ impl KernelContext {
         self.wake_all();
     }
 
-    /// Is everything up that must be before anybody is listened to?
+    /// Whether devices and subsystems are ready for commands to be accepted.
     pub fn accepts_commands(&self) -> bool {
         self.has_started
             || self.machine.are_devices_started()
                 && self.subsystems().all(|it| it.accepts_commands())
     }
 
-    /// Those that are not at work.
+    /// All subsystems that are not currently running.
     pub fn subsystems(&self) -> impl Iterator<Item = &dyn Subsystem> {
         self.slots
             .iter()
@@ -360,19 +360,19 @@ impl KernelContext {
         LIMITS.iter().chain(own.copied().flatten())
     }
 
-    /// Logs that subsystems have on the disk in use.
+    /// The subsystems' log areas on the system disk.
     pub fn log_areas(&self) -> impl Iterator<Item = &'static LogArea> + use<> {
         self.registry.iter().flat_map(|entry| entry.logs)
     }
 
-    /// Paths that subsystems have at the web server.
+    /// The subsystems' HTTP routes.
     pub fn routes(&self) -> impl Iterator<Item = &'static CommandRoute> + use<> {
         self.registry.iter().flat_map(|entry| entry.routes)
     }
 
-    /// The machine is to go off or to start anew, once everything has settled.
+    /// Requests a power-off or reboot once all subsystems are quiesced.
     pub fn request_power(&mut self, action: PowerAction) {
-        // Whoever asks again, or for something else, does not begin a new wait.
+        // A repeated or different request keeps the original deadline.
         let now = self.now();
         self.skip_pauses(now);
         let at = self.power_deadline().unwrap_or(now + POWER_TIMEOUT);
@@ -380,7 +380,7 @@ impl KernelContext {
         self.each(|subsystem, _| subsystem.quiesce());
     }
 
-    /// Like `poweroff force`: whoever presses the button cannot be asked.
+    /// Acts like `poweroff force`, because a button press cannot be confirmed.
     #[cold]
     pub fn on_power_button(&mut self) {
         self.write_log(
@@ -391,7 +391,7 @@ impl KernelContext {
         self.request_power(PowerAction::PowerOff);
     }
 
-    /// Takes pauses out of the timeouts of the drivers and of the power-off.
+    /// Excludes pauses from the driver and power-off timeouts.
     pub fn skip_pauses(&mut self, now: Instant) {
         if let Some(pause) = self.pauses.take(now, &mut self.pause_cursor) {
             self.machine.on_pause(pause);
@@ -401,12 +401,12 @@ impl KernelContext {
         }
     }
 
-    /// When the power goes at the latest.
+    /// The deadline of the pending power action.
     pub fn power_deadline(&self) -> Option<Instant> {
         self.pending_power.map(|(_, at)| at)
     }
 
-    /// Switches the power when it is time; on metal it does not return then.
+    /// Performs the pending power action if it is due; on real hardware, that does not return.
     pub fn maybe_power(&mut self) -> bool {
         let Some((action, _)) = self.pending_power else {
             return false;
@@ -438,8 +438,7 @@ fn wait_for_entropy(machine: &mut dyn Machine) -> SystemRng {
     panic!("no entropy source works; add a virtio-rng device or use a processor with RDRAND")
 }
 
-/// In a box from the start, and apart from its caller: views are large, and commands run
-/// deep in the stack.
+/// Builds a view in a box, in a separate stack frame: views are large, and commands run deep in the stack.
 #[inline(never)]
 fn boxed_view<V: Default>(fill: impl FnOnce(&mut V)) -> Box<V> {
     let mut view = Box::default();

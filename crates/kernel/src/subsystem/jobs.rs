@@ -1,4 +1,4 @@
-//! Work that takes longer than a tick: another core does it, and answers.
+//! Runs work that takes longer than a tick on another core.
 
 use super::context::KernelContext;
 use alloc::boxed::Box;
@@ -12,39 +12,39 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
 
-/// Those that are not over, with the way back to whoever has ordered them.
+/// The unfinished jobs, with the channels for their results.
 #[derive(Default)]
 pub struct Jobs {
     pending: Vec<PendingJob>,
     count: u64,
     high_water: usize,
     refused: u64,
-    /// As many as there are places in the source that order jobs.
+    /// One entry per call site that starts jobs.
     pub sites: Vec<JobSite>,
 }
 
 struct PendingJob {
     number: u64,
     at: Instant,
-    /// Who has ordered it, in `sites`.
+    /// The index of the call site in `sites`.
     site: usize,
     deliver: Box<dyn FnOnce(JobResult)>,
 }
 
-/// Jobs that were ordered at one place of the source.
+/// Statistics of the jobs started from one call site.
 pub struct JobSite {
     pub location: &'static Location<'static>,
-    /// Times between the order and the beginning.
+    /// Queueing delays, from submission to start.
     pub waits: Histogram,
 }
 
 impl Jobs {
-    /// Can one more be started?
+    /// Whether another job can be started.
     pub fn has_capacity(&self) -> bool {
         self.pending.len() < JOBS_MAX
     }
 
-    /// How many wait or run.
+    /// The number of queued and running jobs.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -66,8 +66,7 @@ impl Jobs {
 }
 
 impl KernelContext {
-    /// Begins a job. What it needs is moved into it; a job that fails cancels the answer, and
-    /// that is all.
+    /// Starts a job, which owns its inputs. If the job fails, the only effect is that the receiver is cancelled.
     #[track_caller]
     pub fn start_job<T: Send + 'static>(
         &mut self,
@@ -103,7 +102,7 @@ impl KernelContext {
         Ok(receiver)
     }
 
-    /// Brings the results of jobs to whoever waits for them.
+    /// Delivers the results of finished jobs to their receivers.
     pub fn deliver_jobs(&mut self) {
         while let Some(finished) = self.machine.take_finished_job() {
             let mut pending = self.jobs.pending.iter();

@@ -1,4 +1,4 @@
-//! Sessions of remote clients: what their subsystem shares with the shell.
+//! Remote sessions: the state shared between a server and the shell.
 
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -9,21 +9,21 @@ use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 
-/// More output is not taken until the client has got some.
+/// The output buffer size; when it is full, output waits for the client.
 const OUTPUT_BYTES: usize = 32 * 1024;
 
-/// Asks for a session; the kernel takes it from `Around::logins`.
+/// A request for a session; the kernel takes it from `KernelContext::logins`.
 pub struct Login {
     pub pipe: SharedPipe,
     pub subject: Subject,
     pub has_terminal: bool,
-    /// Lines to run instead of those of the input.
+    /// Lines to run instead of reading commands from the input.
     pub script: Option<String>,
 }
 
 pub type SharedPipe = Rc<RefCell<Pipe>>;
 
-/// Between a client and the program that serves it.
+/// The streams between a client and the program that serves it.
 #[derive(Default)]
 pub struct Pipe {
     pub input: VecDeque<u8>,
@@ -32,15 +32,15 @@ pub struct Pipe {
     /// Columns and rows.
     pub size: Option<(u16, u16)>,
     pub has_input_ended: bool,
-    /// The client has left.
+    /// Whether the client has disconnected.
     pub is_disconnected: bool,
-    /// The program has ended, and all that it said is in here.
+    /// The exit status; set once the program has ended and all its output is in the pipe.
     pub verdict: Option<Verdict>,
     /// A line that runs in the next tick, for the audit trail.
     pub started_line: Option<String>,
-    /// The program holds something that others may wait for.
+    /// Whether the program holds a resource that others may be waiting for.
     pub is_holding: bool,
-    /// For a program that is a task: rung when the client has done something.
+    /// Wakes a program that runs as a task whenever the client is active.
     pub notifier: Option<Sender<()>>,
     pub counts: ConsoleView,
 }

@@ -34,29 +34,29 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
 use rayos_realtime::RealTimeCores;
 
-/// What a machine gives to the kernel that runs on it.
+/// The hardware interface that the kernel runs on.
 pub trait Machine: Any {
     fn now(&self) -> Instant;
-    /// The same clock, for who works on another core.
+    /// A handle to the same clock, for use on another core.
     fn clock_handle(&self) -> Clock;
-    /// Raw input for the generator, if the source has some ready. Everything else uses `Around::seed`.
+    /// Raw input for the generator, if the source has some ready. Everything else uses `KernelContext::seed`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
-    /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the
-    /// virtual display, 3 the virtio console. One that is unplugged is not there.
+    /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the virtual display, 3 the virtio
+    /// console. `None` if it is unplugged.
     fn console(&mut self, index: usize) -> Option<&mut dyn Console>;
-    /// The port on which the host talks to a guest agent.
+    /// The port that connects the host to the guest agent.
     fn agent_port(&mut self) -> Option<&mut dyn Console> {
         None
     }
-    /// Disk `index`; its place stays empty when it is unplugged.
+    /// Disk `index`; the slot of an unplugged disk stays empty.
     fn disk(&mut self, _index: usize) -> Option<&mut dyn Disk> {
         None
     }
-    /// The TPM, where there is one that is used.
+    /// The TPM, if present and enabled.
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
         None
     }
-    /// Memory that disks reach, for ever; `None` when there is no more.
+    /// Allocates a DMA buffer for disks that is never freed; `None` if memory is exhausted.
     fn take_buffer(&mut self, _bytes: usize) -> Option<Buffer> {
         None
     }
@@ -64,13 +64,13 @@ pub trait Machine: Any {
     fn display(&mut self) -> Option<&mut dyn Display> {
         None
     }
-    /// Gives keys to the console that they are typed at, and all other input to `other`.
+    /// Routes key events to their console, and all other input to `other`.
     fn route_input(&mut self, _other: &mut dyn FnMut(&InputEvent)) {}
     fn log(&self) -> &Log;
     fn crash_guard(&self) -> &'static CrashGuard;
     fn trace(&self) -> &TraceRing;
     fn boot(&self) -> &BootView;
-    /// What was booted, for measuring.
+    /// The inputs of measured boot.
     fn boot_inputs(&self) -> &BootInputs;
     fn cpu(&self, view: &mut CpuView);
     fn interrupts(&self, view: &mut InterruptsView);
@@ -79,49 +79,49 @@ pub trait Machine: Any {
     /// Unlike `memory`, cheap enough for every tick.
     fn heap_free_bytes(&self) -> u64;
 
-    /// Sets how much of the free heap is kept for the store, which cannot refuse what its cluster has committed.
-    /// `heap_free_bytes` leaves it out.
+    /// Reserves free heap for the store, which cannot reject writes that its cluster has committed. `heap_free_bytes`
+    /// excludes the reservation.
     fn reserve_heap(&mut self, bytes: u64);
     fn threads(&self, view: &mut ThreadsView);
-    /// How full the machine's own bounded things are, by their names in `limits.rs`.
+    /// Reports the usage of the machine's bounded resources, by their names in `crates/base/src/limits/mod.rs`.
     fn usages(&self, _visit: &mut dyn FnMut(&Usage)) {}
-    /// Network port `index`, with a card or waiting for one to come back.
+    /// NIC `index`; it remains available while its device is unplugged.
     fn port(&mut self, _index: usize) -> Option<&mut dyn NetworkPort> {
         None
     }
-    /// Looks after the devices: what has interrupted, what is due.
+    /// Services device interrupts and expired device timers.
     fn poll_devices(&mut self, _now: Instant) {}
-    /// The control loop did not run for a while; no device is to blame for that time.
+    /// Excludes a pause of the control loop from device timeouts.
     fn on_pause(&mut self, _pause: Pause) {}
-    /// Were all devices tried that the machine came with? Before, no command is taken.
+    /// Whether all devices present at boot have been probed. No command is accepted before that.
     fn are_devices_started(&self) -> bool {
         true
     }
-    /// The loop is about to sleep; true when a device has something already.
+    /// Prepares the devices for the loop to sleep; returns true if one already has work.
     fn prepare_sleep(&mut self, _now: Instant) -> bool {
         false
     }
-    /// When the devices want to be looked at though nothing happens.
+    /// When the devices must next be polled, even without an interrupt.
     fn next_device_deadline(&self, _now: Instant) -> Option<Instant> {
         None
     }
-    /// Every device that was found, and what became of it.
+    /// Lists all discovered devices with their state.
     fn devices(&self, view: &mut DevicesView) {
         *view = DevicesView::default();
     }
-    /// Brings a device down and up again.
+    /// Stops and restarts a device.
     fn reset_device(&mut self, _address: PciAddress) -> Result<(), ResetError> {
         Err(ResetError::NoSuchDevice)
     }
-    /// Has another core do something.
+    /// Queues a job for another core.
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
-    /// A job that is over, once.
+    /// Takes the next finished job.
     fn take_finished_job(&mut self) -> Option<FinishedJob>;
-    /// Has the highest core but `rank` call `poll` in a loop, until it says that it has ended.
+    /// Calls `poll` in a loop until it ends, on the core `rank` below the highest one.
     fn start_poller(&mut self, _rank: usize, _poll: PollFn) -> Result<(), &'static str> {
         Err("cores do not poll in the simulator")
     }
-    /// A processor for a virtual machine with this memory, or why there is none.
+    /// Creates a vCPU for a virtual machine with this memory.
     fn virtual_processor(
         &mut self,
         _memory: &mut GuestMemory,
@@ -129,11 +129,11 @@ pub trait Machine: Any {
         Err("virtual machines do not run in the simulator")
     }
 
-    /// Can it make such processors at all?
+    /// Whether the machine can create vCPUs.
     fn supports_vms(&self) -> bool {
         false
     }
-    /// Takes samples of its cores; `None` where they are simulated.
+    /// The sampling profiler; `None` if the cores are simulated.
     fn profiler(&self) -> Option<&dyn Profiler> {
         None
     }
@@ -142,18 +142,17 @@ pub trait Machine: Any {
         None
     }
 
-    /// What the processor reports about its condition.
+    /// Reads the processor's health sensors.
     fn take_sensors(&mut self) -> Sensors;
 
-    /// Was the power button pressed since the last call?
+    /// Whether the power button was pressed since the last call.
     fn take_power_button(&mut self) -> bool {
         false
     }
-    /// Restarts the machine or switches it off; on metal it does not return.
+    /// Reboots or powers off the machine; does not return on real hardware.
     fn power(&mut self, action: PowerAction);
-    /// Breaks something on purpose.
+    /// Injects a deliberate failure.
     fn debug(&mut self, action: DebugAction);
-    /// Starts a proof that the machine gives of itself.
     fn start_self_test(&mut self, test: SelfTest) -> Result<(), SelfTestError>;
     fn self_test(&self) -> SelfTestView;
 }

@@ -1,4 +1,4 @@
-//! All measurements, and those of the machine, which no subsystem has.
+//! Collects the measurements of the machine and of all subsystems.
 
 use super::KernelContext;
 use crate::handlers::{Counts, DeviceClass};
@@ -8,25 +8,25 @@ use rayos_base::measurement::Value::{Counter, Gauge, TimeCounter, TimeGauge};
 use rayos_base::measurement::{Visit, emit};
 use rayos_base::time::{Duration, Instant};
 
-/// What it costs to collect all measurements.
+/// The cost of collecting measurements.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CollectionStats {
     pub collections: u64,
-    /// Of the last time.
+    /// Number of measurements in the last collection.
     pub measurements: u64,
     pub last: Duration,
-    /// Of all times, with what was done with the measurements.
+    /// Total time of all collections, including the callbacks.
     pub spent: Duration,
     pub longest: Duration,
 }
 
 impl KernelContext {
-    /// What was counted and timed; that of a subsystem at work is missing.
+    /// Visits all measurements, except those of a subsystem that is currently running.
     pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
         self.collect(visit, visit_limits);
     }
 
-    /// The same without limits, which take longer than all the rest.
+    /// Like `visit_measurements`, but skips the limits, which take longer than all the rest.
     pub fn visit_without_limits(&self, visit: &mut Visit<'_>) {
         self.collect(visit, |_, _| {});
     }
@@ -128,7 +128,7 @@ fn visit_log(cx: &KernelContext, visit: &mut Visit<'_>) {
     }
 }
 
-/// What tenants did with devices; who did nothing is left out.
+/// Emits the device usage of each tenant, omitting inactive ones.
 fn visit_devices(cx: &KernelContext, visit: &mut Visit<'_>) {
     for tenant in cx.handlers.tenants() {
         let number = Text::<4>::format(format_args!("{}", tenant.index()));

@@ -1,8 +1,7 @@
-//! What a subsystem is, and what it is handed.
+//! The `Subsystem` trait and the context that subsystems run in.
 //!
-//! A subsystem is a folder with everything of its own in it, and a line of the roster. The
-//! kernel knows its `Entry` and this trait, and lets all of them work in each tick: first
-//! `receive`, then `step`, then commands, then `send`.
+//! A subsystem is a self-contained folder plus one line in the registry. The kernel knows only its `SubsystemEntry` and
+//! this trait. Each tick runs `receive`, then `step`, then commands, then `send`.
 
 mod background;
 mod call;
@@ -48,7 +47,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_wal::LogArea;
 
-/// A path of the web server that shows what a command says.
+/// An HTTP path that serves the output of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandRoute {
     pub path: &'static str,
@@ -56,28 +55,28 @@ pub struct CommandRoute {
     pub content_type: &'static str,
 }
 
-/// The content type of a path whose command writes bytes, as hexadecimal digits in capitals.
+/// The content type of a route whose command outputs binary data as upper-case hex digits.
 pub const OCTET_STREAM: &str = "application/octet-stream";
 
-/// A subsystem as the roster names it.
+/// A subsystem's entry in the registry.
 pub struct SubsystemEntry {
-    /// Takes all the memory that it needs; those before it in the roster are there.
+    /// Creates the subsystem and allocates all its memory. Earlier subsystems in the registry already exist.
     pub new: fn(&mut KernelContext) -> Box<dyn Subsystem>,
     pub commands: &'static [CommandTable],
-    /// Capacities of its own, as the macro `limits!` names them.
+    /// The subsystem's capacities, defined with `limits!`.
     pub limits: &'static [&'static [Limit]],
-    /// Write-ahead logs of its own on the disk in use.
+    /// The subsystem's write-ahead logs on the system disk.
     pub logs: &'static [LogArea],
-    /// Paths of its own at the web server.
+    /// The subsystem's HTTP routes.
     pub routes: &'static [CommandRoute],
-    /// How many sessions it brings.
+    /// The number of consoles that the subsystem provides, each with a shell session.
     pub consoles: usize,
-    /// The name under which `recover` can restart it, and its port; what it saves is kept.
+    /// The name by which `recover` can restart the subsystem, and its port. Saved settings survive the restart.
     pub service: Option<(&'static str, u16)>,
 }
 
 impl SubsystemEntry {
-    /// One that has nothing else of its own.
+    /// An entry with only a constructor.
     pub const fn of(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
         Self {
             new,
@@ -91,65 +90,65 @@ impl SubsystemEntry {
     }
 }
 
-/// A state machine that never waits. All of it is optional.
+/// A non-blocking state machine. All methods are optional.
 pub trait Subsystem: Any {
-    /// Takes what has arrived.
+    /// Processes input that has arrived.
     fn receive(&mut self, _cx: &mut KernelContext) {}
 
-    /// Decides, and does what its time has come for.
+    /// Advances the state machine and handles expired timers.
     fn step(&mut self, _cx: &mut KernelContext) {}
 
-    /// Sends what is to leave; higher subsystems have done so before.
+    /// Sends pending output. Higher subsystems are called first.
     fn send(&mut self, _cx: &mut KernelContext) {}
 
-    /// When it wants the next tick though nothing arrives; the past is at once.
+    /// When the next tick is needed even without input; a past time means immediately.
     fn next_deadline(&self, _cx: &KernelContext) -> Option<Instant> {
         None
     }
 
-    /// Does nothing that it waits for need an answer at once? Then a busy node visits it only at its
-    /// deadline, when somebody changes it, when a client connects, and at least every 20 ms.
+    /// Whether no expected event needs an immediate response. A busy node visits an idle subsystem only at its
+    /// deadline, when it is mutated, when a client connects, and at least every 20 ms.
     fn is_idle(&self, _cx: &KernelContext) -> bool {
         false
     }
 
-    /// How full its bounded things are, by their names among the limits.
+    /// Reports the usage of bounded resources, by limit name.
     fn visit_usages(&self, _cx: &KernelContext, _visit: &mut dyn FnMut(&Usage)) {}
 
-    /// What a person should know now, each with the command that shows more.
+    /// Reports current warnings for the operator, each with the command that shows details.
     fn visit_warnings(&self, _visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {}
 
-    /// Memory of the heap that it takes later, and that others must leave to it.
+    /// Heap memory that the subsystem will allocate later, and that others must leave free.
     fn reserved_bytes(&self) -> u64 {
         0
     }
 
-    /// What it has counted and timed, for monitoring.
+    /// Emits measurements for monitoring.
     fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut Visit<'_>) {}
 
-    /// Lists what it wants back after a reboot; it sets `Around::is_unsaved` when that changes.
+    /// Lists the settings that persist across reboots. Set `KernelContext::is_unsaved` when they change.
     fn save(&self, _saved: &mut SavedSettings) {}
 
-    /// A disk has come into use: adds what was saved there and is not here yet.
+    /// Called when a disk becomes the system disk: adds the saved settings that are not yet present.
     fn restore(&mut self, _cx: &mut KernelContext, _saved: &SavedSettings) {}
 
-    /// It is about to be restarted: closes its ports and resets its clients. It is replaced once it is at rest.
+    /// Prepares for a restart: closes ports and resets clients. The subsystem is replaced once it is idle.
     fn retire(&mut self, _cx: &mut KernelContext) {}
 
-    /// The power is to go soon: what is not safe yet has to be.
+    /// Prepares for power-off or reboot: starts making pending data durable.
     fn quiesce(&mut self) {}
 
-    /// May the power go, as far as it knows?
+    /// Whether the subsystem is ready for power-off or reboot.
     fn is_quiesced(&self, _cx: &KernelContext) -> bool {
         true
     }
 
-    /// Can commands be taken already?
+    /// Whether the subsystem is ready for commands to be accepted.
     fn accepts_commands(&self) -> bool {
         true
     }
 
-    /// May this command run?
+    /// Decides whether a command may run.
     fn authorize(
         &mut self,
         _cx: &mut KernelContext,
@@ -158,22 +157,22 @@ pub trait Subsystem: Any {
         Ok(())
     }
 
-    /// A line is about to run.
+    /// Called before a command line runs.
     fn on_line(&mut self, _cx: &mut KernelContext, _by: Subject, _line: &str) {}
 
-    /// A command that was allowed was not carried out.
+    /// Called when an authorised command was not carried out.
     fn on_refused(&mut self, _cx: &mut KernelContext, _permit: &Permit, _reason: &str) {}
 
-    /// One of the consoles that it brings, while somebody sits there.
+    /// Returns one of the subsystem's consoles, if a client is attached to it.
     fn console(&mut self, _index: usize) -> Option<&mut dyn Console> {
         None
     }
 
-    /// Whose commands are typed there.
+    /// The caller for commands entered on that console.
     fn caller(&self, _index: usize) -> Caller {
         Caller::read_only(Subject::Anonymous)
     }
 
-    /// The session there has ended.
+    /// Called when the session on that console has ended.
     fn on_session_ended(&mut self, _index: usize) {}
 }

@@ -1,21 +1,21 @@
-//! The permission to change something: only `Around::authorize` gives one.
+//! Permits for changes, issued only by `KernelContext::authorize`.
 
 use super::command::{Action, Command, FullName};
 use super::context::KernelContext;
 use rayos_base::failure::Failure;
 use rayos_base::subject::Subject;
 
-/// A command that somebody wants to run.
+/// A command that is to be authorised.
 pub struct CommandRequest<'a> {
     pub subject: Subject,
     pub command: &'static Command,
     pub action: &'static Action,
     pub arguments: &'a [&'a str],
-    /// As it was typed.
+    /// The command line as typed.
     pub line: &'a str,
 }
 
-/// Proof that every subsystem with a say in it has agreed. Without one nothing is changed.
+/// Proof that all subsystems have authorised a command. Every change requires one.
 #[derive(Debug)]
 pub struct Permit {
     subject: Subject,
@@ -24,12 +24,12 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Who was authorised.
+    /// The authorised subject.
     pub const fn subject(&self) -> Subject {
         self.subject
     }
 
-    /// What was authorised.
+    /// The authorised command.
     pub const fn name(&self) -> FullName<'static> {
         FullName {
             command: self.command,

@@ -1,4 +1,4 @@
-//! Settings that subsystems get back after a reboot: a list for each name.
+//! Subsystem settings that persist across reboots, as named lists.
 
 use super::KernelContext;
 use alloc::collections::BTreeMap;
@@ -9,7 +9,8 @@ use rayos_base::log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A list whose items change their form needs a new name; new variants at the end of an enum do not.
+/// Serialised lists by name. A list needs a new name if its item format changes, except for variants appended to an
+/// enum.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSettings(pub BTreeMap<String, Vec<u8>>);
 
@@ -22,7 +23,7 @@ impl SavedSettings {
         };
     }
 
-    /// Gives each item of a list to `add`; the log says what was not restored.
+    /// Passes each item of a list to `add`, and logs any that cannot be restored.
     pub fn restore<T: DeserializeOwned, E: Display>(
         &self,
         name: &str,

@@ -1,4 +1,4 @@
-//! What only the users of devices can see, copied for commands that look.
+//! A copy of device and session state for read-only commands.
 
 use super::machine::Machine;
 use crate::config::ShellMode;
@@ -9,21 +9,21 @@ use rayos_base::display::DisplayView;
 use rayos_base::limits::{CONSOLES_MAX, DISKS_MAX};
 use rayos_base::metric::Usage;
 
-/// As of the moment when a command began.
+/// State that needs mutable access to read, captured when a command starts.
 #[derive(Default)]
 pub struct MachineSnapshot {
-    /// By their indices; one that is unplugged is `None`.
+    /// By console index; `None` if unplugged.
     pub consoles: Vec<Option<ConsoleView>>,
     pub disks: Vec<DiskSummary>,
     pub display: Option<DisplayView>,
-    /// How consoles and requests are spoken to, by the index of their session.
+    /// The shell mode of each session, by session index.
     pub modes: Vec<ShellMode>,
-    /// What sessions say of their tables.
+    /// The resource usage of the sessions.
     pub usages: Vec<Usage>,
 }
 
 pub struct DiskSummary {
-    /// Its place in the machine.
+    /// The disk's index in the machine.
     pub index: usize,
     pub info: DiskInfo,
     pub view: DiskView,

@@ -1,9 +1,9 @@
-//! Handlers that wait: `async` functions that a session runs to their end.
+//! Asynchronous command handlers, which a session runs to completion.
 //!
-//! A task is polled only when what it waits for has come. While it is, the session lends it
-//! everything around and its report; in between it holds nothing of the kernel.
+//! A task is polled only after it has been woken. During a poll, the session lends it the kernel context and the
+//! report; between polls it holds no kernel state.
 //!
-//! Limits: one task for each session, each with a time in which it has to end.
+//! Limits: one task per session, each with a timeout.
 
 use super::context::KernelContext;
 use alloc::boxed::Box;
@@ -28,21 +28,21 @@ use rayos_base::time::{Duration, Instant};
 /// How long a command waits for a disk or an address that is not ready yet.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What follows from a change.
+/// The result of a handler, which determines what the session does next.
 pub enum CommandOutcome {
-    /// It is done, and the report is the answer.
+    /// The command has finished, and the report is its output.
     Done,
-    /// The answer comes later.
+    /// The command continues as a task.
     Wait(Task),
-    /// Done once the answer is out, for nothing can be said behind it.
+    /// An action that runs after the output is sent, because no output is possible afterwards.
     AfterOutput(DeferredAction),
-    /// From now on the person speaks with somebody else.
+    /// Attaches the user's terminal to another program.
     Attach(Box<dyn Terminal>),
 }
 
-/// Somebody else at the other end of a person's terminal.
+/// A program attached to a user's terminal.
 pub trait Terminal {
-    /// Takes keys, and shows at most so many bytes; `None` when nobody is there any more.
+    /// Passes input and returns at most `output_max` bytes of output; `None` if the program is gone.
     fn exchange(
         &mut self,
         cx: &mut KernelContext,
@@ -52,30 +52,30 @@ pub trait Terminal {
 }
 
 pub struct TerminalOutput {
-    /// Keys that were taken.
+    /// Number of input bytes consumed.
     pub consumed: usize,
     pub output: Vec<u8>,
 }
 
 pub type DeferredAction = Box<dyn FnOnce(&mut KernelContext)>;
 
-/// What the answer of a task is for.
+/// How the output of a task is used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TaskPurpose {
     Show,
-    /// Its lines are to be run.
+    /// The lines are run as a script.
     Run,
-    /// It is the text of this file, which is to be edited.
+    /// The output is the text of this file, to be opened in the editor.
     Edit(Box<str>),
-    /// It is shown, and then the power goes.
+    /// The output is shown, and then the power action is performed.
     Power(PowerAction),
 }
 
-/// A handler that goes on later.
+/// A running asynchronous handler.
 pub struct Task {
     pub purpose: TaskPurpose,
     timeout: Duration,
-    /// Once it has begun.
+    /// Set on the first poll.
     deadline: Option<Instant>,
     pause_cursor: PauseCursor,
     shared: Rc<Shared>,
@@ -83,12 +83,12 @@ pub struct Task {
     work: Pin<Box<dyn Future<Output = Result<(), Failure>>>>,
 }
 
-/// A task's hold on what it is lent.
+/// A task's handle to the kernel context and report that it borrows while polled.
 pub struct TaskContext(Rc<Shared>);
 
 struct Shared {
     lent: RefCell<(ContextOwner, Box<Report>)>,
-    /// It looks in every tick whether something is ready, until then.
+    /// While set, the task polls a condition on every tick, until this time.
     polls_until: Cell<Option<Instant>>,
 }
 
@@ -101,7 +101,7 @@ impl Wake for WakeFlag {
 }
 
 impl CommandOutcome {
-    /// Waits for an answer that takes at most that long once all is ready for it.
+    /// Continues as a task. The timeout excludes waiting in `TaskContext::until`.
     pub fn wait<W>(timeout: Duration, work: W) -> Self
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
@@ -131,7 +131,7 @@ impl Task {
         }
     }
 
-    /// Goes on if something has come; answers once it has ended.
+    /// Polls the task if it was woken; returns the result once it has finished or timed out.
     pub fn advance(
         &mut self,
         cx: &mut ContextOwner,
@@ -160,14 +160,14 @@ impl Task {
         (now >= deadline).then(|| Err(failure()))
     }
 
-    /// Lends what a task works with, and takes it back.
+    /// Moves the context and the report into the task, or back out.
     fn swap(&self, cx: &mut ContextOwner, report: &mut Box<Report>) {
         let lent = &mut *self.shared.lent.borrow_mut();
         core::mem::swap(&mut lent.0, cx);
         core::mem::swap(&mut lent.1, report);
     }
 
-    /// When it wants to go on.
+    /// When the task must next be advanced.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.wake_flag.0.load(Relaxed) {
             true => Some(now),
@@ -177,25 +177,25 @@ impl Task {
 }
 
 impl TaskContext {
-    /// Works with everything around. What has to be waited for is waited for behind it.
+    /// Runs `work` with the kernel context and the report. Any waiting must happen after it returns.
     pub fn with<R>(&mut self, work: impl FnOnce(&mut KernelContext, &mut Report) -> R) -> R {
         let lent = &mut *self.0.lent.borrow_mut();
         work(&mut lent.0, &mut lent.1)
     }
 
-    /// Adds to the answer.
+    /// Adds to the report.
     pub fn show<R>(&mut self, show: impl FnOnce(&mut Report) -> R) -> R {
         self.with(|_, report| show(report))
     }
 
-    /// Adds a line to the answer.
+    /// Adds a line to the report.
     pub fn print_line(&mut self, line: fmt::Arguments<'_>) {
         self.show(|report| {
             report.continue_text("").line(line);
         });
     }
 
-    /// Asks somebody who can refuse at once, and gives the answer that comes later.
+    /// Submits a request, which may be rejected immediately, and returns the receiver for its response.
     pub fn start_request<T, E: Into<Failure>>(
         &mut self,
         submit: impl FnOnce(&mut KernelContext, Sender<T>) -> Result<(), E>,
@@ -205,7 +205,7 @@ impl TaskContext {
         Ok(receiver)
     }
 
-    /// Asks somebody and waits for the answer.
+    /// Submits a request and waits for the response.
     pub async fn request<T, E: Into<Failure>>(
         &mut self,
         submit: impl FnOnce(&mut KernelContext, Sender<T>) -> Result<(), E>,
@@ -213,8 +213,8 @@ impl TaskContext {
         Ok(self.start_request(submit)?.await?)
     }
 
-    /// Waits until something is ready, or has had its time: a command right after the boot is
-    /// not refused. The task's own time begins behind it.
+    /// Waits until `is_ready` holds or `READY_TIMEOUT` passes, so that a command right after boot is not rejected. The
+    /// task's own timeout restarts afterwards.
     pub async fn until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
         let until = self.with(|cx, _| cx.now() + READY_TIMEOUT);
         self.0.polls_until.set(Some(until));
@@ -231,7 +231,7 @@ impl TaskContext {
     }
 }
 
-/// Everything around, which a task has while it goes on.
+/// Owns the kernel context, and lends it to a task while that is polled.
 pub struct ContextOwner(Option<Box<KernelContext>>);
 
 impl ContextOwner {

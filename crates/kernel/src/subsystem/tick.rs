@@ -1,4 +1,4 @@
-//! What the control loop has done so far.
+//! Statistics of the control loop.
 
 use rayos_base::fixed::Ring;
 use rayos_base::limits::{ANSWERS_REMEMBERED, BENCH_SAMPLES};
@@ -10,7 +10,7 @@ pub struct TickView {
     /// When the first console was ready for a line.
     pub ready_at: Option<Instant>,
     pub phases: [PhaseView; 4],
-    /// Nanoseconds from the arrival of what was typed until the end of the tick that has answered it.
+    /// Nanoseconds from the arrival of input to the end of the tick that responded to it.
     pub input_latencies: Ring<u32, ANSWERS_REMEMBERED>,
 }
 
@@ -28,6 +28,6 @@ pub struct PhaseView {
     pub longest: Duration,
     /// Ticks in which the phase took longer than its budget.
     pub overruns: u64,
-    /// Nanoseconds of the last rounds.
+    /// The phase's durations in recent ticks, in nanoseconds.
     pub recent: Ring<u32, BENCH_SAMPLES>,
 }

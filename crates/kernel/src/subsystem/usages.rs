@@ -1,4 +1,4 @@
-//! How full the kernel's bounded things are.
+//! The usage of the kernel's bounded resources.
 
 use super::KernelContext;
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use rayos_base::limits::*;
 use rayos_base::metric::Usage;
 
 impl KernelContext {
-    /// One for each capacity: the fullest of its things, and all refusals.
+    /// One entry per limit, with the highest usage among its instances and the sum of their rejections.
     pub fn usages(&self) -> Vec<Usage> {
         let mut usages: Vec<Usage> = Vec::with_capacity(self.limits().count());
         self.visit_usages(&mut |usage| {
@@ -26,7 +26,7 @@ impl KernelContext {
         usages
     }
 
-    /// A name may come more than once.
+    /// Visits all usages; a name may occur more than once.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         self.snapshot.usages.iter().for_each(&mut *visit);
         visit(&self.jobs.usage());

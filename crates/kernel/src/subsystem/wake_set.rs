@@ -1,32 +1,34 @@
-//! Which subsystems a tick visits: all in a round, else those that have work.
+//! Selects the subsystems that a tick visits.
 //!
-//! Invariant: whatever a tick changes, all subsystems see within `PATIENCE`. So one that rests
-//! is late at worst, and misses nothing. Dense ticks visit those that rest in turn, because a
-//! round would delay whoever comes next.
+//! A full round visits all of them; a short tick visits only those with work.
+//!
+//! Invariant: all subsystems see the changes of a tick within `ROUND_INTERVAL`, so an idle one may be late but misses
+//! nothing. When ticks are frequent, idle subsystems are swept one at a time, because a full round would delay the next
+//! request.
 
 use rayos_base::time::{Duration, Instant};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Between the turns of two that rest; all must have had theirs within half of `PATIENCE`.
+/// The interval between two visits of a sweep, which must finish within half of `ROUND_INTERVAL`.
 const SWEEP_STEP: Duration = Duration::from_micros(100);
-/// Bounds the wait where the clock stands still, as in the simulator.
+/// Bounds the wait if the clock does not advance, as in the simulator.
 const SHORT_TICKS_MAX: u32 = 512;
 
-/// Sets of subsystems have a bit for each place of the roster.
+/// The awake subsystems, as bit sets indexed by registry position.
 pub struct WakeSet {
     all: u64,
     awake: u64,
-    /// Somebody has changed them, so they get the whole next tick, too.
+    /// Subsystems mutated in this tick; they stay awake for the whole next tick.
     touched: u64,
-    /// All were visited since then.
+    /// Every subsystem has been visited since this time.
     last_round: Instant,
     short_ticks: u32,
-    /// Whose turn is next and when, and when the first one had its own.
+    /// The index of the next subsystem in the sweep, and when to visit it.
     sweep: (usize, Instant),
     sweep_start: Instant,
-    /// This tick is a round, or ends one that was made in turns.
+    /// Whether this tick is a full round or completes a sweep.
     ends_round: bool,
-    /// The earliest deadline of those that rest.
+    /// The earliest deadline of the idle subsystems.
     due: Instant,
 }
 
@@ -62,7 +64,7 @@ impl WakeSet {
         }
     }
 
-    /// Says whether it was the last one.
+    /// Wakes the next subsystem of the sweep; returns whether it was the last.
     fn advance_sweep(&mut self, now: Instant) -> bool {
         let index = self.sweep.0;
         if index == 0 {
@@ -81,7 +83,7 @@ impl WakeSet {
         self.awake == self.all
     }
 
-    /// Is it time for what else looks only once a round?
+    /// Whether work that runs once per round is due.
     pub const fn ends_round(&self) -> bool {
         self.ends_round || self.is_all_awake()
     }
@@ -90,13 +92,13 @@ impl WakeSet {
         self.awake >> index & 1 == 1
     }
 
-    /// The first one that is awake, from that place on.
+    /// The first awake subsystem at or after `index`.
     pub fn awake_from(&self, index: usize) -> Option<usize> {
         let rest = self.awake >> index;
         (rest != 0).then(|| index + rest.trailing_zeros() as usize)
     }
 
-    /// The last one that is awake before that place.
+    /// The last awake subsystem before `index`.
     pub fn awake_before(&self, index: usize) -> Option<usize> {
         Some((self.awake & ((1 << index) - 1)).checked_ilog2()? as usize)
     }
@@ -119,7 +121,7 @@ impl WakeSet {
         self.due = deadline.map_or(self.due, |it| it.min(self.due));
     }
 
-    /// When those that rest need a round.
+    /// When the idle subsystems next need a round.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.short_ticks {
             0 => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
@@ -136,7 +138,7 @@ mod tests {
         Instant::from_nanos(millis * 1_000_000)
     }
 
-    /// After a round at 100 ms, in which the middle one of three went to rest.
+    /// Three subsystems after a round at 100 ms, in which the middle one became idle.
     fn with_one_idle(deadline: Option<Instant>) -> WakeSet {
         let mut wake_set = WakeSet::new(3);
         wake_set.begin_tick(at(100));

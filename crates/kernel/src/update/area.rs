@@ -20,13 +20,13 @@ pub struct UpdateArea(DiskRegion);
 impl UpdateArea {
     pub const SLOT_BYTES: u64 = UPDATE_SLOT_SECTORS * SECTOR_BYTES as u64;
 
-    /// Of the disk in use.
+    /// The update area of the system disk.
     pub fn find(cx: &KernelContext) -> Option<Self> {
         let region = cx.get::<Storage>().system_disk.layout()?.updates?;
         (region.sectors >= 2 * UPDATE_SLOT_SECTORS).then_some(Self(region))
     }
 
-    /// The first sector of the slot that the good kernel is not in.
+    /// The first sector of the slot that does not hold the confirmed kernel.
     pub fn free_slot(self, state: &BootState) -> u64 {
         self.0.first + UPDATE_SLOT_SECTORS * u64::from(state.good.sector == self.0.first)
     }
@@ -37,7 +37,7 @@ impl UpdateArea {
         Ok(BootState::parse(&header, &sector).ok_or("cannot read the boot state")?)
     }
 
-    /// What was written before is durable first.
+    /// Flushes earlier writes, then writes the state durably.
     pub async fn set_state(self, cx: &mut TaskContext, state: &BootState) -> Result<(), Failure> {
         self.submit(cx, RawDiskAction::Flush).await?;
         self.write(cx, BOOT_STATE_AT, &state.emit()).await?;

@@ -103,7 +103,8 @@ fn install(
     }))
 }
 
-/// Nothing is written before the signature is checked, and nothing boots before it was read back.
+/// Writes an update. Nothing is written before the signature is verified, and the slot becomes bootable only after it
+/// has been read back.
 async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<KernelSlot, Failure> {
     let area = area(cx).await.ok_or(NO_AREA)?;
     let mut state = area.state(cx).await?;
@@ -117,7 +118,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
         if let (None, Some(header)) = (&package, buffer.first_chunk()) {
             package = Some(UpdatePackage::open(header, key)?);
             buffer.drain(..UpdatePackage::HEADER_BYTES);
-            // An update that waits is in the slot that is overwritten now.
+            // Cancel any pending update, since its slot is about to be overwritten.
             state.trial = UpdateTrial::None;
             area.set_state(cx, &state).await?;
         }

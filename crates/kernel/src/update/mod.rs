@@ -1,6 +1,6 @@
-//! A/B updates: a new kernel is tried once, and stays only if it gets ready.
+//! A/B updates: a new kernel is tried once, and kept if it becomes ready.
 //!
-//! Invariant: at any power cut, the disk boots a whole kernel that was confirmed, or tries a signed one.
+//! Invariant: after any power cut, the disk either boots a complete, confirmed kernel or tries a signed one.
 
 mod area;
 mod commands;
@@ -27,7 +27,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Updates>::default())
 };
 
-/// A kernel on trial must have run for the first of these, and be ready by the second.
+/// Minimum run time of a kernel on trial, and its deadline for becoming ready.
 const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -56,7 +56,7 @@ fn has_address(cx: &KernelContext) -> bool {
     cx.get::<Network>().addresses().next().is_some()
 }
 
-/// Confirms the running kernel if it is on trial and gets ready, and reboots if it does not.
+/// If the running kernel is on trial, confirms it once it is ready, or reboots at the deadline.
 async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
     let mut state = area.state(&mut cx).await?;
     let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
@@ -71,7 +71,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
             "did not get ready and was rolled back",
         );
     }
-    // A stick may have booted in the middle of a trial.
+    // Another kernel may have booted from a USB stick during the trial.
     if state.trial != UpdateTrial::Started
         || measure_own_code(&mut cx).await?.digest != state.new.code
     {

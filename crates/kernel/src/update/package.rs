@@ -1,4 +1,4 @@
-//! The file of `cargo xtask update`: a signed header, then the kernel.
+//! The output of `cargo xtask update`: a signed header, then the kernel.
 
 use alloc::string::String;
 use ed25519_dalek::{Signature, VerifyingKey};
@@ -13,7 +13,7 @@ pub struct UpdatePackage {
     /// The length and the SHA-256 of the kernel's file.
     pub bytes: u64,
     pub digest: Digest,
-    /// Of its code, as in the event log.
+    /// Digest of the kernel's code, as in the event log.
     pub code: Digest,
     pub name: String,
 }

@@ -1,7 +1,7 @@
 //! The sector that tells the boot loader which kernel to load.
 //!
-//! The loader reads it, too (`xtask/src/image/slots.rs`). It begins a trial once, and marks it as failed if it finds
-//! it begun. So only a kernel that confirms itself is loaded a second time.
+//! The loader reads this sector too (`xtask/src/image/slots.rs`). It starts a trial once, and marks it as failed if it
+//! finds it already started, so only a kernel that confirms itself is loaded a second time.
 //! Invariant: the slot of `good` is never written.
 
 use super::package::UpdatePackage;
@@ -11,25 +11,25 @@ use rayos_base::digest::Digest;
 use rayos_base::disk::SECTOR_BYTES;
 
 const MAGIC: &[u8; 16] = b"RAYOS UPDATES 1\0";
-/// Where the header of a partition table has the disk's GUID. A new installation has another.
+/// Offset of the disk GUID in the GPT header. Each installation has a new GUID.
 const GUID_AT: usize = 56;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum UpdateTrial {
     #[default]
     None,
-    /// For the next boot.
+    /// To be tried at the next boot.
     Pending,
     Started,
     Failed,
 }
 
-/// A kernel on the disk; without bytes, the one that was installed.
+/// A kernel on the disk; a length of 0 means the originally installed one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KernelSlot {
     pub sector: u64,
     pub bytes: u64,
-    /// Of its code, as in the event log.
+    /// Digest of the kernel's code, as in the event log.
     pub code: Digest,
     pub name: String,
 }
@@ -48,7 +48,7 @@ const SLOTS_AT: usize = 40;
 const SLOT_BYTES: usize = 16 + 32 + UpdatePackage::NAME_BYTES;
 
 impl BootState {
-    /// A sector that is not of this installation says that there was no update yet.
+    /// Parses the boot state. A sector that does not belong to this installation means that there has been no update.
     pub fn parse(table_header: &[u8], sector: &[u8]) -> Option<Self> {
         let guid = *table_header.get(GUID_AT..)?.first_chunk()?;
         if sector.get(..32)? != [*MAGIC, guid].as_flattened() {
@@ -124,7 +124,7 @@ mod tests {
             name: "x".repeat(UpdatePackage::NAME_BYTES),
         };
         let sector = state.emit();
-        // What the loader reads.
+        // The offsets that the loader reads.
         assert_eq!((sector[32], sector[120], sector[128]), (1, 9, 5));
         assert_eq!(BootState::parse(&[7; 512], &sector), Some(state));
         assert_eq!(

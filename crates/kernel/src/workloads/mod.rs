@@ -1,4 +1,4 @@
-//! L5: what tenants run.
+//! L5: tenant workloads.
 
 pub mod compiler;
 pub mod containers;

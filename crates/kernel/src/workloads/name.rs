@@ -1,4 +1,4 @@
-//! What people call a container or a virtual machine.
+//! Names of containers and virtual machines.
 
 use rayos_base::fixed::Text;
 

@@ -20,7 +20,7 @@ use rayos_http::HttpDate;
 
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
-/// For a client that has not shown a signature.
+/// Timeout for a client that has not authenticated yet.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
 const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
@@ -29,18 +29,18 @@ pub struct S3Exchange {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
     socket: Rc<RefCell<S3Socket>>,
-    /// Of the body.
+    /// Body bytes not yet read.
     unread: u64,
     hasher: Hasher,
     has_responded: bool,
 }
 
-/// Changes the catalog as a request with this body asks.
+/// Applies a request and its body to the catalog.
 type Mutation =
     fn(&ObjectNode, &S3Request, &str, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
 
 impl S3Exchange {
-    /// Answers what has arrived; says whether the connection can be used again.
+    /// Serves the requests received so far; returns whether the connection can be reused.
     pub async fn serve(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> bool {
         loop {
             let mut exchange = Self {
@@ -71,7 +71,7 @@ impl S3Exchange {
             self.node.state().counters.s3_errors += 1;
             let mut xml = XmlWriter::new("Error");
             xml.add("Code", &code).add("Message", &text);
-            // In the middle of a response, only its early end can tell the client.
+            // Once a response has started, closing early is the only way to signal an error.
             if self.has_responded || self.send_xml(status, xml).await.is_err() {
                 return false;
             }
@@ -130,7 +130,7 @@ impl S3Exchange {
         Err(TIMEOUT)
     }
 
-    /// Takes as many bytes as `find` says, once it does.
+    /// Takes the number of input bytes that `find` returns, or `wanted` bytes once they have arrived.
     async fn take(
         &self,
         wanted: usize,
@@ -158,7 +158,7 @@ impl S3Exchange {
         Ok(())
     }
 
-    /// Lets a client that waits for it send the body.
+    /// Sends `100 Continue` if the client expects it.
     pub async fn send_continue(&self) -> S3Result {
         match self.request.header("expect") {
             Some(_) => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
@@ -175,7 +175,7 @@ impl S3Exchange {
         Ok(bytes)
     }
 
-    /// Is the body the one that was signed?
+    /// Checks the body against the signed payload hash.
     pub fn check_body(&mut self) -> S3Result {
         let digest = Hex(&take(&mut self.hasher).finish()).to_string();
         let is_right = [UNSIGNED, &digest].contains(&self.request.payload_hash());

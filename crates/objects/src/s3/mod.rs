@@ -18,7 +18,7 @@ use crate::error::ObjectStoreError;
 use crate::map::Consistency;
 use exchange::S3Exchange;
 
-/// Status, the code that clients know, and a sentence.
+/// HTTP status, S3 error code and message.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct S3Error(u16, &'static str, &'static str);
 
@@ -31,9 +31,10 @@ const UNSUPPORTED: S3Error = S3Error(
     "RayOS does not have this feature of S3",
 );
 
-/// Any other one selects a feature that is missing, and must not be taken for a plain PUT or DELETE.
+/// Known query parameters. Any other selects an unsupported feature, and must not be mistaken for a plain PUT or
+/// DELETE.
 const PARAMETERS: &str = "continuation-token delete delimiter encoding-type fetch-owner key-marker list-type location marker max-keys max-parts max-uploads part-number-marker partNumber prefix start-after upload-id-marker uploadId uploads x-id";
-/// Promises that must not be ignored silently.
+/// Headers that request guarantees, and so must not be silently ignored.
 const UNSUPPORTED_HEADERS: [&str; 3] = [
     "x-amz-server-side-encryption",
     "x-amz-object-lock",

@@ -22,7 +22,7 @@ const PUT_BYTES_MAX: u64 = 5 << 30;
 type Publish =
     fn(&ObjectNode, &S3Request, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
-/// `prefix` is what stands before `if-match` in the names of the headers.
+/// `prefix` precedes `if-match` and `if-none-match` in the header names.
 fn check_conditions(
     request: &S3Request,
     prefix: &str,

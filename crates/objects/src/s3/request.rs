@@ -25,11 +25,11 @@ pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 #[derive(Default)]
 pub struct S3Request {
     pub method: String,
-    /// As it was sent.
+    /// The raw path, still percent-encoded.
     pub path: String,
     pub name: ObjectName,
     pub query: BTreeMap<String, String>,
-    /// By their names in lower case; repeated ones are joined by commas.
+    /// Keyed by lower-case name; repeated headers are joined with commas.
     pub headers: BTreeMap<String, String>,
     pub length: u64,
     pub keeps_alive: bool,
@@ -120,7 +120,7 @@ impl S3Request {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// Empty if it is missing.
+    /// A query parameter; empty if absent.
     pub fn parameter(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }
@@ -134,7 +134,7 @@ impl S3Request {
         self.header("x-amz-content-sha256").unwrap_or(UNSIGNED)
     }
 
-    /// The lines that are stored with an object.
+    /// The header lines that are stored with an object.
     pub fn stored_headers(&self) -> String {
         let stored = self.headers.iter().filter(|(name, _)| {
             name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name.as_str())
@@ -144,7 +144,7 @@ impl S3Request {
             .collect()
     }
 
-    /// Does a header such as `If-Match` name this ETag? `None` without the header.
+    /// Whether a header such as `If-Match` lists this ETag; `None` if the header is absent.
     pub fn matches(&self, header: &str, etag: Option<&str>) -> Option<bool> {
         let mut named = self
             .header(header)?

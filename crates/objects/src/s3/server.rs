@@ -1,7 +1,7 @@
 //! Moves bytes between TCP and the tasks that answer S3 requests.
 //!
-//! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
-//! One access key gets at most three quarters of the requests that may run.
+//! An unauthenticated client keeps its slot only while it makes progress or no other client needs it. One access key
+//! gets at most three quarters of the slots.
 
 use super::exchange::S3Exchange;
 use crate::S3_REQUESTS_MAX;
@@ -22,16 +22,16 @@ const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 #[derive(Default)]
 pub struct S3Socket {
     pub input: Vec<u8>,
-    /// So much of it is read from TCP.
+    /// Length up to which `input` is filled from TCP.
     pub wanted: usize,
     pub output: Vec<u8>,
     sent: usize,
     /// When a byte last moved in either direction.
     pub active_at: Instant,
-    /// No more input comes.
+    /// The input has reached its end.
     pub has_ended: bool,
     pub is_gone: bool,
-    /// The task has seen all of this, and waits for the client.
+    /// The task has processed all input and is waiting for the client.
     pub is_stalled: bool,
     /// The key of the first valid signature on this connection.
     pub access_key: Option<String>,
@@ -52,7 +52,7 @@ pub struct S3Server {
 }
 
 impl S3Socket {
-    /// Says whether the task has something new.
+    /// Moves bytes in both directions; returns whether the task needs polling.
     fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
         let (before, sent) = (self.progress(), self.sent);
         while self.input.len() < self.wanted
@@ -92,7 +92,7 @@ impl S3Socket {
 }
 
 impl Connection {
-    /// Its task ends at its next turn, as if the client had left.
+    /// Aborts the connection. Its task ends at the next poll, as if the client had disconnected.
     fn evict(self, node: &ObjectNode, streams: &mut dyn Streams) {
         streams.abort(self.stream);
         streams.release(self.stream);

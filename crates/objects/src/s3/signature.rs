@@ -78,7 +78,7 @@ impl<'a> SigV4<'a> {
     }
 
     pub fn check(&self, request: &S3Request, secret: &str) -> S3Result {
-        // Else the holder of a presigned PUT could add x-amz-copy-source.
+        // Otherwise the holder of a presigned PUT could add x-amz-copy-source.
         let mut essential = request
             .headers
             .keys()
@@ -90,7 +90,7 @@ impl<'a> SigV4<'a> {
     }
 
     fn verify(&self, request: &S3Request, secret: &str) -> Option<()> {
-        // A name that is repeated would take much memory.
+        // Reject repeated names, which could inflate the canonical request.
         self.headers
             .split(';')
             .is_sorted_by(|a, b| a < b)
@@ -131,7 +131,7 @@ impl<'a> SigV4<'a> {
     }
 }
 
-/// Of `20130524T000000Z`.
+/// Parses a timestamp such as `20130524T000000Z`.
 fn parse_timestamp(time: &str) -> Option<u64> {
     let two = |at: usize| time.get(at..at + 2)?.parse().ok();
     let year = time.get(..4)?.parse().ok().filter(|it| *it < 2500)?;

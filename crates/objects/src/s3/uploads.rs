@@ -146,7 +146,7 @@ pub fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<X
     Ok(xml)
 }
 
-/// In the order of their ids.
+/// Lists uploads in the order of their IDs.
 pub fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let after = format!(

@@ -15,7 +15,7 @@ const ENTITIES: [(&str, char); 5] = [
     ("apos", '\''),
 ];
 
-/// The default is no document at all.
+/// An XML writer; the default value yields an empty body.
 #[derive(Default)]
 pub struct XmlWriter {
     text: String,
@@ -74,7 +74,7 @@ impl XmlWriter {
             .add("Size", &object.bytes())
     }
 
-    /// A listing ends early rather than take much memory.
+    /// Whether a listing should be truncated here to bound its memory.
     pub fn is_long(&self) -> bool {
         self.text.len() > 192 * 1024
     }

@@ -1,7 +1,7 @@
-//! Checks that registers whose values are all different are linearizable.
+//! A linearisability checker for registers with unique written values.
 //!
-//! A write and the reads of its value must be neighbours in the order. So it is enough that no two such groups each
-//! have an operation before one of the other (Gibbons and Korach, 1997).
+//! A write and the reads of its value must be adjacent in the order. It is therefore enough that no two such groups
+//! each have an operation that precedes one of the other (Gibbons and Korach, 1997).
 
 use std::collections::BTreeMap;
 
@@ -27,12 +27,12 @@ impl History {
             .or_insert_with(|| [(0, (0, 0))].into())
     }
 
-    /// Its value is the time of its start. Unless it ends, it may take effect at any later time.
+    /// `value` doubles as the start time. A write that never completes may take effect at any later time.
     pub fn begin_write(&mut self, register: u64, value: u64) {
         self.register(register).insert(value, (u64::MAX, value));
     }
 
-    /// A write or a read of that value has ended.
+    /// Records a completed write or read of `value`.
     pub fn record(&mut self, register: u64, value: u64, start: u64, end: u64) {
         self.operations += 1;
         match self.register(register).get_mut(&value) {

@@ -1,4 +1,4 @@
-//! The promises of distributed storage, in a simulated world.
+//! Simulation tests of distributed storage.
 
 mod history;
 mod runs;
@@ -192,7 +192,7 @@ fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
     put(&mut sim, "bucket/old", OLD_CHUNKS);
     sim.crash(2);
     put(&mut sim, "bucket/missed", 2);
-    // The writer forgets who has missed it.
+    // The writer forgets which replica missed the write.
     sim.crash(0);
     let before = reads(&sim);
     [0, 2].into_iter().for_each(|host| sim.boot(host));
@@ -211,7 +211,7 @@ fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_compari
     let _unanswered = sim.node(0).spawn(write);
     sim.run_for(100);
     sim.crash(0);
-    // The others hear that it has restarted, but their requests do not reach it.
+    // The others see host 0 restart, but their requests do not reach it.
     sim.cuts = [(1, 0), (2, 0)].into();
     sim.boot(0);
     sim.run_for(7000);

@@ -1,4 +1,4 @@
-//! Random lives: users under faults, then a calm in which all must heal.
+//! Random runs: clients under faults, then a fault-free recovery phase.
 
 use super::history::History;
 use super::simulation::{Bug, Simulation};
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 const VOLUMES: [&str; 2] = ["strong", "weak"];
-/// Users read and write two blocks from here on: overlapping, and over the edge of a shard.
+/// Start blocks of two-block accesses, chosen to overlap and to cross a shard boundary.
 const OFFSETS: [u64; 3] = [0, 1, 255];
 const OBJECTS: u64 = 4;
 
@@ -63,7 +63,8 @@ impl User {
                 &value.to_le_bytes().repeat(BLOCK_BYTES / 4),
             )
             .await?;
-        // Everybody must see a causal write before the writer's next operation ends, and an eventual one after a flush.
+        // A causal write must be visible everywhere before the writer's next operation ends, an eventual one after a
+        // flush.
         match volume.consistency {
             Consistency::Strong => {}
             Consistency::Causal => drop(self.node.read_volume(volume.id, 300..301).await?),
@@ -187,7 +188,7 @@ impl Run {
         }
     }
 
-    /// Only host 1 loses data: two replicas may be all that a write has.
+    /// Injects a random fault. Only host 1 loses data, since a write may have just two copies.
     fn inject_fault(&mut self) {
         let (count, sim) = (self.sim.hosts.len(), &mut self.sim);
         let [host, other] = [0; 2].map(|_| sim.prng.below(count as u64) as usize);
@@ -215,7 +216,7 @@ impl Run {
                 for (block, bytes) in &mut sim.hosts[1].blocks {
                     match (sim.prng.below(rarity), bytes) {
                         (0, bytes) => *bytes = None,
-                        // Damage that the volume does not notice, as in memory.
+                        // Corruption that the volume does not detect, such as a bit flip in memory.
                         (1, Some(bytes)) if block % STORED_BLOCKS > 0 && bytes[0] > 0 => {
                             bytes[9] ^= 1
                         }
@@ -299,7 +300,7 @@ impl Run {
 
 /// Returns the number of operations that were checked.
 pub fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
-    // So small that addresses are used again.
+    // A small address space, so that addresses are reused.
     let mut sim = Simulation::new(seed, 3 + seed as usize % 3, &PlacementMap::new(1, 3, 80));
     let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];
     sim.run_on(0, async move |node| {

@@ -15,7 +15,7 @@ use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-/// Each takes away, from outside, one thing that the protocol relies on.
+/// Planted bugs; each breaks one assumption of the protocol from outside the engine.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Bug {
     AnswersBeforeDurable,
@@ -39,7 +39,7 @@ pub struct Host {
     pub disk: u32,
     /// `None` is a block whose checksum the volume rejects.
     pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
-    /// With a planted bug: the disk that a power cut leaves.
+    /// The disk contents that survive a power cut under `AnswersBeforeDurable`.
     flushed: BTreeMap<u64, Option<Vec<u8>>>,
     pub disk_reads: u64,
     pub is_full: bool,
@@ -55,14 +55,14 @@ pub struct Simulation {
     pub now: Instant,
     pub prng: Prng,
     pub bug: Option<Bug>,
-    /// Their places are their numbers.
+    /// Indexed by node ID.
     pub hosts: Vec<Host>,
     pub cuts: BTreeSet<(usize, usize)>,
     pub slow: BTreeSet<(usize, usize)>,
     pub is_lossy: bool,
     pub catalog: Catalog,
     log: Vec<CatalogSwap>,
-    /// Each is for one boot of a host.
+    /// Scheduled events, each valid for one boot of a host.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
 
@@ -112,7 +112,7 @@ impl Simulation {
         nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health() == "healthy")
     }
 
-    /// Its catalog may be older than before, as while a log is replayed.
+    /// Boots a host, possibly with an older catalog than before, as during log replay.
     pub fn boot(&mut self, host: usize) {
         let length = self.hosts[host]
             .applied
@@ -260,7 +260,7 @@ impl Simulation {
             });
         }
         for (to, peer) in &mut state.peers {
-            // The pieces are joined on the way, so that bugs can change whole messages.
+            // Reassemble in transit, so that planted bugs can alter whole messages.
             let mut reassembler = ReplicaPeer::default();
             peer.transmit(&mut |fragment| {
                 if let Some(message) = reassembler.receive(fragment, true) {
@@ -320,7 +320,7 @@ impl Simulation {
         }
     }
 
-    /// The pieces come in another order, and some not at all.
+    /// Delivers the fragments in random order, dropping some if the network is lossy.
     fn deliver(&mut self, from: usize, to: usize, millis_max: u64, message: ReplicaMessage) {
         let (mut sender, mut fragments) = (ReplicaPeer::default(), Vec::new());
         sender.send(self.prng.next_u64() as u32, message);

@@ -8,11 +8,11 @@ use super::{
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 
-/// Of the protective record: a partition of this type covers the disk.
+/// The type of the protective MBR's partition, which covers the disk.
 const PROTECTIVE: u8 = 0xee;
 const PARTITION_AT: usize = 446;
 
-/// Where the front or the back copy is, and how long.
+/// The first sector and the length of the primary or backup copy.
 pub const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
     match is_primary {
         true => (0, PRIMARY_SECTORS),
@@ -20,7 +20,7 @@ pub const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
     }
 }
 
-/// Fills `bytes` with one copy for a disk of so many sectors.
+/// Fills `bytes` with one copy of the table for a disk of `sectors`.
 pub fn emit(table: &PartitionTable, sectors: u64, is_primary: bool, bytes: &mut [u8]) {
     let (_, length) = copy_sectors(sectors, is_primary);
     let bytes = &mut bytes[..length as usize * SECTOR_BYTES];
@@ -85,13 +85,13 @@ fn emit_entry(partition: &GptPartition, entry: &mut [u8]) {
     }
 }
 
-/// Does a disk begin with the record that says that a table is behind it?
+/// Whether the disk starts with a protective MBR.
 pub fn is_protective(disk: &[u8]) -> bool {
     disk.get(SECTOR_BYTES - 2..SECTOR_BYTES) == Some(&[0x55, 0xaa])
         && (0..4).any(|entry| disk[PARTITION_AT + 16 * entry + 4] == PROTECTIVE)
 }
 
-/// For tools that know only older tables: the disk is taken (5.2.3).
+/// Writes the protective MBR, which marks the disk as used for legacy tools (5.2.3).
 fn emit_protective(sectors: u64, record: &mut [u8]) {
     let covered = u32::try_from(sectors - 1).unwrap_or(u32::MAX);
     let entry = &mut record[PARTITION_AT..PARTITION_AT + 16];

@@ -9,7 +9,7 @@ pub struct Guid([u8; 16]);
 impl Guid {
     pub const ZERO: Self = Self([0; 16]);
 
-    /// From its usual writing, as five numbers.
+    /// Builds a GUID from the five groups of its text form.
     pub const fn new(a: u32, b: u16, c: u16, d: u16, e: u64) -> Self {
         let (a, b, c) = (a.to_le_bytes(), b.to_le_bytes(), c.to_le_bytes());
         let (d, e) = (d.to_be_bytes(), e.to_be_bytes());
@@ -19,7 +19,7 @@ impl Guid {
         ])
     }
 
-    /// A random one of this generator.
+    /// Generates a random GUID.
     pub fn generate(prng: &mut Prng) -> Self {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());

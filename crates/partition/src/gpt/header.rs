@@ -6,16 +6,16 @@ use rayos_base::disk::SECTOR_BYTES;
 
 pub const SIGNATURE: &[u8; 8] = b"EFI PART";
 pub const REVISION: u32 = 0x0001_0000;
-/// Bytes of it that its checksum covers.
+/// The bytes that the header checksum covers.
 pub const HEADER_BYTES: usize = 92;
 pub const CRC_AT: usize = 16;
-/// Larger tables are nobody's; smaller ones than the usual are allowed.
+/// Sanity limits; tables smaller than usual are allowed.
 const ENTRIES_MAX: u32 = 1024;
 const ENTRY_BYTES_MAX: u32 = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GptHeader {
-    /// Where it stands, and where its twin does.
+    /// The sectors of this header and of the other copy.
     pub my_lba: u64,
     pub alternate_lba: u64,
     pub first_usable: u64,
@@ -28,7 +28,7 @@ pub struct GptHeader {
 }
 
 impl GptHeader {
-    /// Of the sector `at` of a disk with so many.
+    /// Parses the header read from sector `at` of a disk of `sectors`.
     pub fn parse(sector: &[u8; SECTOR_BYTES], at: u64, sectors: u64) -> Result<Self, GptError> {
         let field = |name, value| Err(GptError::Field { name, value });
         if &sector[..8] != SIGNATURE {

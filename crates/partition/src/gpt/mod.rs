@@ -1,7 +1,7 @@
 //! GUID partition tables (UEFI 2.10, 5.3).
 //!
-//! A table stands on a disk twice, behind its first and before its last sector. Either
-//! is hostile until its checksums hold and its partitions lie apart and on the disk.
+//! A disk has two copies of the table: the primary at its start and the backup at its end. A copy is trusted only if
+//! its checksums match and its partitions are disjoint and within the disk.
 
 mod emit;
 mod guid;
@@ -20,16 +20,15 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::limits::PARTITIONS_MAX;
 
-/// Bytes of an entry, in tables that are made here.
+/// The entry size in tables that RayOS writes.
 const ENTRY_BYTES: usize = 128;
-/// Entries of a table that is made here: what every other tool expects.
+/// The entry count in tables that RayOS writes; other tools expect 128.
 const ENTRIES: usize = 128;
 /// Sectors of those entries.
 pub const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
-/// Sectors before the first one that a partition may have: the protective record, the
-/// header, the entries.
+/// Sectors before the first usable one: protective MBR, header and entries.
 pub const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
-/// Behind the last one: the entries again, the header again.
+/// Sectors after the last usable one: backup entries and header.
 pub const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
 /// Bytes of a name in UTF-8; 36 UTF-16 units on the disk.
 const NAME_BYTES: usize = 72;
@@ -46,24 +45,24 @@ pub struct GptPartition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionTable {
     pub disk: Guid,
-    /// At most `PARTITIONS_MAX`; on the heap, for it is looked at once and would fill a stack.
+    /// At most `PARTITIONS_MAX`. On the heap, because it is short-lived and too large for the stack.
     pub partitions: Vec<GptPartition>,
 }
 
-/// Why bytes are no partition table.
+/// The reason why a partition table is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GptError {
-    /// There is no sign of one.
+    /// There is no GPT signature.
     Absent,
     Field {
         name: &'static str,
         value: u64,
     },
-    /// A checksum does not hold.
+    /// A checksum does not match.
     Checksum {
         of: &'static str,
     },
-    /// It has more partitions than are looked at.
+    /// There are more than `PARTITIONS_MAX` partitions.
     TooMany,
     /// Two partitions share sectors.
     Overlap {
@@ -72,8 +71,7 @@ pub enum GptError {
 }
 
 impl PartitionTable {
-    /// Of the copy whose header stands at `at`: the header's sector, then the sectors of
-    /// its entries, as many as `Header::entry_sectors` says.
+    /// Parses and validates the entry array that `header` describes.
     pub fn parse(header: &GptHeader, entries: &[u8]) -> Result<Self, GptError> {
         let bytes = header.entries_bytes();
         let entries = entries.get(..bytes).ok_or(GptError::Field {

@@ -1,4 +1,4 @@
-//! Tables written and read, and hostile ones.
+//! Tests of table round trips and of hostile tables.
 
 use super::*;
 use rayos_base::prng::Prng;
@@ -27,7 +27,7 @@ fn table() -> PartitionTable {
     }
 }
 
-/// The copy as it stands on the disk, read again.
+/// Parses an emitted copy.
 fn reread(bytes: &[u8], is_primary: bool) -> Result<PartitionTable, GptError> {
     let (first, _) = copy_sectors(SECTORS, is_primary);
     let at = if is_primary { 1 } else { SECTORS - 1 };
@@ -73,7 +73,7 @@ fn every_changed_byte_of_a_table_is_found() {
     }
 }
 
-/// Sets the checksums right, so that what a liar wrote is looked at.
+/// Recomputes the checksums, so that the corrupt fields reach validation.
 fn seal(bytes: &mut [u8]) {
     let entries = read_u32(bytes, SECTOR_BYTES + 80) as usize;
     let length = entries.saturating_mul(read_u32(bytes, SECTOR_BYTES + 84) as usize);

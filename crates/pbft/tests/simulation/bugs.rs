@@ -1,4 +1,4 @@
-//! Bugs on purpose: a layer around the members breaks one promise, and the checks must notice.
+//! Planted bugs: a wrapper around the members breaks one guarantee, and the checks must notice.
 
 use crate::runs;
 use crate::world::{Plan, SECOND, World};
@@ -7,7 +7,7 @@ use rayos_pbft::{BftRecord, ByzantineFault, QuorumSizes, StatementKind};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
-    /// 21 of 32, which two quorums of the same liars can be.
+    /// A quorum of 21 of 32, so two quorums can overlap in Byzantine members only.
     QuorumOfTwoThirds,
     RequestsAreNotChecked,
     PreparesAreNotChecked,
@@ -41,7 +41,7 @@ impl Bug {
         (Self::ReadsSkipQuorum, 2),
     ];
 
-    /// Does a member look at signatures of that kind?
+    /// Whether members verify signatures of this kind.
     pub fn checks(self, kind: StatementKind) -> bool {
         !matches!(
             (self, kind),
@@ -63,7 +63,7 @@ impl Bug {
     }
 }
 
-/// Who finds the weak place.
+/// The Byzantine behaviours that exploit `bug`.
 fn exploit(bug: Bug) -> Vec<ByzantineFault> {
     match bug {
         Bug::QuorumOfTwoThirds => vec![ByzantineFault::Equivocate],
@@ -77,7 +77,7 @@ fn exploit(bug: Bug) -> Vec<ByzantineFault> {
     }
 }
 
-/// A world in which that bug would matter, with or without it: does anything ever look wrong?
+/// Runs a world in which `bug` would matter, planted or not, and returns the first violation.
 fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
     let mut prng = Prng::new(seed);
     let is_large = bug == Bug::QuorumOfTwoThirds;
@@ -86,7 +86,7 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
     let mut plan = Plan {
         bug: is_planted.then_some(bug),
         lies: exploit(bug),
-        // The first leaders lie.
+        // The first leaders are Byzantine.
         byzantine: (1 << sizes.faulty) - 1,
         ..runs::plan(&mut prng, members, sizes.faulty)
     };

@@ -1,4 +1,4 @@
-//! What must be true of all honest members, whatever the others do.
+//! Invariants of the honest members, whatever the others do.
 
 use crate::keys::FakeKeyring;
 use crate::owners::planned;
@@ -7,13 +7,13 @@ use rayos_pbft::{Bft, DecidedBatch, EntryCertificate, EpochChain, Keyring, Ledge
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Checks {
-    /// The state behind each batch of each era, as the first member that executed it knew it.
+    /// The state after each batch of each epoch, as seen by the first member to execute it.
     states: BTreeMap<(u8, u64), LedgerState>,
-    /// What nodes have asked for.
+    /// Entries that nodes have submitted.
     pub appended: BTreeSet<(u8, Vec<u8>)>,
-    /// The batch in which each of them was found.
+    /// The batch in which each entry was found.
     found: BTreeMap<Vec<u8>, u64>,
-    /// As far as any honest node knows them.
+    /// All epochs known to any honest node.
     pub lineage: EpochChain,
     pub entries: u64,
 }
@@ -29,7 +29,7 @@ impl Checks {
         }
     }
 
-    /// All execute the same, and nobody ever says that it is otherwise. The members are those that the honest want.
+    /// Checks that all members execute the same batches, none halts, and membership changes only as planned.
     pub fn on_step(&mut self, plan: &Plan, bft: &mut Bft) -> Result<(), String> {
         let view = bft.status();
         if let Some(error) = view.error {
@@ -61,7 +61,7 @@ impl Checks {
         }
     }
 
-    /// Entries are those of their authors, each is there once, and certificates prove them.
+    /// Checks that entries are authentic, unique and proved by certificates.
     fn on_decided(&mut self, plan: &Plan, decided: &DecidedBatch) -> Result<(), String> {
         self.on_state(&decided.checkpoint.state)?;
         let sequence = decided.checkpoint.state.sequence;

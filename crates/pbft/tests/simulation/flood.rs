@@ -1,4 +1,4 @@
-//! One member sends as much as it can: what that costs the others.
+//! The cost to the other members when one floods them.
 
 use crate::runs;
 use crate::world::{SECOND, World};
@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 const SECONDS: u64 = 3;
 
-/// Messages that an honest member gets, and signatures that it checks, with a liar that sends each message again and
-/// again, and all of them wrong.
+/// Counts the messages received and signatures verified by an honest member while a Byzantine one repeats forged
+/// messages.
 fn cost(floods: usize) -> (u64, u64) {
     let mut prng = Prng::new(3);
     let mut plan = runs::plan(&mut prng, 4, 0);

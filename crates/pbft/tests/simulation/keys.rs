@@ -1,4 +1,4 @@
-//! Signatures that cost nothing: only the simulation knows the secrets.
+//! Cheap fake signatures: only the simulation knows the secrets.
 
 use crate::bugs::Bug;
 use rayos_pbft::{

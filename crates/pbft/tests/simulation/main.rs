@@ -1,4 +1,4 @@
-//! Ledgers of `Bft` members of which some lie, from one seed.
+//! Seeded simulation of `Bft` ledgers with Byzantine members.
 //!
 //! `docs/notary.md` says what is checked and how to repeat a run.
 

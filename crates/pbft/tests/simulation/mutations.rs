@@ -1,4 +1,4 @@
-//! Messages with changed bytes, whose signatures count nevertheless.
+//! Mutated messages whose signatures are still accepted.
 
 use crate::bugs::Bug;
 use crate::runs;
@@ -14,7 +14,7 @@ fn mutated_messages_break_no_invariant_for_any_seed() {
     }
 }
 
-/// A node has been off while the others went on, and then gets their messages, roughly in order.
+/// Keeps one node off while the others run, then feeds it their messages, mutated and roughly in order.
 fn mutate(seed: u64, messages: u64) {
     let mut prng = Prng::new(seed);
     let mut plan = runs::plan(&mut prng, 4, 0);
@@ -27,7 +27,7 @@ fn mutate(seed: u64, messages: u64) {
     let mut prng = Prng::new(!seed);
     for count in 0..messages {
         if count % 1_000 == 0 {
-            // One that has stopped would hear nothing more.
+            // Restart, because a halted member ignores all messages.
             world.power_off(0);
             world.start(0);
         }
@@ -43,7 +43,7 @@ fn mutate(seed: u64, messages: u64) {
         bytes.truncate(bytes.len() - [0, 0, 0, 1][prng.below(4) as usize]);
         let now = Instant::from_nanos(world.now + count * MILLISECOND);
         let from = prng.below(7) as u8;
-        // What is not understood is an error, and that is all.
+        // A malformed message only returns an error.
         let _ = party.receive(now, from, &bytes);
         world.advance(0, now);
     }

@@ -1,4 +1,4 @@
-//! What the nodes' owners do: they write, read, and change the members.
+//! The workload of the nodes' owners: writes, reads and membership changes.
 
 use crate::bugs::Bug;
 use crate::keys::member;
@@ -7,7 +7,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_pbft::{LedgerEpoch, LedgerMemberChange, LedgerMembers};
 
-/// What all honest owners want in that era. It leaves no more liars than the members can bear.
+/// The change that all honest owners want in this epoch. It keeps the number of Byzantine members tolerable.
 pub fn planned(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberChange> {
     let mut prng = Prng::new(epoch.domain[0].into());
     let changes = (0..8).map(|_| {
@@ -30,7 +30,7 @@ pub fn planned(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberChange> {
 }
 
 impl World {
-    /// A member wants something in the ledger; says what.
+    /// Submits an entry through a member; returns its text if accepted.
     pub fn append(&mut self, index: usize) -> Result<Option<Vec<u8>>, String> {
         let text = format!("{index} writes {}", self.checks.appended.len()).into_bytes();
         let now = Instant::from_nanos(self.now);
@@ -57,7 +57,7 @@ impl World {
         self.tick(index)
     }
 
-    /// A read shows every entry that had a certificate anywhere when it began.
+    /// Checks that a read sees every entry that was certified anywhere when it began.
     pub fn check_read(&mut self, index: usize) -> Result<(), String> {
         let needs_quorum = self.plan.bug != Some(Bug::ReadsSkipQuorum);
         let (Some((number, min_entries)), Some(bft)) = (self.nodes[index].read, self.bft(index))
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// The honest agree to what is planned, and the liars want to be rid of one of them.
+    /// Honest members consent to the planned change; Byzantine ones try to remove an honest member.
     pub fn consent(&mut self) -> Result<(), String> {
         let (now, plan) = (Instant::from_nanos(self.now), self.plan.clone());
         for index in 0..self.nodes.len() {
@@ -100,8 +100,8 @@ impl World {
         Ok(())
     }
 
-    /// No more faults, except that the liars go on. Then each honest member must be served, though nobody else writes
-    /// any more, and all of them must have the same ledger.
+    /// Ends all faults except Byzantine behaviour. Each honest member must then be served without other write traffic,
+    /// and all must have the same ledger.
     pub fn heal(&mut self, timeout: u64) -> Result<(), String> {
         self.end_faults();
         let mut texts = vec![None; self.nodes.len()];

@@ -1,4 +1,4 @@
-//! Whole ledgers under random faults, with as many liars as they tolerate and with more.
+//! Whole ledgers under random faults, with Byzantine members up to and beyond the tolerated number.
 
 use crate::world::{MILLISECOND, Plan, SECOND, World};
 use rayos_base::prng::Prng;
@@ -42,7 +42,8 @@ pub fn plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
     }
 }
 
-/// One ledger with liars and faults, and then only with liars; its entries, and its changes of the members.
+/// Runs a ledger with Byzantine members, with and then without other faults. Returns the numbers of entries and
+/// membership changes.
 fn run(seed: u64) -> Result<[u64; 2], String> {
     let mut prng = Prng::new(seed);
     let members = match prng.below(40) {
@@ -76,13 +77,13 @@ fn honest_members_keep_one_ledger_for_any_seed() {
     println!("{entries} entries, {changes} changes of the members");
 }
 
-/// Twenty seconds of lies: does anything look wrong?
+/// Runs `plan` for 20 s and returns the first violation.
 pub fn find(prng: Prng, plan: Plan) -> Option<String> {
     let mut world = World::new(prng, plan);
     world.run_until(20 * SECOND).err()
 }
 
-/// So many are in any two quorums, and can sign both of what these decide.
+/// Enough Byzantine members to fill the overlap of two quorums can sign conflicting decisions.
 #[test]
 fn too_many_byzantine_members_fail_the_checks() {
     for members in MEMBERS {
@@ -107,7 +108,7 @@ fn too_many_byzantine_members_fail_the_checks() {
     }
 }
 
-/// In the time of the simulation; what signatures cost is in `docs/BENCHMARKS.md`.
+/// In simulated time; for the cost of signatures see `docs/BENCHMARKS.md`.
 #[test]
 fn members_decide_within_300_ms() -> Result<(), String> {
     for members in MEMBERS {

@@ -17,24 +17,24 @@ use std::rc::Rc;
 pub const MILLISECOND: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000 * MILLISECOND;
 
-/// What is different in each world.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub initial_members: usize,
     /// Nodes that may be admitted; without any, the members never change.
     pub spares: usize,
-    /// Those that lie, by their bits, and how.
+    /// Bit mask of the Byzantine nodes.
     pub byzantine: u32,
     pub lies: Vec<ByzantineFault>,
-    /// The way from member to member takes between these.
+    /// Minimum and maximum one-way delay.
     pub delay: (u64, u64),
-    /// Of a thousand messages.
+    /// Messages lost per thousand.
     pub lost: u64,
     pub duplicated: u64,
-    /// Honest members whose power goes in a minute.
+    /// Power cuts per minute.
     pub crashes: u64,
     pub flush: u64,
-    /// So long signatures wait for their check.
+    /// Delay before signatures are verified.
     pub verify_delay: u64,
     pub settings: BftConfig,
     pub bug: Option<Bug>,
@@ -63,9 +63,9 @@ enum Event {
 pub struct Node {
     pub party: Option<BftNode>,
     pub ring: FakeKeyring,
-    /// Messages that it got.
+    /// Number of messages received.
     pub received: u64,
-    /// The number of its read, and the entries that there were when it began.
+    /// The ID of the pending read, and the number of entries when it began.
     pub read: Option<(u64, u64)>,
     disk: LogModel,
     flushing: Option<(u64, Lsn)>,
@@ -78,12 +78,12 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub now: u64,
     pub checks: Checks,
-    /// All messages, for those who want to change them.
+    /// All messages sent, for mutation tests.
     pub recorded: Option<Vec<Vec<u8>>>,
     prng: Prng,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     count: u64,
-    /// Members that hear only each other, by their bits.
+    /// Bit mask of the members on one side of the partition.
     partition: u32,
     is_healed: bool,
 }
@@ -240,7 +240,7 @@ impl World {
             && let Ok(BftMessage::Vote(vote)) = BftMessage::parse(message)
             && let Some(other) = party.bft.epochs().epoch(epoch).members.node(vote.signer)
         {
-            // It knows the cluster key, so it can deceive the transport, too.
+            // The sender knows the cluster key, so it can deceive the transport too.
             party
                 .receive(now, other, bytes)
                 .map_err(|why| why.to_string())?;
@@ -253,7 +253,7 @@ impl World {
         self.tick(to)
     }
 
-    /// A turn of one member alone, whose messages nobody gets.
+    /// Steps one member and discards its messages.
     pub fn advance(&mut self, index: usize, now: Instant) {
         let node = &mut self.nodes[index];
         if let Some(party) = &mut node.party {
@@ -288,7 +288,7 @@ impl World {
             disk.checkpoint(needed);
         }
         if bug == Some(Bug::FlushesAreIgnored) {
-            // It says so, and the next power cut shows that it was not true.
+            // The flush is only claimed; the next power cut exposes that.
             node.flushing = None;
         }
         let last = node.disk.last_lsn();

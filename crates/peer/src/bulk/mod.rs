@@ -1,9 +1,9 @@
-//! Streams of bytes between two nodes, for what is too long for a message.
+//! Byte streams between two nodes, for data too large for a message.
 //!
 //! They are made of the transport's messages, so they are authenticated and encrypted.
 //!
-//! Limits: those below. A stream takes at most half of the queue to its node.
-//! Invariant: what is read is a prefix of what was written. Users mark the end themselves.
+//! Limits: see below. A stream uses at most half of the queue to its node.
+//! Invariant: the bytes read are a prefix of the bytes written. Callers mark the end themselves.
 
 pub mod stream;
 #[cfg(test)]
@@ -24,7 +24,7 @@ limits! {
     BULK_WINDOW_BYTES = 128 * 1024;
 }
 
-/// Who accepts a stream at the other node.
+/// The service that accepts a stream on the other node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BulkService {
     Containers,
@@ -48,12 +48,12 @@ pub enum BulkError {
     TimedOut,
 }
 
-/// Takes a message for a node, or says that it has no room now.
+/// Sends a message to a node; returns `false` if the queue is full.
 type MessageSink<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
 
 pub struct BulkStreams {
     streams: Vec<BulkStream>,
-    /// Begins at random, so that no other node and no other boot has the same numbers.
+    /// Starts at a random value, so that numbers differ across nodes and boots.
     next_number: u64,
     /// Streams that the other node has and this one does not.
     unknown: Vec<BulkId>,
@@ -95,7 +95,7 @@ impl BulkStreams {
         Ok(())
     }
 
-    /// Does a stream wait for `accept`?
+    /// Whether a stream is waiting for `accept`.
     pub fn has_incoming(&self) -> bool {
         self.streams.iter().any(|it| it.offered_to.is_some())
     }
@@ -113,7 +113,7 @@ impl BulkStreams {
         found.ok_or(BulkError::Closed)
     }
 
-    /// Takes as many bytes as fit and says how many.
+    /// Buffers as many bytes as fit and returns their number.
     pub fn write(&mut self, id: BulkId, bytes: &[u8]) -> Result<usize, BulkError> {
         self.stream(id)?.write(bytes)
     }
@@ -124,12 +124,12 @@ impl BulkStreams {
         found.map_or(0, BulkStream::unacked)
     }
 
-    /// Gives 0 if nothing has come yet, and an error only after the last byte.
+    /// Returns 0 if no data is available, and an error only after the last byte.
     pub fn read(&mut self, id: BulkId, into: &mut [u8]) -> Result<usize, BulkError> {
         self.stream(id)?.read(into)
     }
 
-    /// Every stream must be closed, also after an error. What was written still goes out.
+    /// Every stream must be closed, even after an error. Buffered data is still sent.
     pub fn close(&mut self, id: BulkId) {
         if let Ok(stream) = self.stream(id) {
             stream.close();
@@ -181,7 +181,7 @@ impl BulkStreams {
     fn transmit(&mut self, sink: &mut MessageSink<'_>) {
         let finished = self.streams.extract_if(.., |it| it.is_finished());
         for id in finished.map(|it| it.id).chain(self.unknown.drain(..)) {
-            // If this is lost, the other node's next message brings it up again.
+            // If this is lost, the peer's next message triggers it again.
             sink(id.node, &BulkHeader::closed(id).bytes());
         }
         for stream in &mut self.streams {

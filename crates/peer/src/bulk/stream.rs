@@ -1,4 +1,4 @@
-//! One end of a stream: puts messages in order, and repeats expired ones.
+//! One end of a stream: reorders messages and resends expired ones.
 //!
 //! Invariant: `Open` is sent once and arrives at most once, so no stream is accepted twice.
 
@@ -13,10 +13,10 @@ const HEADER_BYTES: usize = 1 + 4 * 8;
 /// A message is one datagram: the few buffers for longer ones are left to the replicated log.
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
-/// Messages that wait for an earlier one.
+/// Maximum number of buffered out-of-order messages.
 const OUT_OF_ORDER_MAX: usize = 128;
 const ACK_INTERVAL: Duration = Duration::from_millis(250);
-/// Until then the transport repeats what was lost.
+/// Until then, the transport itself retransmits lost messages.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -24,16 +24,16 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum BulkMessageKind {
     Data,
     Closed,
-    /// With the number of a service.
+    /// Holds the service number.
     Open(u8),
 }
 
 pub struct BulkHeader {
     pub kind: BulkMessageKind,
     pub number: u64,
-    /// Of the bytes that follow.
+    /// Stream offset of the payload.
     offset: u64,
-    /// How much the sender has got of the other direction, and how much of it was read.
+    /// Bytes that the sender has received in the other direction, and how many of them were read.
     received: u64,
     read: u64,
 }
@@ -95,13 +95,13 @@ pub struct BulkStream {
     pub offered_to: Option<u8>,
     state: State,
     is_closed: bool,
-    /// Begins at `confirmed`.
+    /// Starts at offset `acked`.
     outgoing: VecDeque<u8>,
     acked: u64,
     sent: u64,
-    /// The other side has room up to here.
+    /// End of the peer's receive window.
     send_limit: u64,
-    /// Begins at `read`.
+    /// Starts at offset `read`.
     incoming: VecDeque<u8>,
     read: u64,
     out_of_order: BTreeMap<u64, Vec<u8>>,
@@ -233,7 +233,7 @@ impl BulkStream {
         if now >= self.resend_at || self.sent == self.acked {
             (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
         }
-        // Else two closed ends with full windows would wait for each other.
+        // Otherwise two closed ends with full windows would deadlock.
         if self.is_closed {
             self.discard(self.incoming.len());
         }

@@ -1,4 +1,4 @@
-//! Two nodes, and messages that are late, overtaken or lost.
+//! Streams under message delay, reordering and loss.
 
 use super::*;
 use alloc::vec;

@@ -1,4 +1,4 @@
-//! What an attacker without the cluster key can send.
+//! Attacks that need no cluster key.
 
 use super::SECOND;
 use super::simulation::{Simulation, endpoint};

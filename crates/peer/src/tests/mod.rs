@@ -1,4 +1,4 @@
-//! What holds between nodes, whatever the network does.
+//! Transport guarantees under network faults.
 
 mod attacks;
 mod simulation;
@@ -202,7 +202,7 @@ fn rekeying_loses_no_message() {
     assert_eq!(sim.nodes[0].counters().handshakes, before + 2);
 }
 
-/// What the node answers to the machine at once.
+/// Runs one exchange and returns the node's immediate response.
 fn try_join(node: &mut ClusterTransport, joiner: &mut Joiner, now: Instant) -> Option<JoinOutcome> {
     let at = Endpoint {
         address: [10, 77, 0, 9].into(),
@@ -260,7 +260,7 @@ fn rejects_a_foreign_token_and_a_duplicate_node_id() {
     ] {
         let mut joiner = Joiner::new(now, number, &token, [3; 32]);
         let at_once = try_join(node, &mut joiner, now);
-        // Anybody could have sent the refusal of a foreign token.
+        // The rejection of a foreign token is unauthenticated.
         assert_eq!(at_once.is_none(), token == foreign);
         let outcome = at_once.or(joiner.check_timeout(now + Duration::from_secs(10)));
         assert!(outcome == Some(JoinOutcome::Rejected(reason)));

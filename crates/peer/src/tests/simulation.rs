@@ -1,4 +1,4 @@
-//! Nodes on a network that loses, doubles, delays, damages and replays.
+//! A network that drops, duplicates, delays, corrupts and replays datagrams.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
 use crate::{
@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
 use std::vec::Vec as List;
 
-/// Of every hundred datagrams.
+/// Fault rates, in per cent of datagrams.
 #[derive(Clone, Copy, Default)]
 pub struct LinkFaults {
     pub lost: u64,
     pub duplicated: u64,
     pub damaged: u64,
-    /// Old ones that come again, at any node.
+    /// Old datagrams delivered again, to any node.
     pub replayed: u64,
     pub delay: Duration,
 }
@@ -46,15 +46,15 @@ pub struct Simulation {
     pub faults: LinkFaults,
     pub nodes: List<ClusterTransport>,
     pub log: List<List<PeerNotice>>,
-    /// Does a broadcast reach the others?
+    /// Whether broadcasts reach the other machines.
     pub is_lan: bool,
-    /// What is cut, from machine to machine.
+    /// Blocked links, as `(from, to)`.
     pub cuts: BTreeSet<(usize, usize)>,
     in_flight: List<Datagram>,
     recorded: List<Datagram>,
     /// Every datagram outside of a session, with the machine that sent it.
     pub handshakes: BTreeSet<(usize, List<u8>)>,
-    /// By its number: who sent it, who is to have it, its length.
+    /// Sender, recipient and length, by message number.
     sent: BTreeMap<u64, (usize, usize, usize)>,
     pub received: BTreeSet<u64>,
 }
@@ -86,7 +86,7 @@ impl Simulation {
         self.add_with_peers(node, key, &[]);
     }
 
-    /// `peers` are the machines whose addresses it is told.
+    /// `peers` are the machines whose addresses are configured.
     pub fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
         let transport = self.boot(node, key, peers);
         self.nodes.push(transport);
@@ -212,14 +212,14 @@ impl Simulation {
         });
     }
 
-    /// All that an attacker has heard, once more to whom it was sent.
+    /// Replays every recorded datagram to its original recipient.
     pub fn replay_all(&mut self) {
         for old in core::mem::take(&mut self.recorded) {
             self.inject(old.from, old.to, old.bytes);
         }
     }
 
-    /// Sends `length` bytes that follow from the message's number.
+    /// Sends `length` bytes derived from the message's number.
     pub fn send(&mut self, from: usize, to: usize, length: usize) -> Result<u64, ClusterSendError> {
         let number = self.sent.len() as u64;
         let node = self.nodes[to].node();
@@ -256,7 +256,7 @@ impl Simulation {
         others.all(|(a, b)| self.state(a, b) == Some(PeerState::Joined))
     }
 
-    /// What the log of a node says, without times.
+    /// A node's log lines, without timestamps.
     pub fn log_lines(&self, index: usize) -> List<String> {
         self.log[index].iter().map(ToString::to_string).collect()
     }

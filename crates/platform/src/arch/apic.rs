@@ -85,7 +85,7 @@ fn read(register: u32) -> u32 {
 
 fn write(register: u32, value: u32) {
     match ACCESS.get() {
-        // SAFETY: as for reading; what is written is chosen in this file.
+        // SAFETY: as in `read`; all values written are chosen in this file.
         Some(Access::Memory(base)) => unsafe {
             ((base + u64::from(register) * 16) as *mut u32).write_volatile(value)
         },
@@ -188,7 +188,7 @@ pub fn arm_timer(now: Instant, deadline: Option<Instant>) {
     }
 }
 
-/// Is the timer, set to `armed`, still going to fire, and no later than `deadline`?
+/// Whether a timer set to `armed` is still going to fire, and no later than `deadline`.
 ///
 /// An expired one does not count: its interrupt may have been handled already.
 const fn is_early_enough(armed: u64, now: Instant, deadline: Instant) -> bool {
@@ -200,7 +200,7 @@ pub fn on_timer() {
     ARMED[core_local::index()].store(0, Relaxed);
 }
 
-/// Keeps the interrupts of devices pending on the running core, or lets them in. The timer and other cores get through.
+/// Defers or admits device interrupts on the running core. The timer and IPIs are not affected.
 #[inline]
 pub fn defer_devices(is_deferred: bool) {
     let class = u64::from(is_deferred) * u64::from(DEVICE_LAST >> 4);
@@ -241,7 +241,7 @@ pub fn send_to_self(vector: u8) {
     send(0, ASSERT | TO_SELF | u32::from(vector));
 }
 
-/// Makes a core flush its translations.
+/// Makes a core flush its TLB.
 pub fn send_flush(apic_id: u32) {
     send(apic_id, ASSERT | u32::from(super::vectors::FLUSH));
 }

@@ -20,7 +20,7 @@ pub fn walk(
         if !is_valid {
             return;
         }
-        // SAFETY: the caller's check says that both words are mapped.
+        // SAFETY: `is_readable` has confirmed that both words are mapped.
         let [next, return_address] = unsafe { (frame as *const [u64; 2]).read() };
         if return_address == 0 {
             return;
@@ -47,8 +47,8 @@ pub fn frame_pointer() -> u64 {
 /// The return address and frame pointer of a thread that is not running, from the stack
 /// pointer saved by `context::switch`.
 pub fn saved_frame(stack_pointer: u64) -> (u64, u64) {
-    // SAFETY: the thread's stack stays mapped, and its saved words are whole: r15,
-    // r14, r13, r12, rbx, rbp, return address.
+    // SAFETY: the thread's stack stays mapped and holds the complete switch frame: r15, r14, r13, r12, rbx, rbp, return
+    // address.
     let words = unsafe { (stack_pointer as *const [u64; 7]).read() };
     (words[6], words[5])
 }

@@ -106,8 +106,8 @@ fn measure_by_hpet(registers: u64) -> Option<u64> {
     const CONFIGURATION: u64 = 0x10;
     const COUNTER: u64 = 0xf0;
     const FEMTOS_PER_SECOND: u64 = 1_000_000_000_000_000;
-    // SAFETY: boot has mapped the page uncached for good, at the address that the
-    // firmware's table names; these registers exist in every HPET.
+    // SAFETY: boot has mapped the page permanently and uncached, at the address from the firmware's table; these
+    // registers exist in every HPET.
     let read = |offset: u64| unsafe { ((registers + offset) as *const u64).read_volatile() };
     // SAFETY: as for reading; the only write sets the enable bit.
     let enable =
@@ -137,6 +137,6 @@ fn measure_by_pit() -> Option<u64> {
     port::write_u8(COMMAND, RATE_GENERATOR);
     port::write_u8(CHANNEL_0, 0);
     port::write_u8(CHANNEL_0, 0);
-    // It counts down.
+    // The PIT counts down.
     measure_rate(ticks, || (!count()).into(), PIT_HZ, u16::MAX.into())
 }

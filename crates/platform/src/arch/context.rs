@@ -18,7 +18,7 @@ const RUNNING: u8 = 2;
 pub struct ThreadContext {
     stack_pointer: AtomicU64,
     state: AtomicU8,
-    /// Does it run compiled programs? They use vector registers, and pages that other cores unmap.
+    /// Whether the thread runs compiled programs, which use vector registers and pages that other cores unmap.
     runs_programs: AtomicBool,
 }
 
@@ -31,7 +31,7 @@ impl ThreadContext {
         }
     }
 
-    /// Has every switch keep what compiled programs need, too; for the running code.
+    /// Makes switches also save the vector registers and flush the TLB; call it on the running context.
     pub fn enable_programs(&self) {
         self.runs_programs.store(true, Relaxed);
     }
@@ -66,7 +66,7 @@ impl ThreadContext {
         self.state.store(SAVED, Release);
     }
 
-    /// Is the context saved, and its stack no longer in use?
+    /// Whether the context is saved and its stack no longer in use.
     pub fn is_saved(&self) -> bool {
         self.state.load(Acquire) == SAVED
     }
@@ -86,7 +86,7 @@ impl Default for ThreadContext {
 /// Switches from `from`, which is running, to `to`; returns when something switches back.
 /// Interrupts must be off.
 pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
-    // A thread that begins finds zero.
+    // A new thread starts with a thread word of zero.
     let word = core_local::swap_thread_word(0);
     let runs_programs = from.runs_programs.load(Relaxed);
     let mut vectors = SavedVectors::empty();
@@ -99,7 +99,7 @@ pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     if runs_programs {
         // SAFETY: they were saved above.
         unsafe { vectors.restore() };
-        // This core may be another one, or have missed that a page was unmapped.
+        // The thread may have migrated, or this core may have missed an unmapping.
         x86_64::instructions::tlb::flush_all();
     }
 }
@@ -131,8 +131,7 @@ pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
 ///
 /// # Safety
 ///
-/// `to` was laid by this function or by `prepare`, no other core resumes it, and
-/// interrupts are off.
+/// `to` was laid out by this function or by `prepare`, no other core resumes it, and interrupts are off.
 #[unsafe(naked)]
 unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *mut u8) {
     naked_asm!(
@@ -156,11 +155,12 @@ unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *m
     );
 }
 
-/// Begins a thread: `prepare` has left its entry in `r12`, its argument in `r13`. The stack is aligned as calls want it.
+/// Thread entry stub: `prepare` has put the entry point in `r12` and its argument in `r13`. Aligns the stack for the
+/// call.
 ///
 /// # Safety
 ///
-/// Reached by the return of `swap_stacks` or `abandon_for` only.
+/// Must only be reached by the `ret` of `swap_stacks` or `jump_to_stack`.
 #[unsafe(naked)]
 unsafe extern "C" fn start() -> ! {
     naked_asm!(
@@ -178,16 +178,16 @@ pub fn continue_on(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
     let context = ThreadContext::new();
     context.prepare(stack_top, entry, argument);
     x86_64::instructions::interrupts::disable();
-    // SAFETY: `prepare` has laid the frame that is taken up here; nothing of the
-    // present stack is used again. Interrupts come on with `start`.
+    // SAFETY: `prepare` has laid out the frame that is restored here; the current stack is never used again. `start`
+    // enables interrupts.
     unsafe { jump_to_stack(context.stack_pointer.load(Relaxed)) }
 }
 
-/// As `swap_stacks`, with nothing to come back to.
+/// Like `swap_stacks`, but does not save the current context.
 ///
 /// # Safety
 ///
-/// `to` was laid by `prepare`; nothing on the present stack is used again.
+/// `to` was laid out by `prepare`; the current stack is never used again.
 #[unsafe(naked)]
 unsafe extern "C" fn jump_to_stack(to: u64) -> ! {
     naked_asm!(

@@ -10,7 +10,7 @@ use x86_64::registers::model_specific::GsBase;
 #[repr(C)]
 pub struct CoreLocal {
     index: AtomicUsize,
-    /// A word that every thread has of its own: switches keep it.
+    /// A thread-local word, preserved across context switches.
     thread_word: AtomicUsize,
     pub apic_id: AtomicU32,
     pub is_online: AtomicBool,
@@ -26,10 +26,10 @@ pub struct CoreLocal {
     /// The instruction at which a panic on another core has stopped this one.
     pub stopped_at: AtomicU64,
     pub stopped_frame: AtomicU64,
-    /// Locks of the engine for programs that this core holds, and whether interrupts were on before the first.
+    /// Number of Wasmtime locks that this core holds, and whether interrupts were on before the first.
     pub locks: AtomicUsize,
     pub had_interrupts: AtomicBool,
-    /// Is a breakpoint set that preempts a program?
+    /// Whether a breakpoint is set to preempt a program.
     pub has_breakpoint: AtomicBool,
 }
 
@@ -72,13 +72,12 @@ pub fn install(index: usize) {
 #[inline]
 pub fn index() -> usize {
     let index: usize;
-    // SAFETY: every core installs its cells before it runs anything else, and
-    // `index` is the first of them.
+    // SAFETY: every core installs its `CoreLocal` before it runs anything else, and `index` is the first field.
     unsafe { asm!("mov {}, gs:[0]", out(reg) index, options(nostack, readonly, preserves_flags)) };
     index
 }
 
-/// The running thread's own word. One instruction, so that the thread cannot move meanwhile.
+/// Reads the thread-local word in one instruction, so that the thread cannot migrate meanwhile.
 pub fn thread_word() -> usize {
     let word: usize;
     // SAFETY: as for `index`.
@@ -86,10 +85,10 @@ pub fn thread_word() -> usize {
     word
 }
 
-/// Sets the running thread's own word; answers the old one.
+/// Sets the thread-local word and returns the old value.
 #[inline]
 pub(super) fn swap_thread_word(mut word: usize) -> usize {
-    // SAFETY: as for `index`; the cell is this core's, and atomic.
+    // SAFETY: as for `index`; the field belongs to this core and is atomic.
     unsafe { asm!("xchg {}, gs:[8]", inout(reg) word, options(nostack, preserves_flags)) };
     word
 }

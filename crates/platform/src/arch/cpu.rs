@@ -129,7 +129,7 @@ pub fn features() -> Vec<FeatureView, 16> {
     ];
     let mut features = Vec::new();
     for (name, is_offered, is_enabled) in rows {
-        // There is room for all eight.
+        // All eight rows fit.
         let _ = features.push(FeatureView {
             name,
             is_offered,
@@ -171,7 +171,6 @@ fn read_seed(read_word: impl Fn() -> Option<u64>) -> Option<Seed> {
     Some(seed)
 }
 
-/// Stops this core for good.
 pub fn halt_forever() -> ! {
     loop {
         x86_64::instructions::interrupts::disable();
@@ -185,7 +184,7 @@ pub fn write_back_caches() {
     unsafe { core::arch::asm!("wbinvd", options(nostack, preserves_flags)) };
 }
 
-/// Does CPUID report a hypervisor?
+/// Whether CPUID reports a hypervisor.
 pub fn is_virtual() -> bool {
     CpuId::new()
         .get_feature_info()
@@ -215,6 +214,6 @@ pub fn fault_address() -> u64 {
 #[inline(never)]
 pub fn touch_unmapped() {
     const NEVER_MAPPED: u64 = 0xdead_0000;
-    // SAFETY: the read does not end: it raises a page fault, which ends the kernel.
+    // SAFETY: the read never completes: it raises a fatal page fault.
     unsafe { (NEVER_MAPPED as *const u8).read_volatile() };
 }

@@ -19,36 +19,36 @@ use x86_64::instructions::interrupts::{self, without_interrupts};
 use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr7};
 
 const DEBUG: u64 = 1;
-/// Values of DR7: a reserved bit, and with it the one for the instruction that DR0 names.
+/// Values of DR7: the reserved bit alone, and with the instruction breakpoint in DR0 enabled.
 const BREAKPOINT_OFF: u64 = 0x400;
 const BREAKPOINT_ON: u64 = 0x401;
 
-/// The time by which slices are measured.
+/// The tick counter that time slices are measured in.
 static TICKS: AtomicU64 = AtomicU64::new(0);
 
-/// Where a program's machine code is.
+/// Address ranges of a program's machine code.
 #[derive(Clone)]
 pub struct CodeRanges {
-    /// Its own functions, without the engine's trampolines.
+    /// The program's functions, without the engine's trampolines.
     pub functions: Range<u64>,
-    /// A function that the engine knows, and that traps.
+    /// A function known to the engine that always traps.
     pub trap: Range<u64>,
 }
 
-/// Dropping one that has not ended makes it end first.
+/// Dropping an unfinished fiber first cancels it and runs it to its end.
 pub struct Fiber {
     control: Arc<FiberControl>,
     _stack: Box<dyn AsMut<[u8]> + Send>,
 }
 
-/// The thread's word points to it while the fiber runs.
+/// Fiber state; the thread word points to it while the fiber runs.
 pub(super) struct FiberControl {
     context: ThreadContext,
     caller: ThreadContext,
     stack: Range<u64>,
     text: CodeRanges,
     body: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-    /// The tick at which its slice is over.
+    /// The tick at which the time slice ends.
     deadline: AtomicU64,
     is_cancelled: AtomicBool,
     has_ended: AtomicBool,
@@ -85,7 +85,7 @@ impl Fiber {
         }
     }
 
-    /// Lets it run until it ends or suspends itself, or for so many ticks.
+    /// Runs the fiber until it ends, suspends itself or has used up `ticks`.
     pub fn resume(&mut self, ticks: u64) {
         let control = &*self.control;
         if control.has_ended.load(Relaxed) {
@@ -142,7 +142,7 @@ pub fn suspend() -> Result<(), Cancelled> {
         .ok_or(Cancelled)
 }
 
-/// Lets time pass for all fibers, and interrupts the cores that run one.
+/// Advances the tick counter and interrupts the cores that run a fiber.
 pub fn advance(ticks: u64) {
     TICKS.fetch_add(ticks, SeqCst);
     for (_, core) in core_local::online().filter(|(_, core)| core.has_thread_word()) {
@@ -150,7 +150,7 @@ pub fn advance(ticks: u64) {
     }
 }
 
-/// At the end of an interrupt: preempts the fiber that it has hit, if its slice is over.
+/// Called at the end of an interrupt: preempts the interrupted fiber if its slice is over.
 pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
     with_current(|control| {
         if TICKS.load(Relaxed) < control.deadline.load(Relaxed) {
@@ -170,7 +170,7 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
 }
 
 impl FiberControl {
-    /// A wrong address does no harm, and the next tick tries again.
+    /// Sets a breakpoint where the kernel returns to the program. A wrong address is harmless; the next tick retries.
     fn break_at_return(&self, frame: &TrapFrame) {
         let is_readable = |at, bytes| (self.stack.start..=self.stack.end - bytes).contains(&at);
         let mut innermost = None;
@@ -185,7 +185,7 @@ impl FiberControl {
     }
 }
 
-/// Handles the exception if it comes from the breakpoint; says whether it does.
+/// Handles the exception if the preemption breakpoint caused it; returns whether it did.
 pub(super) fn handle_breakpoint(frame: &mut TrapFrame) -> bool {
     let is_own = frame.vector == DEBUG && clear_breakpoint();
     if is_own {
@@ -194,7 +194,7 @@ pub(super) fn handle_breakpoint(frame: &mut TrapFrame) -> bool {
     is_own
 }
 
-/// Says whether this core had one. Interrupts must be off.
+/// Returns whether this core had a breakpoint set. Interrupts must be off.
 pub(super) fn clear_breakpoint() -> bool {
     let was_set = core_local::current().has_breakpoint.swap(false, Relaxed);
     if was_set {

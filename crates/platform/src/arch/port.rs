@@ -3,8 +3,7 @@
 use x86_64::instructions::port::Port;
 
 pub fn read_u8(port: u16) -> u8 {
-    // SAFETY: reading a port moves no memory of ours; the callers are drivers of
-    // the device behind the port.
+    // SAFETY: reading a port does not touch kernel memory; the callers are the drivers of the port's device.
     unsafe { Port::new(port).read() }
 }
 

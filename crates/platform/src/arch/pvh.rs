@@ -1,4 +1,4 @@
-//! The way in by PVH: from 32-bit protected mode to Rust in the high half.
+//! PVH entry: from 32-bit protected mode to Rust in the higher half.
 //!
 //! QEMU (`-kernel`) and other PVH loaders find `pvh_start` through the ELF note
 //! and enter it with paging off and the address of the start info in `ebx`.
@@ -126,7 +126,7 @@ pvh_start:
 #[macro_export]
 macro_rules! pvh_entry {
     ($start:path) => {
-        // SAFETY: the name is the one that the assembly jumps to, and no other's.
+        // SAFETY: the assembly jumps to this symbol, and nothing else defines it.
         #[unsafe(no_mangle)]
         extern "C" fn rayos_pvh_main(start_info: u64) -> ! {
             let start: fn(u64) -> ! = $start;

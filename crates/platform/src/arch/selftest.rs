@@ -20,8 +20,8 @@ macro_rules! raise {
     ($vector:expr, $($line:literal),+) => {{
         let cells = core_local::current();
         cells.seen_error.store(NONE_SEEN, Relaxed);
-        // SAFETY: the exception is announced, so the dispatcher goes on at the label
-        // with all registers as they were; what the lines change is named.
+        // SAFETY: the exception is registered as expected, so the dispatcher resumes at the label with all registers
+        // intact; the clobbered registers are declared.
         unsafe {
             asm!(
                 "lea rax, [rip + 3f]",
@@ -72,7 +72,7 @@ fn with_float_trap(body: impl FnOnce() -> bool) -> bool {
     // SAFETY: only makes floating point trap, which this kernel does not use.
     unsafe { Cr0::write(before | Cr0Flags::TASK_SWITCHED) };
     let result = body();
-    // SAFETY: back to what it was.
+    // SAFETY: restores the previous value.
     unsafe { Cr0::write(before) };
     result
 }
@@ -106,7 +106,7 @@ fn float_error_arrives() -> bool {
 fn non_maskable_arrives() -> bool {
     let local = core_local::current();
     local.seen_error.store(NONE_SEEN, Relaxed);
-    // It can arrive anywhere, so there is no place to resume at.
+    // An NMI can arrive anywhere, so there is no resume address.
     local.resume_at.store(0, Relaxed);
     local.expected_exception.store(3, Relaxed);
     apic::send_non_maskable(apic::id());
@@ -202,7 +202,7 @@ pub extern "C" fn hold_registers(seed: u64, rounds: u64) -> u64 {
     );
 }
 
-/// The same for the sixteen vector registers, of threads that run programs.
+/// Like `hold_registers`, for the sixteen vector registers of threads that run programs.
 #[unsafe(naked)]
 pub extern "C" fn hold_vectors(seed: u64, rounds: u64) -> u64 {
     naked_asm!(

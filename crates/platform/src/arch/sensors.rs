@@ -6,11 +6,11 @@ use x86_64::registers::model_specific::Msr;
 
 const MACHINE_CHECK_CAPABILITIES: u32 = 0x179;
 const FIRST_BANK_STATUS: u32 = 0x401;
-/// The architectural addresses end behind so many banks.
+/// Number of banks that have architectural MSR addresses.
 const BANKS_MAX: u32 = 32;
 const THERMAL_STATUS: u32 = 0x19c;
 
-/// Clears the corrected errors that it has counted.
+/// Reads the sensors and clears the corrected errors that were counted.
 pub fn read() -> Sensors {
     let cpuid = CpuId::new();
     let has_banks = cpuid.get_feature_info().is_some_and(|it| it.has_mca());
@@ -19,7 +19,7 @@ pub fn read() -> Sensors {
         .is_some_and(|it| it.has_dts());
     // SAFETY: CPUID offers the register, and reading it changes nothing.
     let thermal = has_thermometer.then(|| unsafe { Msr::new(THERMAL_STATUS).read() });
-    // SAFETY: the same.
+    // SAFETY: as above.
     let capabilities = has_banks.then(|| unsafe { Msr::new(MACHINE_CHECK_CAPABILITIES).read() });
     Sensors {
         corrected_errors: capabilities.and_then(take_errors),

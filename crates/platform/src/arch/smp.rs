@@ -156,7 +156,7 @@ impl TrampolineParameters {
 }
 
 fn trampoline() -> &'static [u8] {
-    // SAFETY: both symbols frame the code above, in one section, in this order.
+    // SAFETY: the two symbols delimit the code above, in one section and in this order.
     unsafe {
         let (start, end) = (&raw const trampoline_start, &raw const trampoline_end);
         core::slice::from_raw_parts(start, end as usize - start as usize)

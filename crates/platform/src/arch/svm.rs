@@ -1,7 +1,7 @@
-//! AMD-V: runs the processor of a virtual machine until it has to stop.
+//! AMD-V: runs a vCPU until its next VM exit.
 //!
-//! Invariants: a guest reaches the memory that it was given, and nothing else; what is not switched by the processor is
-//! switched here, so a thread may run a guest wherever any other code runs.
+//! Invariants: a guest can access only the memory that it was given. State that the processor does not switch is
+//! switched here, so a thread may run a guest wherever other code runs.
 
 mod switch;
 
@@ -22,7 +22,7 @@ use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr1, Dr2, Dr3};
 use x86_64::registers::model_specific::{Efer, EferFlags, Msr};
 
 const PAGE: usize = 4096;
-/// Pages that the processor and this file need: control block, host state twice, port map, register map.
+/// Offsets of the per-vCPU pages: VMCB, two host save areas, I/O permission map, MSR permission map.
 const VMCB: usize = 0;
 const HOST: usize = PAGE;
 const HOST_SAVED: usize = 2 * PAGE;
@@ -30,7 +30,7 @@ const IOPM: usize = 3 * PAGE;
 const MSRPM: usize = 6 * PAGE;
 pub const VCPU_BYTES: usize = 8 * PAGE;
 
-/// Where things are in the control block (AMD64 APM 2, appendix B).
+/// Offsets in the VMCB (AMD64 APM 2, appendix B).
 const INTERCEPTS: usize = 0x08;
 const INTERCEPTS_2: usize = 0x10;
 const PAUSE_FILTER: usize = 0x38;
@@ -61,15 +61,15 @@ const GUEST_RAX: usize = 0x5f8;
 const GUEST_PAT: usize = 0x668;
 const SAVE_AREA_END: usize = 0x670;
 
-/// The delivery of these faults can cause them again for ever, and no interrupt would end that.
+/// Intercepted, because delivering these faults can raise them again in an endless, uninterruptible loop.
 const DEBUG: u64 = 1;
 const ALIGNMENT: u64 = 17;
-/// Interrupts, non-maskable ones, SMI, INIT, the opening for interrupts, RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, ports,
-/// registers, shutdown.
+/// Intercepts INTR, NMI, SMI, INIT, VINTR (the interrupt window), RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, port I/O,
+/// MSRs and shutdown.
 const INTERCEPT_MASK: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
-/// All that belongs to AMD-V, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV, which is not switched.
+/// Intercepts all AMD-V instructions, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV (XCR0 is not switched).
 const INTERCEPT_MASK_2: u64 = 0x7f | 0b1_1111 << 9;
-/// Processors with a filter stop after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
+/// Processors with a pause filter exit after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
 const PAUSES: u64 = 3000 << 48 | 128 << 32;
 const V_INTR_MASKING: u64 = 1 << 24;
 const REQUEST_INTERRUPT_WINDOW: u64 = 1 << 8 | 1 << 20;
@@ -80,10 +80,10 @@ const FAULT: u64 = VALID | 3 << 8;
 const WITH_CODE: u64 = 1 << 11;
 
 const VM_HSAVE_PA: u32 = 0xc001_0117;
-/// Registers that a guest may use without asking: they are switched. The first of a run, and how many.
+/// MSRs that are switched and so need no intercept, as (first, count).
 const PASSTHROUGH_MSRS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
 
-/// Which guest has run on a core last, by its number: what the core remembers of page tables is that one's.
+/// ID of the vCPU that last ran on each core, and so owns the core's guest TLB entries.
 static LAST_VCPU: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
@@ -91,19 +91,19 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 struct FxsaveArea([u8; 512]);
 
 pub struct SvmVcpu {
-    /// Never given twice, as the pages are.
+    /// Never reused, unlike the addresses of the pages.
     id: u64,
     pages: Buffer,
-    /// Where it ran last.
+    /// The core that the vCPU last ran on.
     core: usize,
     /// DR0 to DR3.
     breakpoints: [u64; 4],
     pub state: VcpuState,
-    /// Registers of floating point and vectors, which the kernel does not use itself.
+    /// Floating-point and vector registers, which the kernel does not use itself.
     vectors: Box<FxsaveArea>,
 }
 
-/// Why no virtual machine can run here.
+/// The reason why this processor cannot run virtual machines, if any.
 pub fn unsupported_reason() -> Option<&'static str> {
     const NEEDED: &str =
         "this processor has no AMD-V with nested paging, which virtual machines need";
@@ -114,7 +114,7 @@ pub fn unsupported_reason() -> Option<&'static str> {
 }
 
 impl SvmVcpu {
-    /// `own` has `OWN_BYTES`. The nested page tables at `tables` must last as long as the processor.
+    /// `pages` is `VCPU_BYTES` long. The nested page tables at `tables` must outlive the vCPU.
     pub fn new(pages: Buffer, tables: u64) -> Self {
         let mut vectors = Box::new(FxsaveArea([0; 512]));
         vectors.0[..2].copy_from_slice(&0x37f_u16.to_le_bytes());
@@ -135,7 +135,7 @@ impl SvmVcpu {
         processor
     }
 
-    /// It cannot run any more.
+    /// The vCPU cannot run afterwards.
     pub fn take_buffer(&mut self) -> Buffer {
         core::mem::replace(&mut self.pages, Buffer::new(&mut [], 0))
     }
@@ -154,7 +154,7 @@ impl SvmVcpu {
         u64::from_le_bytes(bytes)
     }
 
-    /// A processor in 64-bit mode, with flat segments and paging on.
+    /// Sets up 64-bit mode with flat segments and paging on.
     fn init_vmcb(&mut self, tables: u64) {
         self.pages.bytes_mut().fill(0);
         self.pages.bytes_mut()[IOPM..VCPU_BYTES].fill(0xff);
@@ -187,7 +187,7 @@ impl SvmVcpu {
         self.state.efer = features.bits();
     }
 
-    /// A segment is its limit, attributes and selector.
+    /// `code` and `data` each pack a segment's limit, attributes and selector.
     fn reset(&mut self, code: u64, data: u64) {
         self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].fill(0);
         let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
@@ -230,14 +230,14 @@ impl SvmVcpu {
         .concat()
     }
 
-    /// Takes only the guest's own registers; the processor refuses to run invalid ones.
+    /// Restores only guest registers; VMRUN rejects invalid values.
     pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
         let (vectors, rest) = saved.split_first_chunk()?;
         let (area, words) = rest.split_at_checked(SAVE_AREA_END - SEGMENTS)?;
         let words: [[u8; 8]; 6] = words.as_chunks().0.try_into().ok()?;
         let [undelivered, shadow, breakpoints @ ..] = words.map(u64::from_le_bytes);
         self.vectors.0 = *vectors;
-        // Loading reserved bits of MXCSR would be a fault of the kernel.
+        // Loading reserved bits of MXCSR would fault in the kernel.
         self.vectors.0[26..28].fill(0);
         self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].copy_from_slice(area);
         self.set(EXIT_INT_INFO, undelivered);
@@ -246,13 +246,13 @@ impl SvmVcpu {
         Some(())
     }
 
-    /// Is it right behind STI? Then `run` does not stop at the opening for interrupts: QEMU 7 would report that one
-    /// instruction early, and a guest would take its interrupt before HLT and sleep.
+    /// Whether the guest is in the interrupt shadow of STI. `run` then requests no interrupt-window exit: QEMU 7 would
+    /// report it one instruction early, and the guest would take its interrupt before HLT and then sleep.
     pub fn is_shadowed(&self) -> bool {
         self.get(SHADOW) & 1 != 0
     }
 
-    /// Runs until the guest, the bell or an interrupt of this core stops it.
+    /// Runs until the guest, the doorbell or an interrupt on this core causes an exit.
     pub fn run(&mut self, doorbell: &Doorbell) -> VmExit {
         let (state, is_shadowed) = (self.state, self.is_shadowed());
         self.set(TSC_OFFSET, state.tsc_offset);
@@ -268,7 +268,7 @@ impl SvmVcpu {
             0
         };
         self.set(INTERRUPT_CONTROL, V_INTR_MASKING | window);
-        // What was on its way to the guest when it stopped comes before all else.
+        // An event whose delivery was cut short by the last exit is injected first.
         let undelivered = self.get(EXIT_INT_INFO);
         let event = match state.event {
             _ if undelivered & VALID != 0 => undelivered,
@@ -306,9 +306,9 @@ impl SvmVcpu {
         Dr2::write(c);
         Dr3::write(d);
         let vectors = self.vectors.0.as_mut_ptr();
-        // SAFETY: AMD-V is there, as `obstacle` says. The control block lets the guest reach its own memory only,
-        // and the processor's pages belong to `self`. `enter` restores all that it changes but the
-        // vector registers, which the kernel does not use; how they compute is set back for compiled programs.
+        // SAFETY: `unsupported_reason` has confirmed AMD-V. The VMCB confines the guest to its own memory, and the
+        // vCPU's pages belong to `self`. `enter` restores everything except the vector registers, which the kernel does
+        // not use; their control settings are reset for compiled programs.
         unsafe {
             Efer::update(|flags| flags.insert(EferFlags::SECURE_VIRTUAL_MACHINE_ENABLE));
             Msr::new(VM_HSAVE_PA).write(self.page_address(HOST_SAVED));
@@ -320,7 +320,7 @@ impl SvmVcpu {
         self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
     }
 
-    /// Takes over what the guest has left, and says why it has stopped.
+    /// Reads the guest state from the VMCB and decodes the exit reason.
     fn decode_exit(&mut self) -> VmExit {
         const INTERRUPT: u64 = 0x60;
         const SMI_INIT: [u64; 3] = [0x61, 0x62, 0x63];
@@ -349,7 +349,7 @@ impl SvmVcpu {
             VINTR => (VmExit::InterruptWindow, 0),
             0x41 => (self.reflect(DEBUG), 0),
             0x51 => (self.reflect(WITH_CODE | ALIGNMENT), 0),
-            // INVD and WBINVD: the caches belong to the node.
+            // INVD and WBINVD are skipped: the caches belong to the host.
             0x76 | 0x89 => (VmExit::Paused, 2),
             0x77 => (VmExit::SpinLoop, 2),
             0x72 => (VmExit::Cpuid, 2),
@@ -375,7 +375,7 @@ impl SvmVcpu {
             code => (VmExit::Unexpected(code), 0),
         };
         self.state.ip = ip.wrapping_add(length);
-        // For one instruction after some others there are no interrupts; one that was done here was that one.
+        // The interrupt shadow lasts one instruction, so emulating an instruction ends it.
         if length > 0 {
             self.set(SHADOW, 0);
         }

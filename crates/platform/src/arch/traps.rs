@@ -41,11 +41,11 @@ pub struct TrapFrame {
     pub ss: u64,
 }
 
-/// What higher floors do on exceptions and after interrupts.
+/// Callbacks into higher layers for exceptions and the end of interrupts.
 pub struct TrapHooks {
-    /// Can the missing page at this address be brought back?
+    /// Whether the missing page at this address can be paged in.
     pub is_paged: fn(u64) -> bool,
-    /// Does that, on the stack and with the interrupt flag of the faulting code.
+    /// Pages it in, on the stack and with the interrupt flag of the faulting code.
     pub page_in: extern "C" fn(address: u64, is_write: bool),
     /// An unexpected exception.
     pub exception: fn(&TrapFrame) -> !,
@@ -63,7 +63,7 @@ pub fn set_hooks(hooks: TrapHooks) {
 
 const STUB_BYTES: usize = 16;
 
-/// 256 stubs of 16 bytes: push a zero where there is no error code, the vector, go on.
+/// 256 stubs of 16 bytes. Each pushes a zero if there is no error code, pushes the vector and jumps to `common`.
 ///
 /// # Safety
 ///
@@ -145,8 +145,8 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
     }
 }
 
-/// Moves the frame of a fault that can be repaired to the faulting stack, and returns into `page_in`. That takes long,
-/// and a thread cannot be preempted on the core's exception stack.
+/// Moves the frame of a recoverable page fault to the faulting stack and returns into `page_in`. Paging in is slow, and
+/// a thread cannot be preempted on the core's exception stack.
 fn handle_page_fault(frame: &mut TrapFrame) -> bool {
     const WAS_PRESENT: u64 = 1;
     const WAS_WRITE: u64 = 2;
@@ -237,9 +237,8 @@ pub fn enter_stub(vector: u8) -> bool {
     let stub = stubs as *const () as u64 + u64::from(vector) * STUB_BYTES as u64;
     let local = core_local::current();
     local.seen_error.store(u64::MAX, Relaxed);
-    // SAFETY: the frame pushed is the one `iretq` takes; the dispatcher resumes at
-    // the label since the exception is announced; every register the block does
-    // not name comes back unchanged through the stub.
+    // SAFETY: the pushed frame is what `iretq` expects; the dispatcher resumes at the label because the exception is
+    // expected; the stub preserves every register that the block does not declare.
     unsafe {
         asm!(
             "lea {scratch}, [rip + 3f]",

@@ -14,7 +14,6 @@ pub fn take_com1() -> Option<Uart> {
     if IS_TAKEN.swap(true, AcqRel) {
         return None;
     }
-    // SAFETY: COM1's eight ports belong to no one else, and the flag above sees
-    // to it that they have one owner.
+    // SAFETY: nothing else uses COM1's eight ports, and the flag above ensures a single owner.
     unsafe { Uart16550::new_port(COM1).ok() }
 }

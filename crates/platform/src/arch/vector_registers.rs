@@ -4,14 +4,14 @@ use core::arch::asm;
 use core::mem::MaybeUninit;
 use x86_64::registers::control::{Cr0, Cr0Flags, Cr4, Cr4Flags};
 
-/// What the instruction `fxsave64` writes.
+/// Size of the `fxsave64` area.
 const SAVED_BYTES: usize = 512;
-/// All errors are masked, and numbers are rounded to the nearest.
+/// All exceptions masked; round to nearest.
 const DEFAULT_MXCSR: u32 = 0x1f80;
 
-/// Makes them usable on the running core; every processor with 64 bits has them.
+/// Enables SSE on the running core; every x86_64 processor has it.
 pub fn enable() {
-    // SAFETY: nothing relies on their being off, and no thread has anything in them yet.
+    // SAFETY: nothing relies on SSE being off, and no thread has vector state yet.
     unsafe {
         Cr0::update(|flags| {
             flags.remove(Cr0Flags::EMULATE_COPROCESSOR | Cr0Flags::TASK_SWITCHED);
@@ -22,13 +22,13 @@ pub fn enable() {
     reset_control();
 }
 
-/// How programs expect them to compute. They have to be enabled.
+/// Resets the x87 and SSE control settings to the defaults that programs expect. Requires `enable`.
 pub fn reset_control() {
     // SAFETY: it reads a constant, and changes only registers that the kernel does not use.
     unsafe { asm!("fninit", "ldmxcsr [{}]", in(reg) &DEFAULT_MXCSR, options(nostack)) };
 }
 
-/// The registers of a thread that does not run.
+/// The vector registers of a suspended thread.
 #[repr(C, align(16))]
 pub struct SavedVectors(MaybeUninit<[u8; SAVED_BYTES]>);
 
@@ -38,7 +38,7 @@ impl SavedVectors {
     }
 
     pub fn save(&mut self) {
-        // SAFETY: it writes as many bytes as there are, aligned to 16.
+        // SAFETY: the buffer has the size that `fxsave64` writes, and is 16-byte aligned.
         unsafe { asm!("fxsave64 [{}]", in(reg) self.0.as_mut_ptr(), options(nostack)) };
     }
 
@@ -46,7 +46,7 @@ impl SavedVectors {
     ///
     /// `save` was called before.
     pub unsafe fn restore(&self) {
-        // SAFETY: the bytes are those that `save` has written, by the caller's word.
+        // SAFETY: the caller guarantees that `save` has filled the buffer.
         unsafe { asm!("fxrstor64 [{}]", in(reg) self.0.as_ptr(), options(nostack)) };
     }
 }

@@ -46,7 +46,7 @@ pub const EXCEPTION_NAMES: [&str; 32] = [
 
 pub const PAGE_FAULT: u64 = 14;
 
-/// Does the processor push an error code for this vector?
+/// Whether the processor pushes an error code for this vector.
 pub const fn has_error_code(vector: u8) -> bool {
     matches!(vector, 8 | 10..=14 | 17 | 21 | 29 | 30)
 }

@@ -20,7 +20,7 @@ pub struct CpuView {
     pub cores: Vec<CoreView, CORES_MAX>,
 }
 
-/// A processor feature: is it available, is it enabled?
+/// A processor feature, and whether it is available and enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FeatureView {
     pub name: &'static str,

@@ -1,9 +1,8 @@
-//! What compiled programs need of the processor.
+//! Wasmtime's platform hooks for compiled programs.
 //!
-//! The engine is told of their faults, and gets a word for each fiber, and locks.
+//! Provides fault handling, a thread-local word for each fiber, and locks.
 //!
-//! The functions are those that Wasmtime asks of a platform (`vm/sys/custom/capi.rs` there). They are found by their
-//! names.
+//! The interface is declared in Wasmtime's `vm/sys/custom/capi.rs` and linked by symbol name.
 
 use super::traps::TrapFrame;
 use super::{core_local, cpu, fiber};
@@ -12,24 +11,24 @@ use core::sync::atomic::{AtomicUsize, Ordering::*};
 use spin::Once;
 use x86_64::instructions::interrupts;
 
-/// Ends the program if the fault was its own; else it returns.
+/// Wasmtime's trap handler: unwinds the program if it caused the fault, and returns otherwise.
 type Handler = extern "C" fn(at: usize, frame: usize, has_address: bool, address: usize);
 
 static HANDLER: Once<Handler> = Once::new();
 
-/// The kernel's own code lies above.
+/// Kernel code lies above this address.
 const KERNEL_BASE: u64 = 0xffff_ffff_8000_0000;
 const DIVISION: u64 = 0;
 const INVALID_OPCODE: u64 = 6;
 const PAGE_FAULT: u64 = 14;
 
-/// Has the engine look after a fault outside of the kernel's code; says whether it does.
+/// Forwards a fault outside kernel code to the engine; returns whether it did.
 ///
-/// It goes on where the program was, on the program's own stack: the engine leaves the program by a jump, which an
-/// exception's stack would not survive.
+/// The handler runs on the program's own stack, because the engine leaves the program by a jump, which is not possible
+/// from an exception stack.
 pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
     let is_fault = matches!(frame.vector, DIVISION | INVALID_OPCODE | PAGE_FAULT);
-    // Without a word of its own the thread runs no program.
+    // A thread word of zero means that the thread runs no program.
     let is_program = frame.rip < KERNEL_BASE && core_local::thread_word() != 0;
     if !is_fault || !is_program || HANDLER.get().is_none() {
         return false;
@@ -50,11 +49,11 @@ pub(super) fn force_trap(frame: &mut TrapFrame, trap: &Range<u64>) {
 
 fn return_into(frame: &mut TrapFrame, function: *const ()) {
     frame.rip = function as u64;
-    // As a call leaves it.
+    // Stack alignment as after a `call`.
     frame.rsp = (frame.rsp & !15) - 8;
 }
 
-/// The engine knows which of the function's few bytes is the trap.
+/// Tries each address of the function, since only the engine knows which one is the trap.
 extern "C" fn end_by_trap(start: usize, end: usize, frame: usize) -> ! {
     if let Some(handler) = HANDLER.get() {
         (start..end).for_each(|at| handler(at, frame, false, 0));
@@ -86,9 +85,9 @@ extern "C" fn wasmtime_tls_set(_slot: usize, word: *mut u8) {
     fiber::with_current(|it| it.engine_word.store(word as usize, Relaxed));
 }
 
-/// A lock for one writer or many readers, held with interrupts off: whoever interrupts its holder could wait for ever.
+/// A reader-writer spin lock, held with interrupts off: code that interrupted the holder could deadlock.
 ///
-/// Its word counts readers; `WRITER` is set while somebody writes.
+/// The word counts readers; `WRITER` is set while a writer holds the lock.
 struct Lock<'a>(&'a AtomicUsize);
 
 const WRITER: usize = 1 << 63;
@@ -128,10 +127,10 @@ macro_rules! locks {
         $(
             /// # Safety
             ///
-            /// The word is a lock's, and lives as long as the call.
+            /// `word` must point to a lock word that is valid for the whole call.
             #[unsafe(no_mangle)]
             unsafe extern "C" fn $name(word: *mut usize) {
-                // SAFETY: by the caller's word; a lock's word is reached by these functions only.
+                // SAFETY: guaranteed by the caller; only these functions access a lock word.
                 let $lock = Lock(unsafe { AtomicUsize::from_ptr(word) });
                 $does;
             }

@@ -84,7 +84,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         area("devices", DEVICES_BASE, memory.devices.bytes(), PAGE_BYTES),
     ];
     for row in areas.into_iter().chain(segments) {
-        // There is room for all seven.
+        // All seven rows fit.
         let _ = view.mappings.push(row);
     }
 }

@@ -108,8 +108,8 @@ impl AddressSpace {
         Ok(())
     }
 
-    /// Gives a page of a program this protection, and an empty frame if it has none. Such pages are not global, so that
-    /// a core forgets them when it loads its tables anew.
+    /// Sets the protection of a program's page, and maps a zeroed frame if it has none. These pages are not global, so
+    /// reloading CR3 flushes them.
     pub fn populate(
         &mut self,
         frames: &mut FrameAllocator,
@@ -165,7 +165,7 @@ impl AddressSpace {
     ) -> Result<&mut PageTableEntry, MemoryError> {
         let mut table = self.root;
         for above in (level + 1..=4).rev() {
-            // SAFETY: `table` is one of ours: the root, or linked below it.
+            // SAFETY: `table` is the root of this address space, or linked below it.
             let entry = unsafe { &mut *entry_at(table, index_at(address, above)) };
             if entry.is_unused() {
                 entry.set_addr(PhysAddr::new(new_table(frames)?), LINK);
@@ -175,12 +175,12 @@ impl AddressSpace {
             }
             table = entry.addr().as_u64();
         }
-        // SAFETY: as above; the exclusive borrow of `self` makes it the only one.
+        // SAFETY: as above; `&mut self` makes the reference unique.
         Ok(unsafe { &mut *entry_at(table, index_at(address, level)) })
     }
 }
 
-/// The first entry of these pages that is in use, and the size of its page; `pages` then starts behind it. Takes no lock.
+/// The first used entry in `pages`, and its page size; advances `pages` past it. Takes no lock.
 pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, u64)> {
     let root = Cr3::read().0.start_address().as_u64();
     let (mut table, mut level) = (root, 4);
@@ -226,7 +226,7 @@ pub struct Translation {
     pub is_executable: bool,
     /// The page was written through this address.
     pub is_dirty: bool,
-    /// From `physical` to the end of its page.
+    /// Bytes from `physical` to the end of its page.
     pub bytes_left: u64,
 }
 
@@ -263,7 +263,7 @@ pub fn translate(address: u64) -> Option<Translation> {
     None
 }
 
-/// Is every byte of the range mapped?
+/// Whether every byte of the range is mapped.
 pub fn is_mapped(start: u64, bytes: u64) -> bool {
     let Some(end) = start.checked_add(bytes) else {
         return false;
@@ -285,7 +285,7 @@ pub fn allow_write_combining() {
     let has_attributes = core::arch::x86_64::__cpuid(1).edx & 1 << 16 != 0;
     if has_attributes {
         let mut register = x86_64::registers::model_specific::Msr::new(PAGE_ATTRIBUTES);
-        // SAFETY: CPUID offers the register; no page of ours uses entry 1 yet.
+        // SAFETY: CPUID reports the register; no kernel page uses entry 1 yet.
         unsafe {
             let value = register.read();
             register.write(value & !0xff00 | WRITE_COMBINING << 8);
@@ -293,8 +293,7 @@ pub fn allow_write_combining() {
     }
 }
 
-/// Maps physical memory up to `end` at `DIRECT_BASE`; writable, except frames for which
-/// `is_fixed` is true.
+/// Maps physical memory up to `end` at `DIRECT_BASE`; writable, except where `is_read_only` is true.
 pub fn map_direct(
     space: &mut AddressSpace,
     frames: &mut FrameAllocator,

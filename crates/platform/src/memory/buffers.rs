@@ -10,8 +10,8 @@ pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
     let (address, length) = (backing.address(), backing.bytes());
     let device_address = backing.device_address();
     core::mem::forget(backing);
-    // SAFETY: the pages are mapped, belong to this buffer alone from here on, and stay
-    // until `release_buffer` takes the one slice of them back.
+    // SAFETY: the pages are mapped and owned by this buffer alone, until `release_buffer` consumes the only slice of
+    // them.
     let bytes = unsafe { core::slice::from_raw_parts_mut(address as *mut u8, length) };
     Ok(Buffer::new(bytes, device_address))
 }
@@ -55,7 +55,7 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     Ok(())
 }
 
-/// Where a device finds bytes of the kernel's memory; `None` unless their frames follow each other.
+/// The DMA address of `bytes`; `None` unless they are physically contiguous.
 #[cfg(target_os = "none")]
 pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
     use super::address_space::translate;

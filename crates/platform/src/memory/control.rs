@@ -1,4 +1,4 @@
-//! What commands can see and do of the heap and of programs' pages.
+//! The commands' interface to the heap and to program pages.
 
 use super::allocators::slab::Pool;
 use super::heap_samples::HeapCallStack;
@@ -6,12 +6,12 @@ use super::sweep::{SweepMode, SweepProgress};
 use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
 use rayos_base::numa::NumaTopology;
 
-/// Functions that return an `Option` need their mode of `heap-debug`.
+/// Functions that depend on a `heap-debug` mode return `None` if it is off.
 pub struct MemoryControl {
     pub has_surplus: fn() -> bool,
     /// This and `sweep` wait for other cores, so they run as jobs.
     pub shrink_heap: fn(),
-    /// Works on some pages of compiled programs, from a position on.
+    /// Sweeps a batch of compiled programs' pages, starting at a position.
     pub sweep: fn(SweepMode, u64) -> SweepProgress,
     pub set_compressing: fn(bool),
     pub fragmentation: fn() -> Fragmentation,
@@ -20,7 +20,7 @@ pub struct MemoryControl {
     pub visit_sites: fn(&mut VisitSite<'_>) -> Option<()>,
     pub mark: fn() -> Option<()>,
     pub inject_errors: fn() -> Option<()>,
-    /// Its physical address, and the number of events.
+    /// The recording's physical address and number of events.
     pub recording: fn() -> Option<(u64, usize)>,
 }
 
@@ -49,18 +49,18 @@ pub const fn control() -> Result<&'static MemoryControl, &'static str> {
     })
 }
 
-/// Of the frames that hold nothing, whether they are reserved or not.
+/// Fragmentation of the unused frames, reserved or not.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fragmentation {
     pub unused_bytes: u64,
-    /// Outside of free blocks of 2 MiB.
+    /// Unused bytes outside free 2 MiB blocks.
     pub scattered_bytes: u64,
     pub largest_block_bytes: u64,
 }
 
 pub struct NumaView {
     pub topology: NumaTopology,
-    /// Of each core, and of each range of the topology.
+    /// The node of each core, and the unused bytes of each range of the topology.
     pub nodes: [Option<u32>; CORES_MAX],
     pub unused_bytes: [u64; NUMA_RANGES_MAX],
     pub local_pages: u64,
@@ -102,9 +102,9 @@ impl HeapError {
 pub struct AllocationSite {
     /// Innermost first, then zeros.
     pub frames: HeapCallStack,
-    /// In use, and allocated since the last mark.
+    /// Live blocks that were allocated since the last mark.
     pub blocks: u64,
     pub bytes: u64,
-    /// By `HeapError`.
+    /// Indexed by `HeapError`.
     pub errors: [u32; 4],
 }

@@ -1,4 +1,4 @@
-//! What memory management needs of the cores; `arch` provides it.
+//! Core index and TLB shootdown, provided by `arch`.
 
 use spin::Once;
 
@@ -8,8 +8,8 @@ static FLUSH: Once<fn()> = Once::new();
 #[inline]
 pub(super) fn index() -> usize {
     let index: usize;
-    // SAFETY: `arch/core_local.rs` puts it there before a core runs anything else. A hook would cost every allocation
-    // an indirect call.
+    // SAFETY: `crates/platform/src/arch/core_local.rs` stores the index at `gs:[0]` before a core runs anything else. A hook would cost
+    // every allocation an indirect call.
     unsafe {
         core::arch::asm!("mov {}, gs:[0]", out(reg) index, options(nostack, readonly, preserves_flags))
     };
@@ -21,7 +21,7 @@ pub fn set_flush(flush: fn()) {
     FLUSH.call_once(|| flush);
 }
 
-/// Returns when no core has an old translation. Interrupts must be on.
+/// Returns once no core has a stale TLB entry. Interrupts must be on.
 pub(super) fn flush_tlbs() {
     FLUSH.wait()();
 }

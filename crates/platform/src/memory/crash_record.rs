@@ -1,8 +1,8 @@
-//! Memory that outlives a restart: the last words of a kernel that panics.
+//! Memory that survives a restart, for the crash record of a panic.
 //!
-//! Firmware and boot loaders do not use this place on any way to boot: they work below 14 MiB,
-//! load kernels at 16 MiB, and take what else they need from the end of the memory. With PVH, a
-//! large kernel covers it; then the place is the first free mebibyte behind that, in every boot.
+//! Firmware and boot loaders leave this address alone on every boot path: they work below 14 MiB, load kernels at 16
+//! MiB, and allocate everything else from the top of memory. With PVH, a large kernel covers it; every boot then uses
+//! the first free mebibyte after the kernel.
 
 use super::frames::{FrameAllocator, FramePurpose};
 use super::layout::to_direct;
@@ -15,7 +15,7 @@ const BYTES: u64 = 16 << 10;
 static START: AtomicU64 = AtomicU64::new(0);
 static IS_FREE: AtomicBool = AtomicBool::new(false);
 
-/// Keeps it from the frame allocator, unless it is used otherwise or not there.
+/// Removes the range from the frame allocator, if a free one exists.
 pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken: [(u64, u64); 2]) {
     let is_usable = |range: &MemoryRange| range.kind == RangeKind::Usable;
     let is_free = |address: &u64| {
@@ -32,11 +32,11 @@ pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken
     }
 }
 
-/// The memory, for whoever comes first; `give_back` lets others have it.
+/// Takes exclusive access to the memory until `release`.
 pub fn take() -> Option<&'static mut [u8]> {
     let start = to_direct(START.load(Acquire));
-    // SAFETY: the range is mapped writable for good and was taken from the frame allocator, and
-    // the flag lets only one have it at a time.
+    // SAFETY: the range is permanently mapped writable and was removed from the frame allocator; the flag ensures one
+    // owner at a time.
     let memory = || unsafe { core::slice::from_raw_parts_mut(start as *mut u8, BYTES as usize) };
     IS_FREE.swap(false, AcqRel).then(memory)
 }

@@ -29,8 +29,8 @@ impl MmioMappings {
         }
     }
 
-    /// Maps a range; a repeated request for it, or for a part, returns the same address. Uses
-    /// big pages where possible.
+    /// Maps a range; a repeated request for it, or for a part, returns the same address. Uses huge pages where
+    /// possible.
     pub fn map(
         &mut self,
         space: &mut AddressSpace,

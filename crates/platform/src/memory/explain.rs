@@ -5,7 +5,7 @@ use super::layout::{DEVICES_BASE, DIRECT_BASE, HEAP_BASE, PAGE_BYTES, PROGRAMS_B
 use super::owner::{MEMORY, Memory};
 use super::stacks::{self, StackOwner};
 
-/// What is at an address.
+/// The memory area that an address belongs to.
 #[derive(Clone, Debug)]
 pub enum AddressKind {
     Null,

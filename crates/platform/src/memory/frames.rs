@@ -1,9 +1,9 @@
-//! The frame allocator: 4 KiB frames by buddy, with usage by purpose.
+//! Buddy allocator for 4 KiB frames, with accounting by purpose.
 //!
-//! Frames whose contents can move are taken from the top, all others from the bottom, so that compaction can join
-//! what is free. With NUMA, the top is that of the node of the core that asks, while it has a free frame.
+//! Movable frames are allocated from the top and all others from the bottom, so that compaction can coalesce free
+//! memory. With NUMA, movable frames come from the requesting core's node while it has any free.
 //!
-//! Invariant: the buddy has the free and the reserved frames, and none outside of usable memory.
+//! Invariant: the buddy allocator holds the free and the reserved frames, and none outside usable memory.
 
 use super::MemoryError;
 use super::allocators::buddy::Buddy;
@@ -29,22 +29,22 @@ pub enum FramePurpose {
 const PURPOSES: usize = 8;
 const HUGE_PAGE_FRAMES: usize = 512;
 
-/// Its tables are in memory provided by the caller.
+/// Keeps its tables in memory provided by the caller.
 #[derive(Debug)]
 pub struct FrameAllocator {
     buddy: Buddy<'static>,
     free: u64,
     reserved: u64,
     allocated: [u64; PURPOSES],
-    /// The heap can always grow to so many frames.
+    /// Number of frames that the heap can always grow to.
     heap_share: u64,
-    /// Others leave it so many free ones even beyond its share.
+    /// Number of frames left free for the heap even beyond its share.
     heap_margin: u64,
     refused: u64,
     topology: NumaTopology,
-    /// By the index of the core.
+    /// NUMA node of each core.
     nodes: [Option<u32>; CORES_MAX],
-    /// Movable frames that came from the node of their core, and from another.
+    /// Movable frames allocated from the core's own node, and from other nodes.
     local: u64,
     remote: u64,
 }
@@ -146,7 +146,7 @@ impl FrameAllocator {
         align: u64,
         purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
-        // In blocks, hundreds of buffers of 17 frames would each leave a gap of 15.
+        // With power-of-two blocks, hundreds of 17-frame buffers would each leave a gap of 15.
         let first = match align > FRAME_BYTES {
             true => self.buddy.lowest(count.max(align / FRAME_BYTES) as usize),
             false => self.buddy.lowest_run(count as usize),
@@ -161,7 +161,7 @@ impl FrameAllocator {
         self.take(first, 1, FramePurpose::Programs)
     }
 
-    /// The highest free frame of a node, or of all.
+    /// The highest free frame of a node, or overall.
     pub fn highest_free(&self, node: Option<u32>) -> Option<u64> {
         let within = |range: core::ops::Range<u64>| {
             let frame = self
@@ -184,7 +184,8 @@ impl FrameAllocator {
         local.or_else(|| self.highest_free(None).inspect(|_| self.remote += 1))
     }
 
-    /// A better place for a movable frame, on the same node. The caller frees one of the two, so any free frame will do.
+    /// Allocates a higher frame on the same node, to migrate a movable one. The caller frees one of the two, so any
+    /// free frame may be used.
     pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
         let highest = self.highest_free(self.topology.node_of_address(address));
         let frame = highest.filter(|it| *it >= address && self.free > 0)?;
@@ -192,7 +193,7 @@ impl FrameAllocator {
         Some(frame)
     }
 
-    /// Sets movable frames aside without choosing them, if so many bytes stay free.
+    /// Reserves `count` movable frames without choosing them, provided that `min_free_bytes` stay free.
     pub fn maybe_reserve(&mut self, count: u64, min_free_bytes: u64) -> bool {
         let fits = count * FRAME_BYTES + min_free_bytes <= self.free_bytes();
         if fits {
@@ -233,12 +234,12 @@ impl FrameAllocator {
         self.allocated[purpose as usize] -= count;
     }
 
-    /// Without what is kept for the heap.
+    /// Excludes the heap's reserve.
     pub fn free_bytes(&self) -> u64 {
         self.available(FramePurpose::Programs) * FRAME_BYTES
     }
 
-    /// With what is kept for the heap.
+    /// Includes the heap's reserve.
     pub const fn unused_bytes(&self) -> u64 {
         self.free * FRAME_BYTES
     }

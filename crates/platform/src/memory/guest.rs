@@ -1,10 +1,10 @@
 //! The memory of a virtual machine, with its nested page tables.
 //!
-//! All pages are reserved at the start and taken at their first use. Clones share a page until one writes to it. The
-//! guest may write at any time, so its memory is copied and never borrowed.
+//! All pages are reserved up front and allocated on first use. Clones share pages copy-on-write. The guest may write at
+//! any time, so its memory is copied and never borrowed.
 //!
-//! Invariants: a writable page has one owner, and was written or taken since the last `protect`; a page is given back
-//! only after every processor has forgotten it.
+//! Invariants: a writable page has one owner, and was written or allocated since the last `protect`; a page is freed
+//! only after every vCPU has flushed its TLB.
 
 mod cold;
 pub(super) mod page;
@@ -19,22 +19,22 @@ use page::Page;
 use rayos_base::virtual_processor::Doorbell;
 
 pub const PAGE_BYTES: usize = 4096;
-/// Above that are devices.
+/// Guest-physical addresses above this belong to devices.
 pub const BYTES_MAX: usize = 3 << 30;
 pub const NO_MEMORY: &str = "not enough free memory on the node; see mem";
 
-/// The tables lie in one piece: two upper levels, a directory for each GiB, then the entries of all pages.
+/// The tables are contiguous: two upper levels, a directory for each GiB, then the entries of all pages.
 const DIRECTORIES: usize = 2 * PAGE_BYTES;
 const ENTRIES: usize = DIRECTORIES + (BYTES_MAX >> 30) * PAGE_BYTES;
 const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
 /// Accessed and dirty, so that the processor need not write to the tables.
 const ACCESSED_DIRTY: u64 = 0b11 << 5;
-/// The node polls a ring there, so it is not compressed.
+/// The host polls a ring in this page, so it is never compressed.
 const PINNED: u64 = 1 << 53;
-/// Pages that are taken together, because a fault costs more than clearing a page.
+/// Pages allocated per fault, because a fault costs more than clearing a page.
 const PAGES_PER_FAULT: usize = 32;
-/// While a page is copied, both are there.
+/// Copy-on-write briefly needs both the original and the copy.
 const SPARE: usize = 1;
 
 pub struct GuestMemory {
@@ -42,7 +42,7 @@ pub struct GuestMemory {
     /// Empty until a page is compressed.
     stored: Vec<Option<Arc<CompressedPage>>>,
     compressed: usize,
-    /// Where it sweeps on when it has to make room itself.
+    /// Clock hand for direct reclaim from this VM's own pages.
     clock_hand: u64,
     tables: SharedMemory,
     doorbells: Vec<Arc<Doorbell>>,
@@ -83,7 +83,7 @@ impl GuestMemory {
         })
     }
 
-    /// The page tables for the processor behind this bell.
+    /// Registers a vCPU by its doorbell, and returns the nested page tables.
     pub fn attach(&mut self, doorbell: Arc<Doorbell>) -> SharedMemory {
         self.doorbells.push(doorbell);
         self.tables.clone()
@@ -107,7 +107,7 @@ impl GuestMemory {
             .is_some_and(|end| end <= self.bytes() as u64)
     }
 
-    /// Cuts a range at the ends of pages: the page, the offset in it, and the part of the range.
+    /// Splits a range at page boundaries into (page index, offset in the page, part of the range).
     fn chunks(
         &self,
         address: u64,
@@ -126,7 +126,7 @@ impl GuestMemory {
         for (index, offset, part) in self.chunks(address, into.len())? {
             let part = &mut into[part];
             match &self.pages[index] {
-                // SAFETY: the piece ends within the page, which `self` keeps; any bytes are valid.
+                // SAFETY: the chunk ends within the page, which `self` keeps alive; any bytes are valid.
                 Some(page) => unsafe {
                     page.start()
                         .add(offset)
@@ -146,7 +146,7 @@ impl GuestMemory {
     pub fn write(&mut self, address: u64, bytes: &[u8]) -> Option<()> {
         for (index, offset, part) in self.chunks(address, bytes.len())? {
             let (page, part) = (self.make_writable(index)?, &bytes[part]);
-            // SAFETY: the piece ends within the page, which only this machine has.
+            // SAFETY: the chunk ends within the page, which is not shared with another VM.
             unsafe {
                 page.add(offset)
                     .copy_from_nonoverlapping(part.as_ptr(), part.len())
@@ -155,7 +155,7 @@ impl GuestMemory {
         Some(())
     }
 
-    /// Reads the index of a ring in one step.
+    /// Reads a ring index atomically, and pins its page.
     pub fn load(&self, address: u64) -> Option<u16> {
         let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
         if self.entry(index) & PINNED == 0 {
@@ -164,20 +164,20 @@ impl GuestMemory {
         let Some(page) = &self.pages[index] else {
             return self.array(address).map(u16::from_le_bytes);
         };
-        // SAFETY: the word is aligned and within the page, which `self` keeps.
+        // SAFETY: the word is aligned and within the page, which `self` keeps alive.
         Some(unsafe { AtomicU16::from_ptr(page.start().add(offset).cast()) }.load(SeqCst))
     }
 
-    /// Writes the index of a ring in one step.
+    /// Writes a ring index atomically.
     pub fn store(&mut self, address: u64, value: u16) -> Option<()> {
         let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
         let page = self.make_writable(index)?;
-        // SAFETY: the word is aligned and within the page, which only this machine has.
+        // SAFETY: the word is aligned and within the page, which is not shared with another VM.
         unsafe { AtomicU16::from_ptr(page.add(offset).cast()) }.store(value, SeqCst);
         Some(())
     }
 
-    /// Lets the guest write there; `None` if it had given the page back and the node has none left.
+    /// Makes the page writable for the guest; `None` if the guest had released it and the host is out of memory.
     pub fn on_fault(&mut self, address: u64) -> Option<()> {
         let index = address as usize / PAGE_BYTES;
         if self.pages.get(index)?.is_none()
@@ -215,7 +215,7 @@ impl GuestMemory {
             Some(_) => {}
         }
         if replaced.is_some() {
-            // No processor may write to the copy while another still reads the original.
+            // No vCPU may write to the copy while another still reads the original.
             self.map(index, READABLE);
             self.flush();
         }
@@ -270,7 +270,7 @@ impl GuestMemory {
         Ok(copy)
     }
 
-    /// Gives pages back; they read as zeros afterwards.
+    /// Frees pages; they read as zeros afterwards.
     pub fn discard(&mut self, numbers: impl Iterator<Item = u32>) {
         let mut discarded = Vec::new();
         for index in numbers.map(|number| number as usize) {
@@ -286,7 +286,8 @@ impl GuestMemory {
         self.flush();
     }
 
-    /// Leaves so many unused pages to the node. If fewer cannot be reserved again, each is tried at its first use.
+    /// Leaves `count` unused pages unreserved, for the host. If `count` shrinks and they cannot be reserved again, each
+    /// is retried on first use.
     pub fn set_ballooned(&mut self, count: usize) {
         self.reserve(
             self.pages

@@ -1,9 +1,9 @@
-//! Samples of the heap: which calls have allocated the memory that is in use.
+//! Heap profile: samples the call stacks that allocated live memory.
 //!
-//! A large block is always noted, and of the small ones that which reaches the next mark, about `INTERVAL` bytes behind
-//! the last. So it stands for as many bytes as lie between two marks.
+//! Large blocks are always sampled. Small blocks are sampled about once every `INTERVAL` allocated bytes, so each
+//! sample represents that many bytes.
 //!
-//! Limits: `HEAP_SAMPLES_MAX` blocks; one that finds no room takes that of another.
+//! Limits: `HEAP_SAMPLES_MAX` samples; if a bucket is full, a new sample replaces an old one.
 
 use core::sync::atomic::{AtomicI64, AtomicU64, Ordering::*};
 use rayos_base::limits::{HEAP_SAMPLE_FRAMES, HEAP_SAMPLES_MAX};
@@ -12,28 +12,28 @@ use rayos_base::prng::Prng;
 use rayos_base::sync::IrqLock;
 use spin::Once;
 
-/// Blocks whose addresses lead to the same places.
+/// Slots per hash bucket.
 const BUCKET: usize = 8;
 
 pub type HeapCallStack = [u32; HEAP_SAMPLE_FRAMES];
 
-/// Writes the functions that are running, innermost first, and says how many they are.
+/// Captures the call stack, innermost first, and returns its depth.
 pub type Callers = fn(&mut HeapCallStack) -> usize;
 
 #[derive(Clone, Copy)]
 pub struct HeapSample {
-    /// How much memory it stands for.
+    /// Bytes that the sample represents.
     pub bytes: u64,
     pub frames: [u32; HEAP_SAMPLE_FRAMES],
     pub frame_count: usize,
 }
 
 static CALLERS: Once<Callers> = Once::new();
-/// Bytes between two marks on average; 0 until there is a heap.
+/// Average bytes between two samples; 0 until there is a heap.
 static INTERVAL: AtomicU64 = AtomicU64::new(0);
-/// Bytes until the next mark.
+/// Bytes until the next sample.
 static LEFT: AtomicI64 = AtomicI64::new(0);
-/// The addresses of the noted blocks; 0 where there is none.
+/// Addresses of the sampled blocks; 0 for an empty slot.
 static ADDRESSES: [AtomicU64; HEAP_SAMPLES_MAX] = [const { AtomicU64::new(0) }; HEAP_SAMPLES_MAX];
 static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
     [const {
@@ -45,12 +45,12 @@ static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
     }; HEAP_SAMPLES_MAX],
 );
 
-/// From now on, samples are taken.
+/// Enables sampling.
 pub fn set_callers(callers: Callers) {
     CALLERS.call_once(|| callers);
 }
 
-/// The calls that are running, then zeros.
+/// The current call stack, padded with zeros.
 pub fn callers() -> HeapCallStack {
     let mut frames = [0; HEAP_SAMPLE_FRAMES];
     CALLERS.get().map(|callers| callers(&mut frames));
@@ -58,7 +58,7 @@ pub fn callers() -> HeapCallStack {
 }
 
 pub fn set_heap(heap_bytes: u64) {
-    // Half of the places then suffice for a full heap.
+    // A full heap then fills half of the slots.
     INTERVAL.store(2 * heap_bytes / HEAP_SAMPLES_MAX as u64, Relaxed);
 }
 
@@ -84,7 +84,7 @@ pub fn on_allocated(address: u64, bytes: u64) {
     }
 }
 
-/// Called before anybody else can get the memory.
+/// Must be called before the memory can be reallocated.
 #[inline]
 pub fn on_freed(address: u64) {
     if INTERVAL.load(Relaxed) == 0 {
@@ -119,7 +119,7 @@ fn record(address: u64, bytes: u64) {
     });
 }
 
-/// The noted blocks that are in use.
+/// The samples of live blocks.
 pub fn blocks() -> impl Iterator<Item = HeapSample> {
     let slots = ADDRESSES.iter().enumerate();
     let used = slots.filter(|(_, address)| address.load(Acquire) != 0);

@@ -27,13 +27,13 @@ static HEADER: [u8; HEADER_BYTES] = symbols::unfilled();
 /// The symbols in memory. They are read through linker symbols, because the compiler
 /// assumes that `HEADER` still has its initial value.
 pub fn symbols() -> &'static [u8] {
-    // SAFETY: both names frame the section, which is mapped and never written.
+    // SAFETY: the two symbols delimit the section, which is mapped and never written.
     unsafe { between(&raw const __symbols_start, &raw const __symbols_end) }
 }
 
 /// The loaded part of the read-only segments, by ascending address.
 pub fn code() -> [&'static [u8]; 2] {
-    // SAFETY: each pair frames what was loaded of a segment, which is never written.
+    // SAFETY: each pair delimits the loaded part of a segment that is never written.
     unsafe {
         [
             between(&raw const __rodata_start, &raw const __rodata_file_end),
@@ -45,8 +45,8 @@ pub fn code() -> [&'static [u8]; 2] {
 /// Measures the loaded part of the writable segment. Must be called before any variable
 /// with a non-zero initial value is written.
 pub fn measure_data() -> SizedDigest {
-    // SAFETY: the names frame what was loaded of the segment. The slice does not outlive this
-    // call, and until it returns, this core alone runs and only uses its stack.
+    // SAFETY: the symbols delimit the loaded part of the segment. The slice does not outlive this call, during which
+    // only this core runs and writes only to its stack.
     SizedDigest::of(unsafe { between(&raw const __data_start, &raw const __data_file_end) })
 }
 
@@ -54,7 +54,7 @@ pub fn measure_data() -> SizedDigest {
 ///
 /// The two linker symbols must enclose mapped bytes that are not written meanwhile.
 unsafe fn between(start: *const u8, end: *const u8) -> &'static [u8] {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { core::slice::from_raw_parts(start, end as usize - start as usize) }
 }
 

@@ -15,10 +15,10 @@ use rayos_base::fixed::Vec;
 use rayos_base::sync::IrqLock;
 use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType};
 
-/// Below a stack, so that nothing else is hit.
+/// Unmapped bytes below a stack, to catch overflows.
 const STACK_GUARD_BYTES: u64 = 64 << 10;
 const SPARES_MAX: usize = 4;
-/// A small program in Rust has 1.1 MiB.
+/// A small Rust program uses 1.1 MiB.
 const SPARE_BYTES_MAX: u64 = 3 << 19;
 
 type Spares = IrqLock<Vec<Area, SPARES_MAX>>;
@@ -26,7 +26,7 @@ type Spares = IrqLock<Vec<Area, SPARES_MAX>>;
 static STACKS: Spares = IrqLock::new(Vec::new());
 static MEMORIES: Spares = IrqLock::new(Vec::new());
 
-/// `capacity` bytes from `start` on, with a guard on each side. The first `mapped` of them have memory.
+/// `capacity` bytes at `start`, with a guard on each side. The first `mapped` bytes are backed by frames.
 #[derive(Clone, Copy)]
 struct Area {
     start: u64,
@@ -35,7 +35,7 @@ struct Area {
     guard: u64,
 }
 
-/// An area in use, and where it goes afterwards.
+/// An area in use, and the pool that it returns to.
 struct Lease(Area, &'static Spares);
 
 impl Lease {
@@ -82,7 +82,7 @@ impl Lease {
         if bytes < mapped {
             unmap(start + bytes..start + mapped);
         } else if bytes > mapped {
-            // Faults are handled on the stack, so that has to stay.
+            // Page faults are handled on the stack, so stacks are not movable.
             extend(
                 start + mapped,
                 bytes - mapped,
@@ -94,7 +94,7 @@ impl Lease {
         Ok(())
     }
 
-    /// Pages that were never written are zeroes still. The processor marks the others, and nobody removes the mark.
+    /// Zeroes only dirty pages: the others are still zero, since the dirty bit is never cleared.
     fn clear(&mut self, bytes: u64) {
         for page in (self.0.start..self.0.start + bytes).step_by(PAGE_BYTES as usize) {
             if translate(page).is_none_or(|it| it.is_dirty) {
@@ -117,7 +117,7 @@ impl Drop for Lease {
     }
 }
 
-/// An area of its own, with a guard below.
+/// Allocates a stack in its own area, with a guard below.
 pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
     let sizes = (bytes as u64, bytes as u64, STACK_GUARD_BYTES);
     Ok(Box::new(Lease::new(&STACKS, sizes, false)?))
@@ -125,7 +125,7 @@ pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
 
 impl AsMut<[u8]> for Lease {
     fn as_mut(&mut self) -> &mut [u8] {
-        // SAFETY: these bytes are mapped and writable, and only the lease reaches them.
+        // SAFETY: these bytes are mapped and writable, and only the lease has access to them.
         unsafe { core::slice::from_raw_parts_mut(self.0.start as *mut u8, self.0.mapped as usize) }
     }
 }
@@ -148,7 +148,7 @@ unsafe impl MemoryCreator for LinearMemoryCreator {
     }
 }
 
-// SAFETY: it never moves, and it grows by whole pages of zeroes.
+// SAFETY: the memory never moves, and grows by whole zeroed pages.
 unsafe impl LinearMemory for Lease {
     fn byte_size(&self) -> usize {
         self.0.mapped as usize

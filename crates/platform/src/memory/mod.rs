@@ -109,14 +109,13 @@ impl MemoryRange {
         self.end.saturating_sub(self.start)
     }
 
-    /// Is it usable, now or after the boot loader's memory is reclaimed?
+    /// Whether the range is usable, now or after the boot loader's memory is reclaimed.
     pub const fn is_memory(&self) -> bool {
         matches!(self.kind, RangeKind::Usable | RangeKind::Loader)
     }
 }
 
-/// How many bytes from `start` on (at most `length_max`) the kernel never allocates,
-/// according to the map.
+/// Number of bytes from `start` (at most `length_max`) that the kernel never allocates, according to the map.
 ///
 /// Addresses from firmware may point anywhere, including memory that the kernel uses by
 /// now.
@@ -139,7 +138,7 @@ pub enum MemoryError {
     /// The address is already mapped.
     AlreadyMapped(u64),
     NotMapped(u64),
-    /// The alleged device registers are RAM, or out of range.
+    /// The given register address is in RAM, or out of range.
     NoRegisters(u64),
     /// The boot loader's map has no usable memory.
     NoUsableMemory,

@@ -1,7 +1,6 @@
 //! Loads compiled programs: trusted code that becomes a part of the kernel.
 //!
-//! The functions `wasmtime_...` are those that Wasmtime asks of a platform (`vm/sys/custom/capi.rs` there). They are found
-//! by their names.
+//! The `wasmtime_...` functions are Wasmtime's platform interface (its `vm/sys/custom/capi.rs`), linked by symbol name.
 
 use super::address_space::PageProtection;
 use super::instances::LinearMemoryCreator;
@@ -13,10 +12,10 @@ use rayos_base::digest::{Digest, Hashed};
 use spin::Once;
 use wasmtime::{Config, Engine, Error, Module};
 
-/// What a program's own calls may take of its stack; the rest is for the kernel's functions and interrupts.
+/// A program may use half of its stack; the rest is for kernel functions and interrupts.
 const WASM_STACK_DIVISOR: usize = 2;
 
-/// An engine whose programs have stacks of that size. The settings are those of `crates/compiler`.
+/// An engine for programs with stacks of `stack_bytes`. The settings match those of `crates/compiler`.
 pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
     let mut config = Config::new();
     config
@@ -25,8 +24,8 @@ pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
         .wasm_backtrace_max_frames(None)
         .max_wasm_stack(stack_bytes / WASM_STACK_DIVISOR)
         .with_host_memory(Arc::new(LinearMemoryCreator));
-    // SAFETY: no function that programs call has a floating point number as argument or result, and the answers about the
-    // processor are its own.
+    // SAFETY: no function that programs call takes or returns a floating-point number, and the features come from
+    // CPUID.
     unsafe {
         config.x86_float_abi_ok(true);
         config.detect_host_feature(has_feature);
@@ -47,7 +46,7 @@ fn has_feature(name: &str) -> Option<bool> {
     }
 }
 
-/// Loads code that has this digest, which must be that of a trusted compiler's output.
+/// Loads `code` if its digest equals `trusted`, which must be that of a trusted compiler's output.
 ///
 /// The second module is the trap that the compiler appends to every program; it is loaded once.
 pub fn load(
@@ -66,7 +65,7 @@ pub fn load(
     });
     let (program, trap) = parts
         .ok_or_else(|| Error::msg("the code is for another version of RayOS; compile it again"))?;
-    // SAFETY: a compiler that is trusted has made it, and it has not changed since.
+    // SAFETY: the code is the unmodified output of a trusted compiler.
     let module = |bytes| unsafe { Module::deserialize(engine, bytes) };
     Ok((module(program)?, TRAP.try_call_once(|| module(trap))?))
 }
@@ -74,7 +73,7 @@ pub fn load(
 const WRITABLE: u32 = 2;
 const EXECUTABLE: u32 = 4;
 
-/// 0, or 1 for an error.
+/// Returns 0 on success and 1 on error.
 fn protect(start: *mut u8, bytes: usize, flags: u32) -> i32 {
     let protection = match flags {
         _ if flags & EXECUTABLE != 0 => PageProtection::Execute,
@@ -92,7 +91,7 @@ extern "C" fn wasmtime_mmap_new(bytes: usize, flags: u32, address: &mut *mut u8)
         return 1;
     };
     *address = start as *mut u8;
-    // Without any right, only the addresses are wanted.
+    // Without permissions, only the address range is reserved.
     if flags != 0 && protect(*address, bytes, flags) != 0 {
         release(start);
         return 1;

@@ -1,4 +1,4 @@
-//! The global owner of all memory, and the functions that higher floors use.
+//! The global memory state, and its interface for higher layers.
 
 use super::address_space::{AddressSpace, PageProtection};
 use super::devices::MmioMappings;
@@ -34,17 +34,17 @@ pub(super) fn with<R>(body: impl FnOnce(&mut Memory) -> R) -> Option<R> {
     })
 }
 
-/// The frames that the heap can take. Takes no lock.
+/// Bytes of frames available to the heap. Takes no lock.
 pub(super) fn unused_bytes() -> u64 {
     UNUSED_BYTES.load(Relaxed)
 }
 
-/// Allocates words for the heap's own use, with any contents. They are never freed.
+/// Allocates uninitialised words for the heap's metadata. They are never freed.
 pub(super) fn allocate_table(words: usize) -> Result<&'static mut [u64], MemoryError> {
     let count = (8 * words as u64).div_ceil(FRAME_BYTES);
     let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Other));
     let start = to_direct(run.unwrap_or(Err(MemoryError::NoUsableMemory))?);
-    // SAFETY: the frames are mapped, and belong to the caller for good.
+    // SAFETY: the frames are mapped and permanently owned by the caller.
     Ok(unsafe { core::slice::from_raw_parts_mut(start as *mut u64, words) })
 }
 
@@ -124,12 +124,12 @@ pub fn map_framebuffer(physical: u64, bytes: u64) -> Result<&'static mut [u8], M
         "framebuffer",
         PageProtection::Framebuffer,
     )?;
-    // SAFETY: the range is mapped writable for good; boot asks for it once and
-    // hands it to the one console that draws.
+    // SAFETY: the range is permanently mapped writable; boot calls this once and hands the slice to the only console
+    // that draws.
     Ok(unsafe { core::slice::from_raw_parts_mut(address as *mut u8, bytes as usize) })
 }
 
-/// Does any of it overlap RAM?
+/// Whether the range overlaps RAM.
 pub(super) fn overlaps_ram(physical: u64, bytes: u64) -> bool {
     let end = physical.saturating_add(bytes);
     with(|memory| {
@@ -139,12 +139,11 @@ pub(super) fn overlaps_ram(physical: u64, bytes: u64) -> bool {
     .unwrap_or(false)
 }
 
-/// From now on, pages of programs come from the node of the core that asks for them.
+/// Enables NUMA: program pages then come from the node of the requesting core.
 pub fn set_topology(topology: &NumaTopology, apic_ids: impl Iterator<Item = (usize, u32)>) {
     with(|memory| memory.frames.set_topology(topology.clone(), apic_ids));
 }
 
-/// Free memory.
 pub fn free_bytes() -> u64 {
     with(|memory| memory.frames.free_bytes()).unwrap_or(0)
 }
@@ -176,7 +175,7 @@ impl TrampolinePage {
                 .ok_or(MemoryError::NoFrames {
                     wanted_bytes: PAGE_BYTES,
                 })?;
-            // SAFETY: usable low memory is handed out to nobody else.
+            // SAFETY: low memory is never allocated to anything else.
             unsafe { (to_direct(physical) as *mut [u8; PAGE_BYTES as usize]).write(*content) };
             memory.space.map(
                 &mut memory.frames,

@@ -1,10 +1,11 @@
 //! Compresses and moves the memory of compiled programs while they run.
 //!
-//! The entry of a page is present, or leaving (its frame is being copied), or stored (it holds a compressed page). Sweeps
-//! and the owner change it by compare-and-swap, so nobody waits for a thread that was preempted, and all long work runs
-//! with interrupts on. A fault on a leaving page takes it back.
+//! A page table entry is present, migrating (its frame is being copied) or stored (it holds a compressed page). Sweeps
+//! and the owner change it by compare-and-swap, so nothing waits for a preempted thread, and all long work runs with
+//! interrupts on. A fault on a migrating page cancels the migration.
 //!
-//! Invariants: a frame is copied only after all cores have forgotten it; only the owner changes a stored entry.
+//! Invariants: a frame is copied only after all cores have flushed it from their TLBs; only the owner changes a stored
+//! entry.
 
 use super::address_space::{FRAME_MASK, next_entry, translate};
 use super::compression::{self, CompressedPage, Compressor, PageBytes};
@@ -21,29 +22,29 @@ use rayos_base::memory_settings::CompressionLevel;
 use x86_64::instructions::interrupts;
 
 const PRESENT: u64 = 1;
-/// Of an entry that is not present; the compressed page is in the bits above.
+/// Marks a non-present entry whose upper bits hold a compressed page.
 const STORED: u64 = 2;
 /// Present, writable and not executable.
 const DATA: u64 = 0b11 | 1 << 63;
-/// Sweeps leave all other pages alone.
+/// Sweeps only touch pages with this bit.
 const MOVABLE: u64 = 1 << 53;
 const SINK: u64 = 1 << 54;
-/// A page that comes back counts as written, so that it is cleared for the next program.
+/// A restored page is marked dirty, so that it is cleared for the next program.
 const RESTORED: u64 = DATA | MOVABLE | 1 << 6;
-/// Faults keep so much free, for devices and for programs that are being ended.
+/// Memory that page faults leave free, for devices and for programs that are being terminated.
 pub(super) const FAULT_WATERMARK_BYTES: u64 = 2 << 20;
-/// More than that, so that programs are refused new memory before they lose what they have.
+/// Higher than the fault watermark, so that programs are refused new memory before they lose existing pages.
 pub(super) const GROWTH_WATERMARK_BYTES: u64 = 4 << 20;
 
 static IS_COMPRESSING: AtomicBool = AtomicBool::new(false);
-/// Where the next one who needs room sweeps on.
+/// Position at which the next direct reclaim continues.
 static CLOCK_HAND: AtomicU64 = AtomicU64::new(0);
 static BATCHES: AtomicU64 = AtomicU64::new(0);
 
 #[repr(align(4096))]
 struct Sink([AtomicU64; 512]);
 
-/// Takes the last accesses of programs that have lost their memory; the kernel cannot abandon a copy in the middle.
+/// Absorbs the last accesses of programs that have lost their memory; the kernel cannot abandon a copy halfway.
 static SINK_PAGE: Sink = Sink([const { AtomicU64::new(0) }; 512]);
 
 pub(super) fn set_compressing(is_on: bool) {
@@ -54,7 +55,7 @@ pub fn is_compressing() -> bool {
     IS_COMPRESSING.load(SeqCst)
 }
 
-/// Maps a page of zeroes that sweeps may take.
+/// Maps a zeroed page that sweeps may move or compress.
 pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
     let taken = with(|memory| {
         let entry = memory.space.prepare(&mut memory.frames, address)?;
@@ -69,7 +70,7 @@ pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
     Ok(())
 }
 
-/// Frees what an entry holds, after it was taken out of its table.
+/// Frees the frame or compressed page of an entry that was removed from its table.
 pub(super) fn release(entry: u64) {
     if entry & (PRESENT | STORED) == STORED {
         // SAFETY: the entry was its only owner.
@@ -88,7 +89,8 @@ fn maybe_replace(entry: &AtomicU64, old: u64, new: u64) -> bool {
 }
 
 pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
-    // Tells this batch from a later one that takes the same page and frame; it uses the bits around the frame.
+    // The ticket distinguishes this batch from a later one with the same page and frame; it uses the bits outside the
+    // frame address.
     let number = BATCHES.fetch_add(1, SeqCst);
     let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
     let highest = with(|memory| memory.frames.highest_free(None))
@@ -119,7 +121,7 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
         }
     }
     swept.next = (!pages.is_empty()).then_some(pages.start - PROGRAMS_BASE);
-    // A core sets the accessed bit again only after it has forgotten the page.
+    // A core sets the accessed bit again only after a TLB flush.
     if swept.scanned > 0 {
         cores::flush_tlbs();
     }
@@ -135,7 +137,7 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
 
 fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compressor>) -> bool {
     let frame = migrating & FRAME_MASK;
-    // SAFETY: the direct map has every frame. If the owner takes it back meanwhile, the copy is thrown away.
+    // SAFETY: the direct map covers every frame. If the owner faults the page back in meanwhile, the copy is discarded.
     let page = unsafe { (to_direct(frame) as *const PageBytes).read() };
     if entry.load(SeqCst) != migrating {
         return false;
@@ -167,7 +169,8 @@ fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compre
     }
 }
 
-/// Compresses pages until so much is free; says whether it is. If no page is cold, any page goes.
+/// Compresses pages until `bytes` are free; returns whether it succeeded. If no page is cold, hot ones are compressed
+/// too.
 pub(super) fn maybe_reclaim(bytes: u64) -> bool {
     if free_bytes() >= bytes {
         return true;
@@ -176,7 +179,7 @@ pub(super) fn maybe_reclaim(bytes: u64) -> bool {
     // The caller waits, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
     let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
-    // The first lap is a part of one.
+    // The first lap is partial.
     while laps < 4 && free_bytes() < bytes && interrupts::are_enabled() {
         let swept = sweep(
             SweepMode::Compress {
@@ -187,7 +190,7 @@ pub(super) fn maybe_reclaim(bytes: u64) -> bool {
         );
         hand = swept.next.unwrap_or(0);
         CLOCK_HAND.store(hand, SeqCst);
-        // Others may take the room first; that is no reason to give up.
+        // Other threads may take the freed memory first, so continue while there is progress.
         laps = if swept.done > 0 {
             0
         } else {
@@ -204,12 +207,12 @@ fn entry_of(address: u64) -> Option<&'static AtomicU64> {
     next_entry(&mut (page..page + PAGE_BYTES)).map(|(entry, _)| entry)
 }
 
-/// Is a missing page one that a sweep has taken? The sweep may have put it back by now.
+/// Whether a missing page was unmapped by a sweep. The sweep may have restored it by now.
 pub fn is_paged(address: u64) -> bool {
     entry_of(address).is_some()
 }
 
-/// Brings such a page back; it runs on the stack of the owner, who repeats the access.
+/// Restores a swept page. Runs on the stack of the owner, which then retries the access.
 pub extern "C" fn page_in(address: u64, is_write: bool) {
     let Some(entry) = entry_of(address) else {
         return;
@@ -233,7 +236,8 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
     entry.store(new.unwrap_or_else(sink), SeqCst);
 }
 
-/// Without room, the program has lost its memory; the floor lets it finish the call that it is in.
+/// If reclaim fails, the program's memory is marked as lost; the reserve below the watermark lets it finish its current
+/// call.
 fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
     while !programs::is_lost(address) {
@@ -244,7 +248,7 @@ fn frame_for(address: u64, is_write: bool) -> Option<u64> {
             return Some(frame);
         }
     }
-    // What that call reads may reach a file, so it has to be right; such pages can be compressed again.
+    // Data that the call reads may end up in a file, so it must be correct; such pages can be compressed again.
     (!is_write)
         .then(|| maybe_reclaim(PAGE_BYTES))
         .and_then(|_| take())

@@ -1,8 +1,7 @@
-//! Areas for programs: what they compute with, their stacks, and their code.
+//! Address ranges for programs: linear memories, stacks and code.
 //!
-//! An area is an address range without memory at first; its pages get frames when they are wanted. Nothing but threads
-//! that run programs uses them, and those forget old translations before each slice (`forget_translations`), so no core
-//! is interrupted when an area goes.
+//! An area starts as a reserved address range; its pages get frames on request. Only threads that run programs use
+//! areas, and they flush stale TLB entries before each slice (`sync_tlb`), so releasing an area needs no shootdown.
 //!
 //! Limits: `PROGRAM_AREAS_MAX`.
 
@@ -19,13 +18,13 @@ use rayos_base::sync::IrqLock;
 use x86_64::VirtAddr;
 use x86_64::instructions::{interrupts, tlb};
 
-/// Up to that, forgetting single pages is cheaper than forgetting all.
+/// Up to this size, flushing single pages is cheaper than a full TLB flush.
 const PAGE_FLUSH_BYTES_MAX: u64 = 32 * PAGE_BYTES;
 
-/// Where each area begins, and its bytes; sorted. Between two of them is a page at least that is never mapped.
+/// Start and size of each area, sorted. At least one unmapped page separates two areas.
 struct Areas {
     list: Vec<(u64, u64), PROGRAM_AREAS_MAX>,
-    /// Those of which a compressed page has found no frame.
+    /// Areas in which a compressed page could not be restored for lack of a frame.
     lost: Vec<Range<u64>, PROGRAM_AREAS_MAX>,
     high_water: usize,
     refused: u64,
@@ -38,10 +37,10 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
     refused: 0,
 });
 
-/// How often pages of programs have changed, and how many of those changes each core knows.
+/// Generation of the program mappings, and the generation that each core's TLB is up to date with.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 static GENERATION_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-/// Spares `is_lost` the lock.
+/// Lets `is_lost` skip the lock.
 static HAS_LOST: AtomicBool = AtomicBool::new(false);
 
 impl Areas {
@@ -76,7 +75,7 @@ pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
     start.ok_or(MemoryError::TableFull("programs"))
 }
 
-/// Gives pages of an area this protection; those without memory get some, all zeroes.
+/// Sets the protection of pages in an area, and maps zeroed frames where there are none.
 pub(super) fn populate(
     start: u64,
     bytes: u64,
@@ -87,7 +86,7 @@ pub(super) fn populate(
     result
 }
 
-/// Gives memory to pages that have none. Processors do not remember missing pages, so this is no change.
+/// Maps frames to unmapped pages. TLBs do not cache missing pages, so no flush is needed.
 pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), MemoryError> {
     map(start, bytes, |page| match is_movable {
         true => paging::map_movable(page),
@@ -134,13 +133,13 @@ pub(super) fn mark_lost(address: u64) {
     });
 }
 
-/// Has this memory lost contents? Then its program must end, and nothing that it says may be used.
+/// Whether the area has lost pages. If so, its program must be terminated and its output discarded.
 pub fn is_lost(address: u64) -> bool {
     HAS_LOST.load(SeqCst)
         && AREAS.with(|areas| areas.lost.iter().any(|area| area.contains(&address)))
 }
 
-/// Frees an area with all that it holds. Nobody may use it any more.
+/// Frees an area and its pages. It must no longer be in use.
 pub(super) fn release(start: u64) {
     let area = AREAS.with(|areas| {
         areas
@@ -153,7 +152,7 @@ pub(super) fn release(start: u64) {
         return;
     };
     unmap(start..start + bytes);
-    // Only now may others get the addresses.
+    // Only now may the addresses be reused.
     AREAS.with(|areas| {
         areas.list.retain(|(other, _)| *other != start);
         areas.lost.retain(|area| area.start != start);
@@ -170,7 +169,7 @@ pub(super) fn unmap(pages: Range<u64>) {
     on_changed(pages);
 }
 
-/// A core that knows all other changes need only forget these pages.
+/// Flushes only these pages if the core's TLB is otherwise up to date.
 fn on_changed(pages: Range<u64>) {
     interrupts::without_interrupts(|| {
         let before = GENERATION.fetch_add(1, SeqCst);
@@ -187,7 +186,7 @@ fn swap_seen(generation: u64) -> u64 {
     GENERATION_SEEN[cores::index()].swap(generation, SeqCst)
 }
 
-/// Has this core look at the page tables again before it uses programs' memory, if they have changed.
+/// Flushes this core's TLB if the program mappings have changed; call it before using program memory.
 pub fn sync_tlb() {
     // The thread must stay on its core meanwhile.
     interrupts::without_interrupts(|| {

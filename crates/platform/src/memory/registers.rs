@@ -33,8 +33,8 @@ impl DeviceRegisters {
 
     fn read<T>(&self, offset: usize, absent: T) -> T {
         match self.pointer::<T>(offset) {
-            // SAFETY: inside of registers that are mapped uncached for good and are no
-            // memory; what a device does when it is read is its driver's affair.
+            // SAFETY: the pointer is within registers that are permanently mapped uncached and are not RAM; side
+            // effects of a read are the driver's responsibility.
             Some(pointer) => unsafe { pointer.read_volatile() },
             None => absent,
         }

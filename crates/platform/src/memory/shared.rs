@@ -37,8 +37,8 @@ macro_rules! words {
                 let is_inside = offset.is_multiple_of(size)
                     && offset.checked_add(size).is_some_and(|end| end <= self.bytes);
                 invariant!(is_inside, "no word at {offset} of shared memory");
-                // SAFETY: the word lies inside of memory that lives as long as `self` and is
-                // reached by atomic words only, here and by the device; the base is a page's.
+                // SAFETY: the word is within memory that lives as long as `self` and is only accessed atomically, here
+                // and by the device; the base is page-aligned.
                 unsafe { $cell::from_ptr((self.base + offset) as *mut $word) }
             }
         )+

@@ -6,7 +6,7 @@ use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, STACKS_BASE};
 use rayos_base::fixed::Text;
 use rayos_base::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 
-/// Bytes that are looked at together.
+/// Bytes that are scanned together.
 const STRIDE: usize = 256;
 
 pub type StackOwner = Text<THREAD_NAME_MAX>;
@@ -44,10 +44,10 @@ impl Stack {
     ///
     /// New stacks are zeroed, so this is exact, except for zeros written at the very end.
     pub fn high_water_bytes(&self) -> u64 {
-        // SAFETY: the whole stack is mapped for good; its user may write at the
-        // same time, hence the volatile reads of whole words.
+        // SAFETY: the whole stack is permanently mapped; its thread may write concurrently, hence the volatile reads of
+        // whole words.
         let word = |at: u64| unsafe { (at as *const u64).read_volatile() };
-        // Most of a stack is never used, so it is passed over in strides.
+        // Most of a stack is never used, so skip it in strides.
         let strides = (self.bottom()..self.top()).step_by(STRIDE);
         let is_used = |start: &u64| {
             // Unlike iterator adapters, this loop is unrolled without link-time optimisation.

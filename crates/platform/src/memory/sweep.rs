@@ -1,4 +1,4 @@
-//! Sweeps over pages: which ones are cold, and which ones move.
+//! Page sweeps: ageing, and selection for compression or compaction.
 //!
 //! This is the clock algorithm with ages, which approximates LRU. A page's age is the number of sweeps that have found
 //! it unused; it is kept in bits of its entry that the processor ignores.
@@ -8,9 +8,9 @@ use rayos_base::memory_settings::CompressionLevel;
 pub(super) const ACCESSED: u64 = 1 << 5;
 const AGE_SHIFT: u32 = 9;
 const AGE_MAX: u64 = 7;
-/// It is not tried again until it has been used.
+/// Compression is not retried until the page has been accessed.
 pub(super) const INCOMPRESSIBLE: u64 = 1 << 52;
-/// What one step of a sweep looks at.
+/// Maximum pages scanned in one step of a sweep.
 pub(super) const SCANNED_MAX: u64 = 8192;
 pub(super) const BATCH_MAX: usize = 256;
 
@@ -22,18 +22,18 @@ pub enum SweepMode {
     Compact,
 }
 
-/// What one step of a sweep has done.
+/// The result of one step of a sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SweepProgress {
-    /// Where it goes on; `None` at the end.
+    /// Position at which to continue; `None` at the end.
     pub next: Option<u64>,
     pub scanned: u64,
-    /// Compressed or moved.
+    /// Pages compressed or moved.
     pub done: u64,
 }
 
 impl SweepMode {
-    /// Pages in one step, so that it takes milliseconds.
+    /// Pages per step, chosen so that a step takes milliseconds.
     pub(super) const fn batch(self) -> usize {
         match self {
             Self::Compact

@@ -3,7 +3,7 @@
 use rayos_base::fixed::Vec;
 use rayos_base::limits::MEMORY_RANGES_MAX;
 
-/// What the memory is used for.
+/// Memory usage by purpose.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryView {
     /// Usable or reclaimable memory according to the memory map.
@@ -12,10 +12,10 @@ pub struct MemoryView {
     pub reserved_bytes: u64,
     pub free_bytes: u64,
     pub kernel_image_bytes: u64,
-    /// The heap's share: it can always grow to that, so tables are sized by it. It may use more.
+    /// The heap's guaranteed share, by which tables are sized. The heap may grow beyond it.
     pub heap_bytes: u64,
     pub heap_mapped_bytes: u64,
-    /// Not mapped yet, and not counted as free.
+    /// Reserved for the heap: not mapped yet, and not counted as free.
     pub heap_reserved_bytes: u64,
     pub heap_used_bytes: u64,
     pub heap_high_water_bytes: u64,

@@ -1,4 +1,4 @@
-//! What the built-in policy allows and denies.
+//! Tests of the built-in policy.
 
 use super::rig::{object, subject};
 use crate::*;

@@ -78,7 +78,7 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         .apply(PolicyChange::RemoveRule { number: 8 })
         .unwrap();
     assert_eq!(dump(&policy), before);
-    // The same rule after the operators' own does no harm.
+    // The same rule is harmless after the operators' rule.
     add_rule(&mut policy, "deny * * *", Some(4)).unwrap();
 }
 

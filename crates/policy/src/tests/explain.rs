@@ -124,7 +124,7 @@ fn the_mode_applies_to_trusted_contexts_too() {
             DecisionReason::Mode(Party::Others),
             "{who}"
         );
-        // It matched a rule, and that is said as well.
+        // The matching rule is reported as well.
         assert!(decision.rule.is_some());
     }
 }

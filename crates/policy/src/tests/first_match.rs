@@ -21,7 +21,7 @@ fn the_first_matching_rule_decides_and_is_reported() {
     for index in shipped..POLICY_RULES_MAX {
         let name = format!("d{index}");
         let decision = policy.check(subject("tenant-1"), Verb::Read, &Object::device(&name));
-        // The shipped rule about all devices comes first.
+        // The built-in rule for all devices comes first.
         assert_eq!(decision.rule, Some(4), "{name}");
     }
     policy

@@ -1,4 +1,4 @@
-//! The promises of the policy, for the built-in one and random ones.
+//! Tests of the built-in policy and of random policies.
 
 mod builtin;
 mod changes;

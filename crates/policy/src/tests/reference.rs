@@ -9,7 +9,7 @@ use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-/// Does the text fit the pattern, in which only a last star stands for anything?
+/// Whether the text matches the pattern; only a trailing star is a wildcard.
 fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => text.get(..prefix.len()) == Some(prefix),
@@ -70,7 +70,7 @@ fn needed(verb: &str, class: &str, name: &str) -> Option<Capability> {
     }
 }
 
-/// The effect and what decided.
+/// Returns the effect and the reason.
 fn evaluate(
     policy: &Policy,
     context: &SecurityContext,

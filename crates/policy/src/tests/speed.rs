@@ -32,8 +32,7 @@ fn linear_search(
     index.unwrap_or(usize::MAX)
 }
 
-/// Rules that differ where nothing can be ruled out early: all for the same tenant, verb
-/// and class, with names that begin alike.
+/// A worst-case policy: all rules have the same tenant, verb and class, and names with a common prefix.
 fn filled(name: impl Fn(usize) -> String) -> Policy {
     let mut policy = Policy::default();
     let shipped = policy.rules().len();

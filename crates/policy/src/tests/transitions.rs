@@ -99,7 +99,7 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
         policy.transition(policy.context_of(subject("visitor")), &program),
         None
     );
-    // Executable by its name, but not listed from the kernel's context.
+    // The kernel may execute the program, but its context has no transition for it.
     assert_eq!(policy.execute(subject("kernel"), &program), None);
     for denial in [
         "deny tenant-1 execute file:*",
@@ -149,7 +149,7 @@ fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
     );
     assert!(policy.leave(tenant) && !policy.leave(tenant));
     assert_eq!(policy.mandatory_mask(tenant), before);
-    // The policy is the same; what checks say has changed twice.
+    // The policy is unchanged, but the results of checks have changed twice.
     assert_eq!((policy.version(), *policy.digest()), (version, digest));
     assert_eq!(policy.epoch(), epoch + 2);
 }
@@ -188,7 +188,7 @@ fn a_context_in_use_or_referenced_cannot_be_removed() {
     assert_eq!(policy.apply(remove()), Err(PolicyError::ContextInUse));
     policy.leave(subject("tenant-1"));
     assert_eq!(policy.apply(remove()), Ok(()));
-    // What asks with the number of a context that is gone is denied everything.
+    // A check with the ID of a removed context is always denied.
     let decision = policy.check_in(made, Verb::Look, &Object::command("a"));
     assert_eq!(decision.reason, DecisionReason::Default);
     let shipped: Vec<Name> = policy.contexts().map(|(_, own)| own.name.clone()).collect();

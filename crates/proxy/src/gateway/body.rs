@@ -1,13 +1,13 @@
-//! The body of a message on its way: its end is known, its content is not.
+//! Forwards a message body, tracking only where it ends.
 
 use rayos_http::{BadChunk, ChunkedDecoder};
 use rayos_socket::stream::{StreamId, Streams};
 
-/// So much moves on before others have their turn.
+/// Bytes forwarded before yielding to other sessions.
 const STEP_BYTES: usize = 256 * 1024;
 const BUFFER_BYTES: usize = 4096;
 
-/// What is still to come of a body.
+/// The remaining part of a body.
 #[derive(Clone, Debug)]
 pub enum ProxiedBody {
     Length(u64),
@@ -27,7 +27,7 @@ impl ProxiedBody {
         }
     }
 
-    /// Says how many of the bytes belong to it, the marks of chunks included.
+    /// Returns how many of the bytes belong to the body, including chunk framing.
     pub fn advance(&mut self, bytes: &[u8]) -> Result<usize, BadChunk> {
         match self {
             Self::Length(left) => {
@@ -49,7 +49,7 @@ impl ProxiedBody {
         }
     }
 
-    /// Passes on what has arrived of it, as far as the other connection takes it; says how much.
+    /// Forwards as much of the body as `to` accepts. Returns the number of bytes.
     pub fn forward(
         &mut self,
         from: StreamId,

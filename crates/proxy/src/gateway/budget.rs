@@ -1,8 +1,8 @@
-//! How many requests may be tried again: one for each five, and ten at once.
+//! Retry budget: one retry per five requests, with a burst of ten.
 //!
-//! So a service that fails gets a fifth more requests at most, and not several times as many.
+//! Retries thus add at most a fifth to the load of a failing service.
 
-/// What a retry costs, in requests.
+/// Cost of a retry, in requests.
 const COST: u32 = 5;
 const CREDIT_MAX: u32 = 10 * COST;
 
@@ -21,7 +21,7 @@ impl RetryBudget {
         self.credit = (self.credit + 1).min(CREDIT_MAX);
     }
 
-    /// May another request be tried again?
+    /// Spends credit for one retry, if there is enough.
     pub const fn take(&mut self) -> bool {
         let is_enough = self.credit >= COST;
         if is_enough {

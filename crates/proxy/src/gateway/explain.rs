@@ -1,4 +1,4 @@
-//! Which way a request would take, and why: what `mesh explain` shows.
+//! `mesh explain`: shows how a request would be routed, and why.
 
 use super::Gateway;
 use super::registry::MeshRegistry;
@@ -13,7 +13,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
 use rayos_http::{Host, Url};
 
-/// Headers as they are typed: `x-beta=1`, or `x-beta: 1`.
+/// Parses header arguments: `x-beta=1` or `x-beta: 1`.
 fn headers<'a>(arguments: &[&'a str]) -> Result<Vec<(&'a str, &'a str)>, Failure> {
     let header = |word: &&'a str| {
         let parts = word.split_once(['=', ':']);
@@ -106,7 +106,7 @@ fn instances(registry: &MeshRegistry, now: Instant, to: &[(&str, u64)], report: 
     }
 }
 
-/// What each instance gets of all requests for the service.
+/// Each instance's share of the service's requests.
 fn parts(service: &MeshService, now: Instant) -> Vec<u64> {
     let share = service.group.shares(now, &[]);
     service.group.backends().iter().map(share).collect()

@@ -1,6 +1,6 @@
-//! Bounds the memory that the heads of waiting requests take together.
+//! Limits the total memory of buffered message heads.
 //!
-//! Each request has `SHORT_BYTES` for itself, so clients that fill the rest with long heads shut nobody else out.
+//! The first `SHORT_BYTES` of each request are exempt, so clients with long heads cannot lock others out.
 
 use super::LONG_HEADS_BYTES_MAX;
 use super::session::{GatewayContext, Session};
@@ -9,7 +9,7 @@ use rayos_base::metric::Usage;
 use rayos_socket::stream::Streams;
 
 const SHORT_BYTES: usize = 2048;
-/// Small machines spend only this part of their heap.
+/// The budget is at most the heap size divided by this.
 const HEAP_DIVISOR: usize = 32;
 
 pub struct HeadBudget {
@@ -29,7 +29,7 @@ impl HeadBudget {
         }
     }
 
-    /// Lets a session go on, and closes it if it has taken more than is left.
+    /// Steps a session, and aborts it if it exceeds the remaining budget.
     pub fn step(
         &mut self,
         session: &mut Session,

@@ -1,6 +1,6 @@
-//! Connections to back ends that wait for the next request.
+//! Pool of idle keep-alive connections to back ends.
 //!
-//! Limits: `IDLE_CONNECTIONS_MAX`, and `KEPT` for each; the one that has waited longest makes room.
+//! Limits: `IDLE_CONNECTIONS_MAX`, and `IDLE_TIMEOUT` for each; the oldest is evicted.
 
 use super::IDLE_CONNECTIONS_MAX;
 use crate::backend::BackendId;
@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Servers close idle connections themselves, few of them earlier than that.
+/// Few servers close an idle connection sooner than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A service and its back end.
@@ -18,7 +18,7 @@ pub type PoolKey = (u32, BackendId);
 #[derive(Default)]
 pub struct IdlePool {
     connections: Vec<(PoolKey, StreamId, Instant)>,
-    /// More would take connections that are reserved for forecast growth.
+    /// An extra cap that leaves connections reserved for forecast growth.
     pub limit: Option<usize>,
 }
 
@@ -30,7 +30,7 @@ impl IdlePool {
         self.connections.push((key, stream, now));
     }
 
-    /// One that is still good, as far as can be seen, and protected as the service asks by now.
+    /// Takes a connection that still looks usable and has the service's current TLS mode.
     pub fn take(
         &mut self,
         key: PoolKey,
@@ -66,7 +66,7 @@ impl IdlePool {
         }
     }
 
-    /// The next sweep closes all.
+    /// Makes the next sweep close all connections.
     pub fn expire(&mut self) {
         self.connections
             .iter_mut()

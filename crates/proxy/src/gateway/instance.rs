@@ -1,4 +1,4 @@
-//! What the store says of an instance.
+//! The options of an instance, as held in the store.
 
 use crate::settings::{COUNT, count};
 use rayos_base::membership::{Region, parse_region};

@@ -1,7 +1,6 @@
-//! The heads of HTTP/1.x messages on their way through the mesh.
+//! Parses and rewrites the heads of proxied HTTP/1.x messages.
 //!
-//! What two servers could understand differently is refused (RFC 9112, 11.2). Headers that are meant for one connection
-//! stay behind.
+//! Ambiguous messages are rejected to prevent smuggling (RFC 9112, 11.2). Hop-by-hop headers are removed.
 
 use super::body::ProxiedBody;
 use alloc::vec::Vec;
@@ -14,7 +13,7 @@ use rayos_socket::stream::{StreamId, Streams};
 
 type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
 
-/// Why a request is not passed on.
+/// Status and message with which the gateway rejects a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MeshRejection(pub StatusCode, pub &'static str);
 
@@ -36,7 +35,7 @@ pub const LONG_RESPONSE: &str =
 
 pub struct MeshRequest<'a> {
     pub method: &'a str,
-    /// Without the scheme and the host that proxies are told.
+    /// Without the scheme and host of the absolute form.
     pub target: &'a str,
     /// The name without the port.
     pub host: &'a str,
@@ -44,14 +43,14 @@ pub struct MeshRequest<'a> {
     pub body: ProxiedBody,
     pub is_version_1_1: bool,
     pub keeps_alive: bool,
-    /// It wants another protocol, such as WebSocket.
+    /// The client requests another protocol, such as WebSocket.
     pub upgrades: bool,
     is_https: bool,
-    /// Bytes of the head.
+    /// Length of the head in bytes.
     pub length: usize,
 }
 
-/// What headers say of the connection and of the body.
+/// Connection options and body framing found in the headers.
 #[derive(Default)]
 struct Fields {
     length: Option<u64>,
@@ -89,7 +88,7 @@ impl Fields {
         (!fields.is_chunked || fields.length.is_none()).then_some(fields)
     }
 
-    /// `None` without any sign of a body.
+    /// Returns `None` if no header announces a body.
     fn body(&self) -> Option<ProxiedBody> {
         match self.is_chunked {
             true => Some(ProxiedBody::Chunks(ChunkedDecoder::with_long_trailers())),
@@ -99,7 +98,7 @@ impl Fields {
 }
 
 impl<'a> MeshRequest<'a> {
-    /// `None` as long as the head is not there whole.
+    /// Returns `None` while the head is incomplete.
     pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, MeshRejection> {
         let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
         let mut parsed = httparse::Request::new(&mut header_slots);
@@ -114,7 +113,7 @@ impl<'a> MeshRequest<'a> {
         headers
             .extend_from_slice(parsed.headers)
             .map_err(|_| TOO_LONG)?;
-        // Every node on the way adds one.
+        // Every proxy hop adds one of these headers.
         let hops = headers
             .iter()
             .filter(|it| it.name.eq_ignore_ascii_case("x-forwarded-for"));
@@ -189,20 +188,20 @@ impl<'a> MeshRequest<'a> {
         })
     }
 
-    /// May it be sent twice without doing more than once (RFC 9110, 9.2.2)?
+    /// Whether the method is idempotent (RFC 9110, 9.2.2).
     pub fn is_idempotent(&self) -> bool {
         let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];
         methods.contains(&self.method)
     }
 
-    /// It came over TLS, whatever its own headers say.
+    /// Marks the request as received over TLS, overriding its own headers.
     pub fn mark_as_https(&mut self) {
         self.is_https = true;
         self.headers
             .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
     }
 
-    /// As the back end gets it, with the client's address.
+    /// Writes the head for the back end, adding the client's address.
     pub fn write(&self, client: IpAddr, out: &mut Vec<u8>) {
         let version = if self.is_version_1_1 { "1.1" } else { "1.0" };
         for part in [self.method, " ", self.target, " HTTP/", version, "\r\n"] {
@@ -219,7 +218,7 @@ impl<'a> MeshRequest<'a> {
     }
 }
 
-/// Host and path of `http://host/path`, which proxies are asked for; or only the path.
+/// Splits a target into its host (absolute form only) and its path.
 fn split_target(target: &str) -> Option<(Option<&str>, &str)> {
     if target.starts_with('/') || target == "*" {
         return Some((None, target));
@@ -241,13 +240,13 @@ pub struct MeshResponse<'a> {
     reason: &'a str,
     headers: Headers<'a>,
     pub body: ProxiedBody,
-    /// Does the back end take another request behind it?
+    /// Whether the back end accepts another request on this connection.
     pub keeps_alive: bool,
     pub length: usize,
 }
 
 impl<'a> MeshResponse<'a> {
-    /// `None` as long as the head is not there whole. An answer to HEAD has no body.
+    /// Returns `None` while the head is incomplete. A response to HEAD has no body.
     pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, &'static str> {
         const MALFORMED: &str = "the answer is not valid HTTP";
         let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
@@ -286,7 +285,7 @@ impl<'a> MeshResponse<'a> {
         }))
     }
 
-    /// As the client gets it.
+    /// Writes the head for the client.
     pub fn write(&self, connection: &str, out: &mut Vec<u8>) {
         let (status, reason) = (self.status, self.reason);
         out.extend_from_slice(alloc::format!("HTTP/1.1 {status} {reason}\r\n").as_bytes());
@@ -296,10 +295,10 @@ impl<'a> MeshResponse<'a> {
     }
 }
 
-/// All but those that concern one connection only (RFC 9110, 7.6.1).
+/// Writes all but the hop-by-hop headers (RFC 9110, 7.6.1).
 fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
     const HOP_BY_HOP: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "te"];
-    // Without them the next server would see another end of the message, whatever `Connection` names.
+    // Forwarded even if `Connection` lists them, or the next server would frame the message differently.
     const ALWAYS_FORWARDED: [&str; 3] = ["host", "content-length", "transfer-encoding"];
     let connection = |it: &&Header<'_>| it.name.eq_ignore_ascii_case("connection");
     for header in headers {
@@ -328,7 +327,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// Collects what arrives until `parse` finds a whole head and says how long it is. What is behind it stays.
+/// Buffers input until `parse` returns the length of a complete head. Later bytes stay in the stream.
 pub fn read_head<T, E>(
     buffer: &mut Vec<u8>,
     from: StreamId,

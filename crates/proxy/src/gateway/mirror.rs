@@ -1,4 +1,4 @@
-//! Sends copies of requests to a second service and discards its answers.
+//! Mirrors requests to a second service and discards its responses.
 //!
 //! Limits: `MIRRORS_MAX` copies at a time, of `MIRROR_BYTES_MAX` each; others are counted and dropped.
 //! Invariant: the original request never waits for its copy.
@@ -16,11 +16,11 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Hands out copies, and takes them back when their bodies are complete.
+/// Allocates request copies, and queues them once their bodies are complete.
 #[derive(Default)]
 pub struct MirrorCopies {
     pub complete: Vec<RequestCopy>,
-    /// Every copy holds a reference, wherever it is dropped.
+    /// Each copy holds a clone, so the reference count tracks the live copies.
     alive: Rc<()>,
     refused: u64,
 }
@@ -29,7 +29,7 @@ pub struct RequestCopy {
     service: u32,
     key: u64,
     is_head: bool,
-    /// `None` once it has become too long.
+    /// `None` once the request exceeds `MIRROR_BYTES_MAX`.
     bytes: Option<Vec<u8>>,
     _alive: Rc<()>,
 }
@@ -75,7 +75,7 @@ impl RequestCopy {
     }
 }
 
-/// The copies that are on their way.
+/// Mirrored requests in flight.
 #[derive(Default)]
 pub struct Mirrors(Vec<Delivery>);
 
@@ -86,7 +86,7 @@ struct Delivery {
     since: Instant,
     deadline: Instant,
     head_buffer: Vec<u8>,
-    /// What is left of the answer, and whether the connection stays after it.
+    /// The rest of the response body, and whether the connection is persistent.
     response: Option<(ProxiedBody, bool)>,
 }
 
@@ -181,7 +181,7 @@ impl Delivery {
         }
     }
 
-    /// Discards what has arrived of the answer; `None` if it is not HTTP.
+    /// Discards the received part of the response. Returns `None` if it is not HTTP.
     fn read(&mut self, streams: &mut dyn Streams) -> Option<()> {
         while self.response.is_none() {
             let head = read_head(&mut self.head_buffer, self.server, streams, |bytes| {

@@ -1,6 +1,6 @@
-//! The service mesh: HTTP requests go to instances of the service they mean.
+//! The service mesh: routes HTTP requests to service instances.
 //!
-//! Every node takes requests at `MESH_PORT`, and knows the same services, which the store holds.
+//! Every node accepts requests on `MESH_PORT` and reads the same services from the store.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
 
 mod body;
@@ -50,11 +50,11 @@ limits! {
     LONG_HEADS_BYTES_MAX = 8 << 20;
 }
 
-/// Where every node takes requests for services.
+/// The port on which every node accepts requests for services.
 pub const MESH_PORT: u16 = 8000;
-/// The same with TLS.
+/// The TLS counterpart of `MESH_PORT`.
 pub const MESH_TLS_PORT: u16 = 8443;
-/// New requests in a tick, so that the old ones are served as well.
+/// New requests per tick; bounded so that existing ones are not starved.
 const ACCEPTS_PER_STEP: usize = 256;
 
 pub struct Gateway {
@@ -130,7 +130,7 @@ impl Gateway {
             });
         }
         if has_changes {
-            // Whoever waits for an instance that has died may try another.
+            // Sessions waiting for a dead instance can now try another.
             self.sessions.wake_all();
         }
     }

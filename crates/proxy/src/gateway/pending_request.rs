@@ -1,4 +1,4 @@
-//! A request that a service has taken, as it is sent to an instance.
+//! A routed request that is being forwarded to an instance.
 
 use super::body::ProxiedBody;
 use super::message::MeshRequest;
@@ -13,11 +13,11 @@ use rayos_socket::stream::{StreamId, Streams};
 
 pub struct ProxiedRequest {
     pub service: u32,
-    /// As the back end gets it.
+    /// The head, rewritten for the back end.
     pub head: Vec<u8>,
     pub sent: usize,
     pub body: ProxiedBody,
-    /// Some of the body is gone, so that it cannot be sent again.
+    /// Part of the body has been consumed, so the request cannot be retried.
     pub has_sent_body: bool,
     pub is_head: bool,
     pub is_idempotent: bool,
@@ -25,7 +25,7 @@ pub struct ProxiedRequest {
     pub is_version_1_1: bool,
     pub upgrades: bool,
     pub alt_svc: Option<AltSvc>,
-    /// Stands for the client, or for what it shall be known by.
+    /// Hash that identifies the client for balancing.
     pub key: u64,
     pub since: Instant,
     pub tried: Vec<BackendId>,
@@ -81,12 +81,12 @@ impl ProxiedRequest {
         Ok(passed)
     }
 
-    /// May it be sent to another instance?
+    /// Whether the request may be sent to another instance.
     pub fn may_retry(&self) -> bool {
         !self.has_sent_body && (self.is_idempotent || self.sent == 0)
     }
 
-    /// What the client is told of its connection.
+    /// The `Connection` header line for the client.
     pub fn connection_header(&self, response: &ProxiedBody) -> &'static str {
         let keeps_client =
             self.keeps_alive && self.body.is_done() && !matches!(response, ProxiedBody::Stream);

@@ -1,7 +1,7 @@
-//! What all nodes know of services, their instances and routes.
+//! Registry of services, instances and routes, identical on all nodes.
 //!
-//! Each is a field of one hash of the store, with the words that were typed: `instance web 10.0.2.2:9001` holds
-//! `--weight 2`. So every node reads the same, and the newest node as the oldest.
+//! Each is a field of one hash in the store, holding the options as typed: `instance web 10.0.2.2:9001` holds `--weight
+//! 2`. Older and newer nodes can thus read the same data.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
 
 use super::instance::{INSTANCE_OPTIONS, InstanceOptions};
@@ -77,7 +77,7 @@ pub const ROUTE_OPTIONS: &[Choice<MeshRoute>] = &[
 pub struct MeshRegistry {
     pub services: Vec<MeshService>,
     pub routes: Vec<MeshRoute>,
-    /// This node's.
+    /// This node's region.
     pub region: Option<Region>,
     pub copies: MirrorCopies,
     last_id: u32,
@@ -96,7 +96,7 @@ impl MeshRegistry {
         }
     }
 
-    /// Becomes what the fields say. What they say as before stays as it is, with its counts.
+    /// Updates the registry from the store's fields. Unchanged entries keep their state and counters.
     pub fn reload<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
         let mut instances: Vec<(String, Endpoint, InstanceOptions)> = Vec::new();
         let mut diversions = Vec::new();
@@ -109,7 +109,7 @@ impl MeshRegistry {
             );
             match field[..] {
                 ["service", name] => {
-                    // What a newer node may write counts as far as it is understood.
+                    // Options written by a newer node apply as far as they are understood.
                     let mut wanted = ProxySettings::of_service();
                     let _ = read(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
                     settings.push((name.into(), wanted));
@@ -136,7 +136,7 @@ impl MeshRegistry {
             }
         }
         self.routes.sort_by_key(MeshRoute::rank);
-        // The order of a hash means nothing, and turns of instances should.
+        // Hash order is arbitrary; sort for a predictable round-robin order.
         instances.sort_by_key(|(_, address, _)| *address);
         self.set_services(&settings, &instances);
         for service in &mut self.services {
@@ -197,7 +197,7 @@ impl MeshRegistry {
             .retain(|it| !it.is_leaving || !it.group.is_empty());
     }
 
-    /// The service of that name with these settings, new or known.
+    /// Finds or creates the named service and applies the settings.
     fn service(&mut self, name: &str, settings: ProxySettings) -> Option<&mut MeshService> {
         let index = self.index_of(name);
         if let Err(index) = index {
@@ -212,7 +212,7 @@ impl MeshRegistry {
         Some(service)
     }
 
-    /// They are sorted by their names.
+    /// `services` is sorted by name.
     fn index_of(&self, name: &str) -> Result<usize, usize> {
         self.services
             .binary_search_by(|service| service.name.as_str().cmp(name))
@@ -226,7 +226,7 @@ impl MeshRegistry {
         self.services.iter_mut().find(|it| it.id == id)
     }
 
-    /// The place of the service that gets a request.
+    /// Returns the index of the service that a request is routed to.
     pub fn find(&mut self, query: &RouteQuery<'_>) -> Option<usize> {
         let mut routes = self.routes.iter();
         let name = match routes.find(|route| route.mismatch(query).is_none()) {
@@ -246,13 +246,13 @@ impl MeshRegistry {
     pub fn index_of_host(&self, name: &str) -> Option<usize> {
         let services = self.services.iter();
         self.index_of(name).ok().or_else(|| {
-            // Case means nothing in names of hosts.
+            // Host names are case-insensitive.
             let mut names = services.map(|it| it.name.as_str());
             names.position(|it| it.eq_ignore_ascii_case(name))
         })
     }
 
-    /// Takes a request for one of the services, or says why not.
+    /// Routes a request and applies the service's rate limit.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -285,7 +285,7 @@ impl MeshRegistry {
         Ok(pending)
     }
 
-    /// The place of the service that gets a copy of this request.
+    /// Returns the index of the service that gets a copy of this request, if any.
     fn mirror_of(&mut self, index: usize) -> Option<usize> {
         let name = self
             .services
@@ -297,7 +297,7 @@ impl MeshRegistry {
     }
 }
 
-/// The address and port of a server.
+/// Parses a server's `ADDRESS:PORT`.
 pub fn endpoint(word: &str) -> Option<Endpoint> {
     let address = word.parse::<SocketAddr>().ok()?;
     let is_specified = address.port() != 0 && !address.ip().is_unspecified();

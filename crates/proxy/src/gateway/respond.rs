@@ -1,4 +1,4 @@
-//! The second half of a request: an answer has begun, and the client gets it.
+//! Forwards an instance's response to the client.
 
 use super::MESH_PORT;
 use super::body::ProxiedBody;
@@ -11,7 +11,7 @@ use rayos_base::time::Duration;
 use rayos_socket::stream::{StreamState, Streams};
 
 impl Session {
-    /// The head of an answer is there, and the client may get it.
+    /// Handles a complete response head: forwards it, or retries the request.
     pub fn on_head(
         &mut self,
         upstream: Upstream,
@@ -27,12 +27,12 @@ impl Session {
                 self.stage = GatewayStage::Upgraded(upstream, Pipe::default());
                 return;
             }
-            // More comes behind it.
+            // An interim response; the final one follows.
             100..200 => return,
             _ => {}
         }
         let has_failed = matches!(response.status, 502..=504);
-        // If nobody else can answer, its own words say more than ours.
+        // With no other instance to try, its error is more informative than ours.
         let has_others = || {
             let tried = [&pending.tried[..], &[upstream.backend]].concat();
             let service = cx
@@ -66,7 +66,7 @@ impl Session {
         self.stage = GatewayStage::Responding(upstream, response);
     }
 
-    /// Passes on both bodies.
+    /// Forwards the request and response bodies.
     pub fn forward_response(
         &mut self,
         cx: &mut GatewayContext<'_>,
@@ -96,7 +96,7 @@ impl Session {
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
             let keeps_client = pending.keeps_alive && pending.body.is_done() && !is_stream;
-            // The next request must not continue one that was answered early.
+            // After an early response, the next request would be read as the rest of this one.
             let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);
@@ -133,7 +133,7 @@ impl Session {
             service.group.on_failure(cx.now, upstream.backend, why);
         }
         if is_over || cx.now >= deadline {
-            // Half an answer must not look like a whole one.
+            // A truncated response must not look complete.
             return Some(self.abort(cx, streams));
         }
         if let Some(service) = cx.registry.get(pending.service)

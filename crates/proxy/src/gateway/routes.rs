@@ -1,7 +1,7 @@
-//! Which service a request is for: by its host, its path and its headers.
+//! Routes a request to a service by its host, path and headers.
 //!
-//! Of several routes that match, the most exact one counts: that with most headers, then with a host, then with the
-//! longest path. Without any, the host names the service itself: `web`, or `web.mesh`.
+//! The most specific matching route wins: most headers first, then one with a host, then the longest path. If none
+//! matches, the host names the service: `web` or `web.mesh`.
 
 use crate::algorithm::weighted_random;
 use alloc::borrow::Cow;
@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 use rayos_http::unescape;
 
-/// What names of services end in.
+/// The DNS suffix of service names.
 pub const DOMAIN: &str = ".mesh";
 
-/// What is known of a request.
+/// The parts of a request that routes match on.
 pub struct RouteQuery<'a> {
     host: &'a str,
     /// Normalized, and without the query.
@@ -36,7 +36,7 @@ impl<'a> RouteQuery<'a> {
         }
     }
 
-    /// The service that the host names by itself.
+    /// The host without the mesh's DNS suffix.
     pub fn service_name(&self) -> &'a str {
         let name = self.host.strip_suffix('.').unwrap_or(self.host);
         let end = name.len().saturating_sub(DOMAIN.len());
@@ -48,7 +48,7 @@ impl<'a> RouteQuery<'a> {
     }
 }
 
-/// As servers understand it, so that another spelling cannot get around a route.
+/// Normalises a path as servers do, so that another spelling cannot bypass a route.
 pub fn normalized(path: &str) -> Cow<'_, str> {
     let mut pairs = path.as_bytes().windows(2);
     if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
@@ -68,17 +68,17 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MeshRoute {
     pub name: Box<str>,
-    /// All hosts if it is empty.
+    /// Empty matches all hosts.
     pub host: Box<str>,
-    /// What the path begins with.
+    /// A path prefix.
     pub path: Box<str>,
     pub headers: Vec<(Box<str>, Box<str>)>,
-    /// Services, and how much of the requests each gets.
+    /// Target services and their weights.
     pub to: Vec<(Box<str>, u8)>,
 }
 
 impl MeshRoute {
-    /// Why it is not for this request.
+    /// Returns why the route does not match, or `None` if it does.
     pub fn mismatch(&self, query: &RouteQuery<'_>) -> Option<&'static str> {
         if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(query.host) {
             return Some("other host");
@@ -95,13 +95,13 @@ impl MeshRoute {
         (!self.headers.iter().all(has)).then_some("other headers")
     }
 
-    /// The more exact one comes first.
+    /// Sort key that puts more specific routes first.
     pub fn rank(&self) -> impl Ord + use<> {
         let specificity = (self.headers.len(), !self.host.is_empty(), self.path.len());
         (core::cmp::Reverse(specificity), self.name.clone())
     }
 
-    /// The service that gets this request.
+    /// Picks a target service at random, by weight.
     pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
         let shares = self.to.iter().map(|(_, weight)| u64::from(*weight));
         let (service, _) = self.to.get(weighted_random(shares, prng)?)?;

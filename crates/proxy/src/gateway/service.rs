@@ -1,4 +1,4 @@
-//! A service: its instances, and how many requests it takes.
+//! A mesh service: its instances, settings and rate limit.
 
 use super::budget::RetryBudget;
 use crate::group::BackendGroup;
@@ -25,7 +25,7 @@ counters! {
     }
 }
 
-/// A part of a service's requests, and the other service that gets it.
+/// A percentage of a service's requests that goes to another service.
 #[derive(Clone)]
 pub struct Diversion {
     pub to: Name,
@@ -40,14 +40,14 @@ impl Diversion {
         })
     }
 
-    /// The service, if this request is of that part.
+    /// Returns the target service with a probability of `percent`.
     pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
         (prng.below(100) < self.percent.into()).then_some(self.to.as_str())
     }
 }
 
 pub struct MeshService {
-    /// No other one has the same, even after it was removed.
+    /// Never reused, even after removal.
     pub id: u32,
     pub name: Name,
     pub settings: ProxySettings,
@@ -58,7 +58,7 @@ pub struct MeshService {
     pub canary: Option<Diversion>,
     /// Gets copies of requests.
     pub mirror: Option<Diversion>,
-    /// It was removed, and works on its last requests.
+    /// The service has been removed and is finishing its last requests.
     pub is_leaving: bool,
     limiter: Option<TokenBucket>,
 }
@@ -82,7 +82,7 @@ impl MeshService {
         service
     }
 
-    /// Changes nothing if they are the same, so that counts and states stay.
+    /// Applies the settings. Does nothing if they are unchanged, which preserves all state.
     pub fn set(&mut self, settings: ProxySettings) {
         if self.settings == settings {
             return;
@@ -93,7 +93,7 @@ impl MeshService {
         self.settings = settings;
     }
 
-    /// Takes a request, unless there are too many.
+    /// Counts a request and returns whether the rate limit allows it.
     pub fn admit(&mut self, now: Instant) -> bool {
         self.counters.requests += 1;
         self.budget.on_request();

@@ -1,7 +1,7 @@
-//! One request: finds an instance, passes it on, and brings the answer back.
+//! Proxies one request to an instance, and its response to the client.
 //!
-//! Invariant: a request is sent again only if nothing of an answer has reached the client, and doing it twice does no
-//! harm or it was never sent.
+//! Invariant: a request is retried only if no part of a response has reached the client, and it is idempotent or was
+//! never sent.
 
 use super::body::ProxiedBody;
 use super::idle::IdlePool;
@@ -22,9 +22,9 @@ use rayos_socket::stream::Protection;
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A client has so long for the head of its request.
+/// Time allowed for the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body of which nothing moves is given up.
+/// A body transfer without progress is aborted after this time.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum GatewayStage {
@@ -33,9 +33,9 @@ pub enum GatewayStage {
     Connecting(Upstream, Instant),
     Requesting(Upstream),
     Responding(Upstream, UpstreamResponse),
-    /// Both sides have agreed on another protocol.
+    /// Both sides have switched to another protocol.
     Upgraded(Upstream, Pipe),
-    /// The client gets what is left for it, and then the end.
+    /// Flush pending output to the client, then close.
     Closing,
 }
 
@@ -58,15 +58,15 @@ pub struct Session {
     peer: IpAddr,
     pub stage: GatewayStage,
     pub pending: Option<ProxiedRequest>,
-    /// A head that has not arrived whole.
+    /// A partially received head.
     head_buffer: Vec<u8>,
-    /// What the client gets before anything else.
+    /// Pending output, sent to the client before anything else.
     pub out: Vec<u8>,
     out_sent: usize,
     pub active_at: Instant,
 }
 
-/// What requests are passed on with.
+/// Resources that a session borrows for one step.
 pub struct GatewayContext<'a> {
     pub now: Instant,
     pub registry: &'a mut MeshRegistry,
@@ -103,7 +103,7 @@ impl Session {
         }
     }
 
-    /// What its heads take of the heap.
+    /// Heap memory used for message heads.
     pub fn head_bytes(&self) -> usize {
         let pending = self
             .pending
@@ -124,7 +124,7 @@ impl Session {
                 GatewayStage::Connecting(..) | GatewayStage::Requesting(_)
             );
             let is_gone = streams.state(self.client) == StreamState::Closed && !is_upgraded;
-            // A service stays while it is asked; should it not, nobody would end this request.
+            // A service outlives its requests. If it did not, nothing else would end this one.
             if is_gone || is_requesting && self.service(cx.registry).is_none() {
                 return self.abort(cx, streams);
             }
@@ -303,7 +303,7 @@ impl Session {
         None
     }
 
-    /// Sends the request, and waits for the head of the answer.
+    /// Sends the request and waits for the response head.
     fn forward_request(
         &mut self,
         upstream: Upstream,
@@ -322,7 +322,7 @@ impl Session {
         };
         if forwarded > 0 {
             pending.has_sent_body = true;
-            // The instance has its time for the answer once it has the request.
+            // The response timeout starts once the instance has the request.
             (pending.since, self.active_at) = (now, now);
         }
         let has_more = forwarded > 0 && !pending.body.is_done();
@@ -362,7 +362,7 @@ impl Session {
         let since = pending.since;
         let service = self.service(cx.registry)?;
         let deadline = since + service.settings.timeout;
-        // Failures of other requests say nothing of this one, and checks do.
+        // Only health checks count here; failures of other requests say nothing about this one.
         let is_dead = !service.group.get(upstream.backend)?.health.is_healthy;
         let is_over = matches!(
             streams.state(server),
@@ -374,7 +374,7 @@ impl Session {
                 self.on_head(upstream, response, cx, streams);
                 return None;
             }
-            // That is this node's limit, and no reason to distrust the instance.
+            // This node's own limit, so not a failure of the instance.
             Err(LONG_RESPONSE) => {
                 service.counters.errors += 1;
                 self.release_upstream(upstream, cx, streams);
@@ -411,7 +411,7 @@ impl Session {
         let was_closing = streams.failure(server) == Some(UNPROCESSED) && now < deadline;
         drop_server(upstream, streams);
         if (upstream.is_reused || was_closing) && self.head_buffer.is_empty() && may_retry {
-            // It had been closed before the request came, which is nobody's failure.
+            // The connection was closed before the request arrived, which is not a failure.
             self.service(cx.registry)?
                 .group
                 .get(upstream.backend)?
@@ -424,7 +424,7 @@ impl Session {
         None
     }
 
-    /// An instance has failed before the client got anything.
+    /// Records an instance's failure and retries if allowed. The client has received nothing yet.
     pub fn retry(&mut self, id: BackendId, why: &str, cx: &mut GatewayContext<'_>) {
         let Some(service) = self.service(cx.registry) else {
             self.stage = GatewayStage::Closing;
@@ -464,7 +464,7 @@ impl Session {
         self.stage = GatewayStage::Closing;
     }
 
-    /// Ends the connection to an instance that has not failed.
+    /// Closes the connection to an instance without counting a failure.
     fn release_upstream(
         &self,
         upstream: Upstream,
@@ -478,7 +478,7 @@ impl Session {
         }
     }
 
-    /// Ends both connections, whatever is on its way.
+    /// Aborts both connections, discarding data in transit.
     pub fn abort(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) -> SessionPoll {
         if let Some(upstream) = self.upstream() {
             self.release_upstream(upstream, cx, streams);

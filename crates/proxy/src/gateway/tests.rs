@@ -1,4 +1,4 @@
-//! Whole requests, from a client in memory to an instance in memory and back.
+//! End-to-end tests of the gateway over in-memory streams.
 
 use super::{Gateway, MESH_PORT};
 use rayos_base::time::{Duration, Instant};
@@ -17,7 +17,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// A service with instances at the ports 1 and 2, which take turns.
+    /// A round-robin service with instances on ports 1 and 2.
     fn new(options: &str) -> Self {
         let mut gateway = Gateway::new(16 << 20);
         let options = std::format!("--check none {options}");
@@ -174,7 +174,7 @@ fn application_errors_reach_the_client_and_do_not_disable_the_service() {
     let mut servers: [Option<StreamId>; 3] = [None; 3];
     for round in 0..20 {
         let client = rig.send_request(GET);
-        // Both instances give the same answer, whichever comes first.
+        // Both instances give the same response, whichever is tried first.
         for _ in 0..2 {
             for port in [1, 2] {
                 let known = &mut servers[usize::from(port)];

@@ -1,4 +1,4 @@
-//! A full mesh for measuring: each request takes the last of all routes.
+//! Benchmark workload: a full mesh whose requests match the last route.
 
 use super::registry::MeshRegistry;
 use super::routes::RouteQuery;
@@ -26,7 +26,7 @@ pub fn registry() -> MeshRegistry {
     registry
 }
 
-/// Finds the route, the service and the instance for a request of this client; says whether there are all.
+/// Resolves route, service and instance for one request. Returns whether all were found.
 pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
     let query = RouteQuery::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
     let index = registry.find(&query);

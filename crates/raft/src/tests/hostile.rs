@@ -1,4 +1,4 @@
-//! Whatever another node says, this one stays what it is.
+//! Invalid messages from other nodes do not corrupt a node.
 
 use super::member;
 use crate::*;
@@ -91,7 +91,7 @@ fn body(prng: &mut Prng) -> RaftMessageBody {
     }
 }
 
-/// What was committed stays, and nothing breaks an invariant.
+/// The commit index never decreases, and no invariant is violated.
 #[test]
 fn invalid_messages_never_undo_a_commit_for_any_seed() {
     for seed in seeds(0..2_000) {
@@ -142,7 +142,7 @@ fn a_truncated_message_is_malformed() {
         .emit(&mut bytes);
         for length in 0..bytes.len() {
             let parsed = RaftMessage::parse(&bytes[..length]);
-            // Entries have no count, so the end of one may be the end of all.
+            // Entries have no count, so a cut at an entry boundary is valid.
             assert!(parsed.is_err() || is_open_ended, "{length} of {bytes:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! Who votes before, during and after a change.
+//! Quorums before, during and after a membership change.
 
 use super::member;
 use crate::{Membership, MembershipChange, MembershipError, NodeId, RAFT_VOTERS_MAX, quorum};

@@ -1,4 +1,4 @@
-//! Bytes of messages and records, members, and what a restarted node finds.
+//! Tests of encodings, membership and recovery.
 
 mod encoding;
 mod hostile;
@@ -15,7 +15,7 @@ fn member(node: u8) -> Member {
     Member { node, identity }
 }
 
-/// Hexadecimal digits, with blanks where they help a reader.
+/// Decodes hexadecimal digits, ignoring whitespace.
 fn hex(digits: &str) -> Vec<u8> {
     let digits: std::string::String = digits.split_whitespace().collect();
     let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();

@@ -1,4 +1,4 @@
-//! A node finds the same state in its log, wherever the log begins.
+//! Recovery yields the same state wherever the WAL was truncated.
 
 use super::member;
 use crate::{Committed, EntryPayload, Raft, RaftConfig, RaftRecovery, RaftStartup};
@@ -28,7 +28,7 @@ fn run(raft: &mut Raft, log: &mut LogModel) {
     }
 }
 
-/// The data of all entries, which is the whole state here.
+/// A state machine that concatenates the data of all entries.
 fn apply(raft: &mut Raft, state: &mut std::vec::Vec<u8>) {
     while let Some(committed) = raft.next_committed() {
         match committed {

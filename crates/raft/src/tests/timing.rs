@@ -1,4 +1,4 @@
-//! How long a node waits for its leader, by what it has measured.
+//! The election timeout adapts to measured round trips.
 
 use super::member;
 use crate::{NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup};

@@ -1,6 +1,6 @@
-//! Bugs on purpose: a layer around a node breaks one promise that `Raft` keeps.
+//! Planted bugs: a wrapper around a node breaks one guarantee of `Raft`.
 //!
-//! So the simulation shows that it would notice, and no bug is in the code itself.
+//! They show that the simulation would notice, without putting bugs into the code itself.
 
 use crate::disk::Disk;
 use rayos_raft::{
@@ -42,7 +42,7 @@ impl Bug {
         (Self::LeasesTrustWildClocks, 542),
     ];
 
-    /// Another record instead, or `None` for the right one.
+    /// A replacement for `record`, or `None` to leave it unchanged.
     pub fn on_record(self, record: &[u8]) -> Option<Vec<u8>> {
         match (self, RaftRecord::parse(record)) {
             (Self::VotesAreNotStored, Ok(RaftRecord::Vote { identity, .. })) => {
@@ -68,8 +68,8 @@ impl Bug {
             }
             (Self::OlderTermsAreCommittedByCounting, RaftMessageBody::AppendEntries(append)) => {
                 append.commit = append.commit.max(majority_index(raft));
-                // The entry with which a leader starts would nearly always prevent the worst, so
-                // it waits for another one.
+                // A new leader's no-op entry would nearly always mask the bug, so hold it back until another entry
+                // follows.
                 append.entries.pop_if(|entry| {
                     entry.term == message.term && entry.payload == EntryPayload::Noop
                 });
@@ -84,7 +84,7 @@ impl Bug {
         }
     }
 
-    /// What the node gets instead of that message.
+    /// The messages that the node receives instead of this one.
     pub fn on_receive(
         self,
         raft: &Raft,
@@ -121,7 +121,7 @@ impl Bug {
     }
 }
 
-/// What a majority has, of whatever term it is.
+/// The highest index stored on a majority, regardless of term.
 fn majority_index(raft: &Raft) -> u64 {
     let view = raft.status();
     let members = raft.members().configs();

@@ -1,4 +1,4 @@
-//! What must hold at every moment, seen from outside of the nodes.
+//! Safety invariants, checked from outside the nodes.
 
 use crate::disk::Position;
 use rayos_raft::{EntryPayload, Member, Term};
@@ -8,19 +8,19 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 #[derive(Default)]
 pub struct Checks {
     leaders: BTreeMap<Term, Member>,
-    /// For each entry that any disk ever had: it and all before it, as one number.
+    /// For each entry ever stored, a hash of the log up to and including it.
     chains: HashMap<Position, u64>,
-    /// What was applied at each index, from 1 on, and the term of the node that did so first.
+    /// The entry applied at each index from 1, and the term of the first node to apply it.
     committed: Vec<((Term, u64), Term)>,
 }
 
-/// Continues the number of the entries before by one more.
+/// Extends the hash chain by one entry.
 pub fn link(before: u64, term: Term, content: &EntryPayload) -> u64 {
     let mut hasher = DefaultHasher::new();
     (before, term).hash(&mut hasher);
     match content {
         EntryPayload::Noop => {}
-        // Behind that are only zeros.
+        // The rest is zero padding.
         EntryPayload::Data(data) => (data.len(), &data[..data.len().min(64)]).hash(&mut hasher),
         EntryPayload::Members(members) => format!("{members:?}").hash(&mut hasher),
     }
@@ -28,7 +28,7 @@ pub fn link(before: u64, term: Term, content: &EntryPayload) -> u64 {
 }
 
 impl Checks {
-    /// At most one leader a term.
+    /// Election safety: at most one leader per term.
     pub fn on_leader(&mut self, term: Term, member: Member) -> Result<bool, String> {
         match self.leaders.insert(term, member) {
             None => Ok(true),

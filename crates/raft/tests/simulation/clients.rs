@@ -1,23 +1,22 @@
-//! Clients that write and read registers, and remember what they were told.
+//! Clients that read and write registers and record the history.
 
 use rayos_base::prng::Prng;
 use rayos_testkit::history::{Action, Answer, OPERATIONS_MAX, Operation, is_linearizable};
 
-/// A request: its place in the history.
+/// A request's index in the history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Request(pub u32);
 
-/// How a request ends.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestOutcome {
     Answered(Answer),
-    /// It has certainly not happened, and never will.
+    /// The request has not taken effect and never will.
     Refused,
 }
 
 #[derive(Default)]
 pub struct Clients {
-    /// By register and operation; all that is older was judged.
+    /// The register and operation of each request; `None` if it was refused.
     requests: Vec<(usize, Option<Operation>)>,
     registers: Vec<Vec<u32>>,
     /// Registers that are in use.
@@ -60,7 +59,7 @@ impl Clients {
         request
     }
 
-    /// One that the register may have had a moment ago.
+    /// A value that the register may have held recently.
     fn recent_value(&self, register: usize) -> u64 {
         let requests = self.registers[register].iter().rev();
         let mut written = requests.filter_map(|request| match self.requests[*request as usize].1 {
@@ -95,13 +94,13 @@ impl Clients {
         }
     }
 
-    /// All registers behave as one copy would.
+    /// Checks that every register is linearizable.
     pub fn check(&self) -> Result<(), String> {
         for (register, requests) in self.registers.iter().enumerate() {
             let operations = requests
                 .iter()
                 .filter_map(|at| self.requests[*at as usize].1);
-            // A read without an answer says nothing.
+            // An unanswered read constrains nothing.
             let is_relevant = |it: &Operation| it.returned.is_some() || it.action != Action::Read;
             let operations: Vec<_> = operations.filter(is_relevant).collect();
             if !is_linearizable(&operations) {

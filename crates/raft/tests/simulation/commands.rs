@@ -1,4 +1,4 @@
-//! What a scenario can say: commands with an answer (`>`), actions (`!`) and time (`@`).
+//! Scenario steps: commands with output (`>`), actions (`!`) and time (`@`).
 
 use crate::lab::{Done, Lab};
 use crate::words::describe_members;
@@ -23,7 +23,7 @@ impl Target for Lab {
         })
     }
 
-    /// All clocks go on, and every message arrives at once.
+    /// Advances all clocks, delivering every message immediately.
     fn advance(&mut self, span: Duration) -> Done {
         for _ in 0..span.as_millis() {
             for at in 0..self.nodes.len() {
@@ -50,7 +50,7 @@ impl Target for Lab {
                 self.cut
                     .extend(all.flat_map(|other| [(alone, other), (other, alone)]));
             }
-            // Nothing reaches it, but all hear it.
+            // The node can send but not receive.
             "deafen" => {
                 let (deaf, all) = (node(1)?, 1..=self.nodes.len() as u8);
                 self.cut.extend(all.map(|other| (other, deaf)));
@@ -58,7 +58,7 @@ impl Target for Lab {
             "heal" => self.cut.clear(),
             "lose" => self.sent.clear(),
             "reverse" => self.sent.reverse(),
-            // What is on its way now comes a second time later.
+            // Saves the in-flight messages for `replay`.
             "record" => self.recorded = self.sent.clone(),
             "replay" => self.sent.append(&mut self.recorded),
             "slow" => self.node(node(1)?)?.is_slow = true,
@@ -118,7 +118,7 @@ impl Lab {
         }
     }
 
-    /// So long that they do not insist on their leader any more.
+    /// Advances the nodes' clocks by an election timeout, so that they accept a new leader.
     fn silence(&mut self, args: &[&str]) -> Done {
         let timeout = self.settings.election_timeout;
         for arg in &args[1..] {
@@ -135,7 +135,7 @@ impl Lab {
         self.step(usize::from(number) - 1)
     }
 
-    /// The shortest way to a leader.
+    /// Makes the node leader in as few steps as possible.
     fn elect(&mut self, number: u8) -> Done {
         let all: Vec<_> = (1..=self.nodes.len()).map(|at| at.to_string()).collect();
         let others = all.iter().filter(|arg| **arg != number.to_string());
@@ -162,7 +162,7 @@ impl Lab {
         self.step(usize::from(number) - 1)
     }
 
-    /// Long entries, each in a message of its own.
+    /// Proposes large entries, one per message.
     fn fill(&mut self, number: u8, count: u64, bytes: u64) -> Done {
         for done in 0..count {
             let data = vec![0; bytes as usize].into();
@@ -174,7 +174,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Long entries that are committed, with snapshots of that length when they are due.
+    /// Commits large entries, taking snapshots of the given size when due.
     fn load(&mut self, number: u8, count: u64, snapshot: usize) -> Done {
         for _ in 0..count {
             self.fill(number, 1, 20_000)?;
@@ -236,7 +236,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Bytes that no node of this version sends, in hexadecimal digits.
+    /// Delivers raw bytes, given in hex, that no node of this version would send.
     fn inject(&mut self, number: u8, args: &[&str]) -> Done {
         let byte = |arg: &&str| u8::from_str_radix(arg, 16).map_err(|why| why.to_string());
         let bytes: Result<Vec<_>, _> = args[2..].iter().map(byte).collect();

@@ -1,4 +1,4 @@
-//! A node's log on a disk, and what an observer reads in it.
+//! A node's simulated disk log, and the entries observed in it.
 
 use crate::checks::{Checks, link};
 use rayos_base::prng::Prng;
@@ -12,9 +12,9 @@ pub type Position = (Term, Index);
 #[derive(Default)]
 pub struct Disk {
     pub log: LogModel,
-    /// What is being written to the medium.
+    /// The last LSN of the flush in progress.
     pub flushing: Option<Lsn>,
-    /// Term and chain of each entry on it.
+    /// Term and chain hash of each stored entry.
     pub entries: BTreeMap<Index, (Term, u64)>,
 }
 
@@ -35,7 +35,7 @@ impl Disk {
                         _ => self.entries.get(&(index - 1)).map(|(_, chain)| *chain),
                     };
                     let linked = before.map(|before| link(before, entry.term, &entry.payload));
-                    // Behind a snapshot, and where an old log begins, others know it.
+                    // After a snapshot or at the start of a compacted log, use the hash recorded earlier.
                     let chain = linked.or_else(|| checks.chain(position));
                     let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
                     checks.on_entry(position, chain)?;
@@ -75,7 +75,7 @@ impl Disk {
         }
     }
 
-    /// The power goes: what was not flushed is cut off anywhere.
+    /// Simulates a power cut: truncates the unflushed tail at a random point.
     pub fn crash(&mut self, prng: &mut Prng, checks: &mut Checks) -> Result<(), String> {
         let (durable, last) = (self.log.durable().through().0, self.log.last_lsn().0);
         self.flushing = None;
@@ -84,7 +84,7 @@ impl Disk {
         self.reload(checks)
     }
 
-    /// What a disk that does not flush may lose besides, although it was called durable.
+    /// Drops records that were reported durable, like a disk that ignores flushes.
     pub fn forget_tail(&mut self, prng: &mut Prng) {
         let lost = prng.below(20) as usize;
         let (first, records) = match self.log.records().next() {

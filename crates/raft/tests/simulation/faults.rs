@@ -1,4 +1,4 @@
-//! What goes wrong in a run: each run has some kinds of faults and not others.
+//! Fault injection; each run enables a random subset of the fault kinds.
 
 use crate::bugs::Bug;
 use crate::node::Clock;
@@ -46,9 +46,9 @@ const ALL: [Fault; 15] = [
 
 pub struct Faults {
     kinds: Vec<Fault>,
-    /// Usually between two of them.
+    /// Mean interval between faults.
     pause: u64,
-    /// Leases need clocks that run nearly alike.
+    /// Leases require bounded clock drift.
     pub has_leases: bool,
     has_wild_clocks: bool,
 }
@@ -58,7 +58,7 @@ impl Faults {
         let has_wild_clocks = bug == Some(Bug::LeasesTrustWildClocks);
         let has_leases = has_wild_clocks || prng.one_in(4);
         let mut kinds = match bug {
-            // These show rarely if much else goes wrong.
+            // These bugs rarely show among many other faults.
             Some(Bug::LeasesTrustWildClocks | Bug::VotesCountTwice) => {
                 vec![Fault::CutLeader, Fault::CutInTwo]
             }
@@ -77,7 +77,6 @@ impl Faults {
         }
     }
 
-    /// Nothing goes wrong.
     pub const fn none() -> Self {
         Self {
             kinds: Vec::new(),
@@ -87,7 +86,7 @@ impl Faults {
         }
     }
 
-    /// A machine that was just switched on.
+    /// A random clock for a machine that has just booted.
     pub fn clock(&self, prng: &mut Prng) -> Clock {
         let max_drift = match (self.has_wild_clocks, self.has_leases) {
             (true, _) => 900,
@@ -100,7 +99,7 @@ impl Faults {
         }
     }
 
-    /// Does something bad, or ends it; says when to come again.
+    /// Injects or heals a fault; returns the delay until the next call.
     pub fn inject(&mut self, world: &mut World) -> Result<u64, String> {
         let prng = &mut world.cx.prng;
         let wait = prng.below(2 * self.pause);
@@ -149,7 +148,7 @@ impl Faults {
         Ok(wait)
     }
 
-    /// In the middle of whatever the node does next.
+    /// Crashes the node in the middle of its next actions.
     fn crash(&self, world: &mut World, node: usize) {
         let prng = &mut world.cx.prng;
         world.nodes[node].fuse = 1 + prng.below(60);
@@ -167,7 +166,7 @@ fn disturb_network(world: &mut World, kind: Fault, any: usize) {
     let is_outward = prng.one_in(2);
     let is_cut = |from: usize, to: usize| match kind {
         Fault::CutInTwo => side[from] != side[to],
-        // One node still hears both sides.
+        // One node stays connected to both sides.
         Fault::Bridge => side[from] != side[to] && from != any && to != any,
         Fault::CutOneWay if is_outward => from == any,
         Fault::CutOneWay => to == any,
@@ -197,7 +196,7 @@ fn hand_over(world: &mut World) {
         .leader()
         .map(|leader| world.nodes[leader].now(world.now));
     if let (Some(now), Some(raft)) = (now, leading(world)) {
-        // Refused while the members change, or when it is the leader itself.
+        // Refused during a membership change, or if the target is the leader.
         let _ = raft.transfer_leadership(now, to);
     }
 }
@@ -239,8 +238,7 @@ fn change_members(world: &mut World) {
     }
 }
 
-/// A disk may only be lost while all others are there: what is on a majority is then still on
-/// enough of them.
+/// Wipes a disk, but only while all voters are up, so that committed entries survive on enough of them.
 fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(leader) = world.leader().filter(|leader| *leader != any) else {
         return Ok(());

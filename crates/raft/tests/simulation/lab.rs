@@ -1,4 +1,4 @@
-//! A few nodes in which a scenario decides what happens, and reads every message.
+//! A small cluster driven by a scenario, which sees every message.
 //!
 //! Each node has its own clock, which stands still until a scenario moves it.
 
@@ -19,20 +19,20 @@ pub struct Node {
     /// Its log waits for `flush`.
     pub is_slow: bool,
     pub now: Instant,
-    /// What its log on the disk says.
+    /// Descriptions of the entries on disk.
     pub entries: BTreeMap<u64, String>,
     pub state: String,
     pub reads: Vec<(ReadTicket, String)>,
-    /// What was said of it last.
+    /// The role, term and leader last printed.
     pub last_printed: Option<(RaftRole, u64, Option<NodeId>)>,
 }
 
 #[derive(Default)]
 pub struct Lab {
     pub nodes: Vec<Node>,
-    /// Messages on their way, in their order.
+    /// In-flight messages, in order.
     pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
-    /// Those that come a second time.
+    /// Messages saved for `replay`.
     pub recorded: Vec<(NodeId, NodeId, Vec<u8>)>,
     pub cut: Vec<(u8, u8)>,
     pub settings: RaftConfig,
@@ -120,7 +120,7 @@ impl Lab {
         self.step(usize::from(number) - 1)
     }
 
-    /// All that was not flushed is gone.
+    /// Crashes the node, losing all unflushed records.
     pub fn crash(&mut self, number: u8) -> Done {
         let node = self.node(number)?;
         (node.raft, node.last_printed) = (None, None);
@@ -134,7 +134,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Lets a node do all that it can now.
+    /// Runs a node until it is idle.
     pub fn step(&mut self, at: usize) -> Done {
         let node = &mut self.nodes[at];
         let Some(raft) = &mut node.raft else {
@@ -205,7 +205,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Delivers messages and those that follow from them, all or those of one way.
+    /// Delivers messages until none is left, on all links or only on `link`.
     pub fn deliver(&mut self, link: Option<(u8, u8)>, is_shown: bool) -> Done {
         let output = self.output.clone();
         for _ in 0..20_000 {

@@ -1,4 +1,4 @@
-//! One node: `Raft`, a disk, a clock, and registers as the state above.
+//! One node: `Raft`, a disk, a clock, and registers as the state machine.
 
 use crate::bugs::Bug;
 use crate::checks::{Checks, link};
@@ -14,29 +14,29 @@ use rayos_testkit::history::{Action, Answer, apply};
 use rayos_wal::Lsn;
 use std::collections::BTreeMap;
 
-/// The shortest time-out is enough for that.
+/// Round-trip time up to which the minimum timeout suffices.
 const NEAR: Duration = Duration::from_millis(25);
 
-/// What a node changes outside of itself.
+/// Simulation state shared by all nodes.
 pub struct SimContext {
     pub prng: Prng,
     pub checks: Checks,
     pub bug: Option<Bug>,
     pub settings: RaftConfig,
-    /// Between any two nodes, as a node has measured it.
+    /// Measured round-trip time between any two nodes.
     pub round_trip: Duration,
-    /// One message with entries in so many is cut short, as if less fitted into it.
+    /// One in this many append messages is truncated, as if fewer entries fitted.
     pub short_messages: u64,
-    /// Whoever is elected next loses its power soon.
+    /// Whether the next leader loses power soon after its election.
     pub crashes_next_leader: bool,
     pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
     pub answers: Vec<(Request, RequestOutcome)>,
 }
 
 pub struct Clock {
-    /// What it shows beyond the true time.
+    /// Offset from true time.
     pub ahead: u64,
-    /// How much too fast it is, in thousandths.
+    /// Rate error in parts per thousand; positive is fast.
     pub drift: i64,
 }
 
@@ -64,7 +64,7 @@ pub struct Node {
     pub raft: Option<Box<Raft>>,
     pub disk: Disk,
     pub clock: Clock,
-    /// Its power goes after so many more actions.
+    /// Number of actions left until the node loses power.
     pub fuse: u64,
     pub identity: u64,
     state: State,
@@ -72,9 +72,9 @@ pub struct Node {
     stale: State,
     writes: BTreeMap<Index, (Term, Request)>,
     reads: Vec<(ReadTicket, Request, u32)>,
-    /// A snapshot that is being written, and for how many ticks it will be.
+    /// The snapshot being written, and the ticks until it is complete.
     builder: Option<(SnapshotBuilder, u64)>,
-    /// The term that it leads, until its log was judged.
+    /// The term this node leads, until its log has been checked.
     elected: Option<Term>,
 }
 
@@ -133,24 +133,24 @@ impl Node {
         self.disk.crash(&mut cx.prng, &mut cx.checks)
     }
 
-    /// One action less until the power goes; has it gone?
+    /// Counts one action; returns whether the power has failed.
     const fn burn_fuse(&mut self) -> bool {
         self.fuse = self.fuse.saturating_sub(1);
         self.fuse == 0
     }
 
-    /// Does all that there is to do now.
+    /// Does all pending work.
     pub fn tick(&mut self, at: u64, cx: &mut SimContext) -> Result<(), String> {
         let Some(mut raft) = self.raft.take() else {
             return Ok(());
         };
-        // Short round trips change nothing, so it measures them seldom.
+        // Short round trips change nothing, so they are rarely reported.
         if cx.round_trip > NEAR || cx.prng.one_in(8) {
             raft.update_timeout(|_| Some(cx.round_trip));
         }
         raft.step(self.clock.local(at), self.disk.token());
         self.observe(&raft, cx)?;
-        // What must be on the disk first is kept back in whatever order this is done.
+        // Messages that depend on durable state must be held back in either order.
         if cx.prng.one_in(4) {
             self.send(&mut raft, cx);
         }
@@ -241,7 +241,7 @@ impl Node {
                     self.state = State::parse(&snapshot.chunks.concat());
                     let (index, chain) = (self.state.index, self.state.chain);
                     cx.checks.on_snapshot(snapshot.at.index, chain)?;
-                    // Nobody knows how these writes have ended.
+                    // The outcome of these writes is unknown.
                     self.writes = self.writes.split_off(&(index + 1));
                 }
             }
@@ -300,7 +300,7 @@ impl Node {
             self.builder = Some((builder, cx.prng.below(5)));
         }
         if let Some(needed) = raft.needed_from() {
-            // A log may give up less than it is asked to.
+            // A log may discard less than requested.
             let retained = needed.0.saturating_sub(cx.prng.below(9));
             self.disk.log.checkpoint(Lsn(retained));
         }
@@ -360,7 +360,7 @@ impl Node {
         }
     }
 
-    /// How long nothing happens unless something arrives.
+    /// Time until the node's next deadline.
     pub fn idle_time(&self, at: u64) -> Option<u64> {
         let raft = self.raft.as_ref()?;
         Some(self.clock.wait(at, raft.next_deadline()))

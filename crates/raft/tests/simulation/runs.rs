@@ -6,7 +6,7 @@ use crate::world::{MILLISECOND, SECOND, World};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 
-/// One cluster for a minute of its time with faults, and then without.
+/// Runs a cluster with faults for one simulated minute, then heals it.
 fn run(seed: u64) -> Result<(), String> {
     let mut prng = Prng::new(seed);
     let size = match prng.below(40) {
@@ -27,7 +27,7 @@ fn nodes_agree_for_any_seed() {
     }
 }
 
-/// Twenty seconds with a bug: does anything look wrong?
+/// Runs for 20 s with `bug` and returns the first violation.
 fn find(seed: u64, bug: Bug) -> Option<String> {
     let mut prng = Prng::new(seed);
     let size = 3 + 2 * prng.below(2) as usize;
@@ -85,7 +85,7 @@ fn distant_nodes_elect_a_leader_and_keep_it() -> Result<(), String> {
     Ok(())
 }
 
-/// In the time of the simulation, which no busy machine can change.
+/// In simulated time, so host load has no effect.
 #[test]
 fn a_new_leader_is_there_within_100_ms() -> Result<(), String> {
     for size in [3, 5, 32] {

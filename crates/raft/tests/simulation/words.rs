@@ -1,4 +1,4 @@
-//! Messages, entries and members as a person reads them in a scenario.
+//! Human-readable messages, entries and memberships for scenarios.
 
 use rayos_raft::{
     AppendReject, CampaignKind, EntryPayload, MemberConfig, MemberRole, Membership, RaftEntry,

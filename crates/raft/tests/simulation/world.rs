@@ -24,7 +24,7 @@ enum Event {
         to: NodeId,
         bytes: Vec<u8>,
     },
-    /// The disk has written, if the node still lives the same life.
+    /// A flush completes; ignored if the node has restarted since.
     Flushed {
         node: usize,
         incarnation: u32,
@@ -47,7 +47,7 @@ enum Event {
         request: Request,
         outcome: RequestOutcome,
     },
-    /// The client waits no longer.
+    /// The client times out.
     Timeout {
         client: usize,
         request: Request,
@@ -56,12 +56,12 @@ enum Event {
 }
 
 pub struct Network {
-    /// Directions in which nothing goes through.
+    /// Directed links that drop everything.
     pub cut: BTreeSet<(usize, usize)>,
-    /// Of a thousand messages.
+    /// Messages lost per thousand.
     pub lost: u64,
     pub duplicated: u64,
-    /// What every message takes, and up to so much more.
+    /// Fixed one-way latency; `jitter` is the maximum random addition.
     pub latency: u64,
     pub jitter: u64,
 }
@@ -84,17 +84,17 @@ pub struct World {
     pub cx: SimContext,
     pub clients: Clients,
     pub network: Network,
-    /// How long each disk takes at most.
+    /// Maximum flush time of each disk.
     pub flush_time: Vec<u64>,
     pub paused_until: Vec<u64>,
     incarnations: Vec<u32>,
     wakes: Vec<u64>,
     faults: Option<Faults>,
-    /// What each client waits for.
+    /// Each client's pending request.
     pending: [Option<Request>; CLIENTS],
-    /// Whom each client asks: who led when it looked for a leader.
+    /// The node that each client believes to be the leader.
     targets: [usize; CLIENTS],
-    /// By time and a number of their own.
+    /// Keyed by time and serial number.
     events: BTreeMap<(u64, u64), Event>,
     serial: u64,
 }
@@ -146,7 +146,7 @@ impl World {
         Ok(world)
     }
 
-    /// Some of the nodes found the cluster, the others may join later.
+    /// Bootstraps the cluster with some of the nodes; the others may join later.
     fn bootstrap(&mut self) -> Result<(), String> {
         let size = self.nodes.len() as u64;
         let voter_count = match self.cx.prng.below(4) {
@@ -298,7 +298,7 @@ impl World {
         20 * MICROSECOND + self.network.latency + self.cx.prng.below(self.network.jitter)
     }
 
-    /// At once, or a little later with what arrives until then.
+    /// Ticks the node now, or slightly later so that inputs are batched.
     fn tick_soon(&mut self, node: usize) -> Result<(), String> {
         match self.cx.prng.below(2) {
             0 => self.tick(node)?,
@@ -329,7 +329,7 @@ impl World {
 
     pub fn tick(&mut self, node: usize) -> Result<(), String> {
         let was_alive = self.nodes[node].raft.is_some();
-        // Each node has measured something else, and something else each time.
+        // The measured round-trip time varies by node and by tick.
         let spread = self.cx.prng.below(2 * self.network.jitter);
         self.cx.round_trip = Duration::from_nanos(2 * self.network.latency + spread);
         self.nodes[node].tick(self.now, &mut self.cx)?;
@@ -380,7 +380,7 @@ impl World {
         Some(leaders.max_by_key(|(_, view)| view.term)?.0)
     }
 
-    /// All faults end; then clients must be served again, and all members get the same state.
+    /// Ends all faults; clients must then be served again, and all members must converge.
     pub fn heal(&mut self) -> Result<(), String> {
         self.faults = None;
         self.cx.crashes_next_leader = false;

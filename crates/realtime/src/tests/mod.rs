@@ -12,11 +12,11 @@ use rayos_base::prng::Prng;
 const US: Nanos = 1_000;
 const MS: Nanos = 1_000_000;
 
-/// What a simulated thread does next.
+/// The next action of a simulated thread.
 #[derive(Clone, Copy)]
 enum Step {
     Begin,
-    /// Each of these when its job has run for so long.
+    /// Each of these happens once the job has run for the given time.
     Request(Nanos),
     Release(Nanos),
     Finish(Nanos),

@@ -1,4 +1,4 @@
-//! Random task sets: what the analysis says is what the schedule does.
+//! Random task sets: the schedule behaves as the analysis predicts.
 
 use super::*;
 use crate::analysis::SchedulabilityTest;

@@ -1,4 +1,4 @@
-//! `RAYOS.RESTORE`: a backup comes in pieces, then replaces all data.
+//! `RAYOS.RESTORE`: receives a backup in chunks, then replaces all data.
 
 use super::{NO_KEY, RedisCommand, write};
 use crate::arguments::Arguments;
@@ -10,7 +10,7 @@ use crate::state::WriteContext;
 pub const ROWS: &[RedisCommand] =
     &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
-/// Name of the backup, where the piece begins, and the piece; without one, that was all.
+/// `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.
 fn restore(
     to: &mut WriteContext<'_>,
     args: Arguments<'_>,

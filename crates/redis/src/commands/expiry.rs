@@ -1,4 +1,4 @@
-//! When keys expire: `EXPIRE` and its like, and the options of `SET`.
+//! Key expiry: the `EXPIRE` family, and the expiry options of `SET`.
 
 use super::{KEY, RedisCommand, is, read, write};
 use crate::arguments::Arguments;
@@ -36,7 +36,7 @@ pub const ROWS: &[RedisCommand] = &[
     }),
 ];
 
-/// How a command names a moment.
+/// Unit and base of an expiry argument.
 #[derive(Clone, Copy)]
 pub struct ExpiryUnit {
     milliseconds: i64,
@@ -75,13 +75,13 @@ impl ExpiryUnit {
             .map(|(_, unit)| *unit)
     }
 
-    /// Milliseconds since 1970; `None` if they do not fit.
+    /// Converts `value` to milliseconds since 1970; `None` on overflow.
     fn expiry_ms(self, value: i64, now: u64) -> Option<i64> {
         let start = if self.is_absolute { 0 } else { now as i64 };
         value.checked_mul(self.milliseconds)?.checked_add(start)
     }
 
-    /// The moment of a value that is being set, which must be positive.
+    /// Parses the expiry time of a value that is being set. The argument must be positive.
     pub fn parse_expiry(
         self,
         arg: &[u8],
@@ -96,7 +96,7 @@ impl ExpiryUnit {
     }
 }
 
-/// Milliseconds that a command waits for elements; 0 is for ever.
+/// Parses a blocking command's timeout into milliseconds; 0 means no timeout.
 pub fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
     let invalid = RedisError::Other("ERR timeout is not a float or out of range");
     let seconds = float(arg).map_err(|_| invalid)?;
@@ -106,7 +106,7 @@ pub fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
     if seconds * 1000.0 > i64::MAX as f64 {
         return Err(RedisError::Other("ERR timeout is out of range"));
     }
-    // Rounded up, so that a tiny limit is not none.
+    // Round up, so that a tiny timeout does not become 0.
     let milliseconds = (seconds * 1000.0) as u64;
     Ok(milliseconds + u64::from((milliseconds as f64) < seconds * 1000.0))
 }

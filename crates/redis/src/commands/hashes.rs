@@ -39,8 +39,9 @@ pub const ROWS: &[RedisCommand] = &[
     write("rayos.hswap", -3, KEY, swap).note("only replays the logs of earlier versions"),
 ];
 
-/// The key, a number of conditions, then fields with values: first those that must be there, then those to set. An empty
-/// value is an absent field. A full store refuses only more fields, so that failed nodes can still be replaced.
+/// Compare-and-swap. Takes the key, the number of conditions, then field-value pairs: first the expected ones, then
+/// those to set. An empty value is an absent field. A full store rejects only additional fields, so that failed nodes
+/// can still be replaced.
 fn swap(
     to: &mut WriteContext<'_>,
     args: Arguments<'_>,

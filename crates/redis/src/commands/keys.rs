@@ -1,4 +1,4 @@
-//! Commands on keys, whatever they hold.
+//! Commands on keys of any type.
 
 use super::scan::Scan;
 use super::{ALL_KEYS, KEY, KeySpec, NO_KEY, RedisCommand, TWO_KEYS, is, read, write};
@@ -128,7 +128,7 @@ fn random(
     _: Arguments<'_>,
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
-    /// Expired keys are soon deleted, so a live one is found long before.
+    /// Expired keys are deleted promptly, so far fewer tries usually find a live one.
     const TRIES: usize = 100;
     let mut prng = Prng::new(from.seed);
     let mut picks = (0..TRIES).filter_map(|_| {
@@ -173,7 +173,7 @@ fn object(
     Ok(())
 }
 
-/// As Redis calls what it uses for large values.
+/// The encoding that Redis reports for large values of this type.
 fn encoding(item: &Item) -> &'static str {
     match &item.value {
         Value::Bytes(bytes) if integer(bytes.get()).is_ok() => "int",

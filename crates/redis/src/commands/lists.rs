@@ -1,4 +1,4 @@
-//! Commands on lists, and those that wait for their elements.
+//! Commands on lists, including the blocking ones.
 
 use super::{
     KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, is, positive, read, timeout, write,
@@ -85,7 +85,7 @@ fn end(arg: &[u8]) -> Result<ListEnd, RedisError> {
     }
 }
 
-/// The place that an index means, if the list is so long.
+/// Resolves a possibly negative index; `None` if it is out of range.
 fn resolve_index(list: &List, index: i64) -> Option<usize> {
     let at = if index < 0 {
         index + list.len() as i64
@@ -95,7 +95,7 @@ fn resolve_index(list: &List, index: i64) -> Option<usize> {
     usize::try_from(at).ok().filter(|at| *at < list.len())
 }
 
-/// Pays for comparing up to `count` elements of a list with `element`.
+/// Charges for comparing up to `count` elements of a list with `element`.
 fn charge_search(
     from: &ReadContext<'_>,
     key: &[u8],
@@ -132,7 +132,7 @@ fn push(
     Ok(())
 }
 
-/// Takes up to `count` elements, but no more than a reply can hold.
+/// Pops up to `count` elements, but no more than a reply can hold.
 fn take(
     to: &mut WriteContext<'_>,
     key: &[u8],
@@ -183,7 +183,7 @@ fn pop(
     Ok(())
 }
 
-/// `LMPOP`, from the number of keys on.
+/// `LMPOP`; `args` starts at `numkeys`.
 fn pop_many(
     to: &mut WriteContext<'_>,
     args: Arguments<'_>,
@@ -340,7 +340,7 @@ fn remove(
         } else {
             count.unsigned_abs().min(all)
         };
-        // Those at the end are left when counting from there.
+        // A negative count removes from the tail, so the first matches stay.
         let spared = if count < 0 { all - wanted } else { 0 };
         let mut seen = 0;
         list.retain(|other| {

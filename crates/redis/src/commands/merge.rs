@@ -1,6 +1,6 @@
 //! Unions, intersections and differences of sorted sets.
 //!
-//! Plain sets count with score 1.
+//! Members of plain sets have score 1.
 
 use super::sets::SetOperation;
 use super::{KeySpec, RedisCommand, grow, is, read};
@@ -137,9 +137,9 @@ impl<'a> Merge<'a> {
         Ok(merge)
     }
 
-    /// The members in their new order.
+    /// Returns the resulting members, sorted by score.
     fn run(&self, operation: SetOperation) -> Vec<(&'a [u8], f64)> {
-        // Scores, and in how many sources a member is.
+        // Each member's score, and the number of sources that contain it.
         let mut members = BTreeMap::<&[u8], (f64, usize)>::new();
         for (index, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
             let mut add = |member: &'a [u8], score: f64| {
@@ -171,7 +171,7 @@ impl<'a> Merge<'a> {
         let mut result: Vec<_> = members
             .map(|(member, (score, _))| (member, score))
             .collect();
-        // Members of the same score stay in the order of their bytes.
+        // The sort is stable, so members with equal scores stay in lexicographic order.
         result.sort_by(|one, other| one.1.total_cmp(&other.1));
         result
     }

@@ -1,4 +1,4 @@
-//! `PUBLISH`: a message to clients of all nodes, in the order of the log.
+//! `PUBLISH`: sends a message to subscribers on all nodes, in log order.
 
 use super::{NO_KEY, RedisCommand, write};
 use crate::glob;

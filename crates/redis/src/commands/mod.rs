@@ -1,6 +1,6 @@
-//! The one table of commands.
+//! The table of Redis commands.
 //!
-//! Checks, `COMMAND` and `docs/store.md` follow from it.
+//! Argument checks, `COMMAND` and `docs/store.md` are derived from it.
 
 mod backups;
 mod expiry;
@@ -26,7 +26,7 @@ use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub use expiry::timeout;
 
-/// Handlers get all words, the command's name as the first.
+/// Handlers get all arguments, starting with the command's name.
 type Read = fn(&ReadContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
 type Write =
     fn(&mut WriteContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
@@ -42,45 +42,45 @@ pub enum RedisHandler {
     Read(Read),
     /// Goes through the log.
     Write(Write),
-    /// Is the business of the client's own connection.
+    /// Runs locally, in the client's session.
     Session(SessionFn),
 }
 
-/// Which words are keys.
+/// Which arguments are keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeySpec {
     None,
-    /// The first and the last one (negative: from the end), and the step between them.
+    /// Index of the first key and of the last (negative: from the end), and the step between keys.
     At(i8, i8, i8),
-    /// Their number stands at this place, and they behind it.
+    /// Index of the `numkeys` argument, which the keys follow.
     Counted(u8),
 }
 
-/// How a command waits for elements.
+/// Parameters of a blocking command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BlockingSpec {
-    /// Whether its time limit is the first argument; else it is the last one.
+    /// Whether the timeout is the first argument rather than the last.
     pub has_timeout_first: bool,
-    /// Of its keys, so many are waited for.
+    /// Number of keys that the command blocks on.
     pub keys: usize,
 }
 
-/// How long a command takes, by the elements of its keys.
+/// How a command's cost grows with the number of elements in its keys.
 ///
 /// This estimate decides where pipelines are cut, also in existing logs. It is not a bound; `Budget` is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Work {
-    /// Hardly longer for long values; what is replied counts anyway.
+    /// Nearly independent of the value's size; the reply is charged separately.
     Constant,
-    /// Elements make room for others, which is quick.
+    /// Shifts elements, which is cheap.
     Moves,
-    /// It looks at each of them.
+    /// Visits every element.
     Visits,
 }
 
 pub struct RedisCommand {
     pub name: &'static str,
-    /// Number of words; negative if there may be more.
+    /// Number of arguments including the name; negative for a minimum.
     pub arity: i8,
     pub keys: KeySpec,
     pub run: RedisHandler,
@@ -88,7 +88,7 @@ pub struct RedisCommand {
     pub may_grow: bool,
     pub blocking: Option<BlockingSpec>,
     work: Work,
-    /// How it differs from Redis.
+    /// How the command differs from Redis.
     pub note: &'static str,
 }
 
@@ -114,7 +114,7 @@ const fn read(name: &'static str, arity: i8, keys: KeySpec, run: Read) -> RedisC
     command(name, arity, keys, RedisHandler::Read(run))
 }
 
-/// A write that is possible when the memory is full.
+/// A write that is allowed even when memory is full.
 const fn write(name: &'static str, arity: i8, keys: KeySpec, run: Write) -> RedisCommand {
     command(name, arity, keys, RedisHandler::Write(run))
 }
@@ -153,9 +153,9 @@ impl RedisCommand {
         }
     }
 
-    /// The elements that the command will look at.
+    /// Estimates the number of elements that the command will visit.
     pub fn work(&self, keys: &Keyspace, args: Arguments<'_>) -> usize {
-        /// So many elements are moved while one is looked at.
+        /// Number of moves that cost as much as one visit.
         const MOVES_PER_VISIT: usize = 128;
         let length = |key| keys.items().get(key).map_or(0, |item| item.value.len());
         let elements = || {
@@ -190,7 +190,7 @@ impl RedisCommand {
         }
     }
 
-    /// The keys among the words of a command.
+    /// The keys among a command's arguments.
     pub fn keys_of<'a>(&self, args: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
         let (first, count, step) = match self.keys {
             KeySpec::None => (0, 0, 1),
@@ -212,7 +212,7 @@ impl RedisCommand {
         args.after(first).first(count).step_by(step)
     }
 
-    /// How far from the end the last key stands.
+    /// Offset of the last key from the end.
     const fn keys_end(&self) -> usize {
         match self.keys {
             KeySpec::At(_, last, _) => last.unsigned_abs() as usize,
@@ -254,7 +254,7 @@ const fn group(title: &'static str, commands: &'static [RedisCommand]) -> RedisC
 const SLOTS: usize = 1024;
 const NAME_BYTES_MAX: usize = 24;
 
-/// Group and row of each command, at the hash of its name or behind that.
+/// Hash table from a command's name to its group and row, with linear probing.
 static INDEX: [Option<(u8, u8)>; SLOTS] = {
     let mut index = [None; SLOTS];
     let mut group = 0;
@@ -284,7 +284,7 @@ const fn slot(name: &[u8]) -> usize {
     (hash ^ hash >> 10) % SLOTS
 }
 
-/// Upper and lower case are the same.
+/// Looks a command up by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -300,7 +300,7 @@ pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
     None
 }
 
-/// A number of elements to take.
+/// Parses a non-negative count.
 fn positive(arg: &[u8]) -> Result<usize, RedisError> {
     let count = integer(arg)
         .ok()
@@ -310,9 +310,9 @@ fn positive(arg: &[u8]) -> Result<usize, RedisError> {
     ))
 }
 
-/// How many of these elements a reply can hold: a command that removes them takes no more, so that none is lost.
+/// The number of `elements` that fit in a reply. Pop commands remove no more than that, so none is lost.
 fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
-    /// More than a reply has for an element and its score.
+    /// Upper bound on the reply overhead of an element and its score.
     const ELEMENT_OVERHEAD: usize = 64;
     let mut bytes = 0;
     let fitting = elements.take_while(|element| {
@@ -322,7 +322,7 @@ fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
     fitting.count()
 }
 
-/// The keys behind their number, and the words behind them.
+/// Splits `numkeys key... arg...` into keys and other arguments.
 fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), RedisError> {
     let count = integer(args.at(0))
         .ok()
@@ -336,7 +336,7 @@ fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), R
     Ok((rest.first(count), rest.after(count)))
 }
 
-/// The option `COUNT` of `LMPOP` and `ZMPOP`.
+/// Parses the `COUNT` option of `LMPOP` and `ZMPOP`.
 fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(1),
@@ -351,7 +351,7 @@ fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     }
 }
 
-/// The option `LIMIT` of `SINTERCARD` and `ZINTERCARD`; 0 is none.
+/// Parses the `LIMIT` option of `SINTERCARD` and `ZINTERCARD`; 0 means no limit.
 fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(usize::MAX),
@@ -366,7 +366,7 @@ fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     }
 }
 
-/// Is the word this option, in upper or lower case?
+/// Whether `arg` equals `option`, ignoring case.
 fn is(arg: &[u8], option: &str) -> bool {
     arg.eq_ignore_ascii_case(option.as_bytes())
 }

@@ -1,6 +1,6 @@
 //! Ranges of sorted sets: by index, by score, by member.
 //!
-//! Each is first turned into places in the order, so counting, reading, storing and removing have the rest in common.
+//! Every range is first converted to ranks, so that counting, reading, storing and removing share the remaining code.
 
 use super::{KEY, RedisCommand, TWO_KEYS, grow, is, read, write};
 use crate::arguments::Arguments;
@@ -71,7 +71,7 @@ enum Bound<'a> {
         member: &'a [u8],
         is_excluded: bool,
     },
-    /// In front of all members, or behind them.
+    /// `-` and `+`: before all members, and after them.
     Lowest,
     Highest,
 }
@@ -99,10 +99,10 @@ impl<'a> Bound<'a> {
         })
     }
 
-    /// How many members stand in front of this bound, the first or the last one of its range.
+    /// The number of members before this bound. `is_last` is set for an upper bound.
     fn rank(&self, sorted: &Sorted, is_last: bool) -> usize {
         match *self {
-            // A range of indexes is cut as a whole.
+            // `Selection::ranks` resolves index ranges as a whole.
             Self::Index(_) | Self::Lowest => 0,
             Self::Highest => sorted.len(),
             Self::Score { score, is_excluded } => sorted.count_while(|other, _| {
@@ -122,7 +122,7 @@ struct Selection<'a> {
     first: Bound<'a>,
     last: Bound<'a>,
     is_reversed: bool,
-    /// How many to skip, and how many to take then (negative: all).
+    /// Offset and count of `LIMIT`; a negative count means all.
     limit: Option<(i64, i64)>,
     has_scores: bool,
 }
@@ -138,7 +138,7 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Two bounds and options; `is_general` allows those of `ZRANGE`.
+    /// Parses two bounds and the options. `is_general` also allows those of `ZRANGE`.
     fn parse(
         args: Arguments<'a>,
         mut by: By,

@@ -1,4 +1,4 @@
-//! Walking through a table in pieces, and drawing from it by chance.
+//! Incremental scans of a table, and random sampling from it.
 
 use super::is;
 use crate::arguments::Arguments;
@@ -12,20 +12,20 @@ use crate::state::table::{Table, Weight};
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-/// Entries that one call visits at most, whatever `COUNT` says.
+/// Maximum number of entries that one call visits, regardless of `COUNT`.
 const COUNT_MAX: usize = 10_000;
 
-/// The words behind the key: a cursor and options.
+/// The cursor and options of a scan.
 pub struct Scan<'a> {
     cursor: u64,
     count: usize,
     pattern: &'a [u8],
-    /// `SCAN` only.
+    /// The `TYPE` filter; `SCAN` only.
     pub kind: Option<&'a [u8]>,
 }
 
 impl<'a> Scan<'a> {
-    /// Where there is nothing to scan, Redis looks at nothing but the cursor.
+    /// Like Redis, validates only the cursor if there is nothing to scan.
     pub fn parse(
         mut args: Arguments<'a>,
         is_empty: bool,
@@ -57,7 +57,8 @@ impl<'a> Scan<'a> {
         Ok(scan)
     }
 
-    /// Replies with the next cursor and what `write` writes of each entry: it returns the number of elements.
+    /// Replies with the next cursor and the matching entries. `write` encodes an entry and returns its number of
+    /// elements.
     pub fn run<V: Weight>(
         &self,
         from: &ReadContext<'_>,
@@ -89,7 +90,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// How many entries `HRANDFIELD` and its like are asked for; a negative number allows the same one twice.
+/// Replies with `count` random entries, for `HRANDFIELD` and similar commands. A negative count allows duplicates.
 pub fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
     count: i64,

@@ -1,4 +1,4 @@
-//! Commands on sets, and what several of them have in common.
+//! Commands on sets, including union, intersection and difference.
 
 use super::scan::{Scan, reply_random};
 use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, positive, read, write};
@@ -79,12 +79,11 @@ pub const ROWS: &[RedisCommand] = &[
     }),
 ];
 
-/// What becomes of several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SetOperation {
     Union,
     Intersection,
-    /// Of the first one, without the others.
+    /// Members of the first set that are in none of the others.
     Difference,
 }
 

@@ -1,4 +1,4 @@
-//! Commands on sorted sets, but for ranges and combinations.
+//! Commands on sorted sets, except ranges and set operations.
 
 use super::scan::{Scan, reply_random};
 use super::{KEY, KeySpec, RedisCommand, fitting, grow, is, positive, read, timeout, write};
@@ -100,21 +100,21 @@ pub const ROWS: &[RedisCommand] = &[
     }),
 ];
 
-/// When `ZADD` changes a score.
+/// The options of `ZADD`.
 #[derive(Default)]
 struct Conditions {
     is_new: bool,
     is_old: bool,
     is_greater: bool,
     is_less: bool,
-    /// Count changes, too, not only new members.
+    /// `CH`: count changed members as well as new ones.
     counts_changes: bool,
-    /// Add to the old score.
+    /// `INCR`: add to the old score.
     is_sum: bool,
 }
 
 impl Conditions {
-    /// Reads the options and leaves the pairs of scores and members.
+    /// Consumes the options, leaving the score-member pairs in `args`.
     fn parse(args: &mut Arguments<'_>) -> Result<Self, RedisError> {
         let mut conditions = Self::default();
         loop {
@@ -317,7 +317,7 @@ fn pop(
     Ok(())
 }
 
-/// `ZMPOP`, from the number of keys on.
+/// `ZMPOP`; `args` starts at `numkeys`.
 fn pop_many(
     to: &mut WriteContext<'_>,
     args: Arguments<'_>,

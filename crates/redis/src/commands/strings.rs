@@ -1,4 +1,4 @@
-//! Commands on strings, also those that are numbers.
+//! Commands on strings, including numeric ones.
 
 use super::expiry::{ExpiryUnit, MILLISECONDS, SECONDS};
 use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, grow, is, read, write};
@@ -63,7 +63,6 @@ fn get(
     Ok(())
 }
 
-/// What `SET` does beside setting.
 struct SetOptions {
     /// `Some(true)` for `XX`, `Some(false)` for `NX`.
     must_exist: Option<bool>,
@@ -285,7 +284,7 @@ fn range(
 ) -> Result<(), RedisError> {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     let value = from.get::<Bytes>(args.at(1))?.map_or(&[][..], Bytes::get);
-    // Redis takes an end in front of the string as its first byte, unless both ends count from behind and are swapped.
+    // Redis clamps an end before the string to its first byte, unless both indexes are negative and reversed.
     let is_swapped = first < 0 && last < 0 && first > last;
     let last = last.max(-(value.len() as i64));
     let indexes = if is_swapped {
@@ -351,7 +350,7 @@ fn add_float(
     Ok(())
 }
 
-/// The sum of two numbers as text; `invalid` is said if `old` is none.
+/// Returns the sum of two numbers as text. Fails with `invalid` if `old` is not a number.
 pub fn add_floats(
     budget: &Budget,
     old: &[u8],

@@ -1,9 +1,9 @@
-//! Commands that people type by hand: words between spaces, with quotes.
+//! Inline commands: space-separated arguments, with quoting.
 
 use super::request::{RespError, RespRequest};
 use alloc::vec::Vec;
 
-/// Adds the words of a line to a request, as Redis splits them.
+/// Splits a line as Redis does, and adds the arguments to `request`.
 pub fn split(mut line: &[u8], request: &mut RespRequest) -> Result<(), RespError> {
     let mut arg = Vec::new();
     loop {
@@ -26,7 +26,7 @@ pub fn split(mut line: &[u8], request: &mut RespRequest) -> Result<(), RespError
     }
 }
 
-/// Adds what stands before the next `quote`, and returns what follows that.
+/// Appends the text up to the closing `quote` to `arg`, and returns the rest of the line.
 fn quoted<'a>(mut line: &'a [u8], quote: u8, arg: &mut Vec<u8>) -> Result<&'a [u8], RespError> {
     loop {
         let (byte, rest) = match line {

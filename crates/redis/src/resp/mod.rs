@@ -1,4 +1,4 @@
-//! The protocol of Redis clients: RESP2, RESP3, and commands typed by hand.
+//! The Redis protocol: RESP2, RESP3 and inline commands.
 
 mod inline;
 mod reply;
@@ -7,11 +7,11 @@ mod request;
 pub use reply::{ReplyMark, RespWriter};
 pub use request::{RespError, RespParser, RespRequest};
 
-/// Which kinds of replies a client understands.
+/// The protocol version that a client uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RespVersion {
     #[default]
     Resp2,
-    /// With maps, sets, numbers and messages out of turn; a client asks for it with `HELLO 3`.
+    /// Adds maps, sets, doubles and push messages; selected with `HELLO 3`.
     Resp3,
 }

@@ -1,4 +1,4 @@
-//! Writes replies, for clients of either protocol.
+//! Encodes replies in RESP2 or RESP3.
 
 use super::RespVersion;
 use crate::error::RedisError;
@@ -7,7 +7,7 @@ use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// What each element counts beside its bytes.
+/// Weight of each element in addition to its bytes.
 const ELEMENT_WEIGHT: usize = 8;
 
 /// A reply of this size is never dropped: the error would be no shorter.
@@ -20,14 +20,14 @@ pub struct ReplyMark {
 }
 
 pub struct RespWriter<'a> {
-    /// `None` on nodes that apply a command for a client of another one.
+    /// `None` on nodes that apply a command for another node's client.
     out: Option<&'a mut Vec<u8>>,
     protocol: RespVersion,
-    /// The size of what was written, which is the same on all nodes, whether they write it or not.
+    /// Nominal size of the output. It is the same on all nodes, whether or not they have a buffer.
     weight: usize,
-    /// The weight from which on nothing more is written.
+    /// The weight above which output is discarded.
     limit: usize,
-    /// The weight that the reply to one command may have.
+    /// Maximum weight of one command's reply.
     bytes_max: usize,
     /// The length that `out` may reach. It depends on the node, so it must not affect `weight`.
     buffer_max: usize,
@@ -50,7 +50,7 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    /// Only for reads: what a write answers must not depend on the node.
+    /// Limits the size of each reply. Only for reads: the result of a write must not depend on the node.
     pub const fn up_to(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
     }
@@ -69,7 +69,7 @@ impl<'a> RespWriter<'a> {
         self.weight
     }
 
-    /// Counts the time that a command takes as if it were a part of the reply: either is a reason to go on later.
+    /// Adds a command's work to the weight, so that slow commands end a pipeline as long replies do.
     pub const fn charge(&mut self, elements: usize) {
         self.weight = self
             .weight
@@ -85,7 +85,7 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    /// Ends it: what was refused or has become too long is replaced by an error.
+    /// Ends the reply. It is replaced by an error if the command failed or the reply is too long.
     pub fn end(
         &mut self,
         mark: ReplyMark,
@@ -116,7 +116,7 @@ impl<'a> RespWriter<'a> {
     pub fn forward(&mut self, reply: &[u8]) {
         let mark = self.begin();
         self.append(&[reply]);
-        // It has no weight, so it cannot be refused.
+        // Cannot fail: forwarded bytes have no weight.
         let _ = self.end(mark, Ok(()));
     }
 
@@ -198,7 +198,7 @@ impl<'a> RespWriter<'a> {
         self.header(kind, elements as i64);
     }
 
-    /// Twice as many elements follow.
+    /// Begins a map; `2 * pairs` elements follow.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             RespVersion::Resp2 => self.array(2 * pairs),
@@ -206,13 +206,13 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    /// Elements of a message that no command has asked for.
+    /// Begins an out-of-band push message.
     pub fn push(&mut self, elements: usize) {
         let kind = self.or_array(b'>');
         self.header(kind, elements as i64);
     }
 
-    /// Pairs that are arrays in RESP3, and stand one behind the other in RESP2.
+    /// Begins an array of pairs, which is nested in RESP3 and flat in RESP2.
     pub fn pairs(&mut self, pairs: usize) {
         self.array(if self.protocol == RespVersion::Resp3 {
             pairs
@@ -221,7 +221,7 @@ impl<'a> RespWriter<'a> {
         });
     }
 
-    /// Begins one of them.
+    /// Begins one element of `pairs`.
     pub fn pair(&mut self) {
         if self.protocol == RespVersion::Resp3 {
             self.array(2);
@@ -235,7 +235,7 @@ impl<'a> RespWriter<'a> {
         let end = self.out.as_ref().map_or(0, |out| out.len());
         self.array(elements);
         if let Some(out) = &mut self.out {
-            // The header was written behind its elements.
+            // The header was written after its elements; move it to the front.
             let header = out.len() - end;
             out[start..].rotate_right(header);
         }

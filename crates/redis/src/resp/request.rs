@@ -1,4 +1,4 @@
-//! Reads requests as they arrive; half of one costs what has arrived.
+//! Incremental request parser, which allocates only for bytes received.
 
 use super::inline;
 use crate::STORE_WORD_BYTES_MAX;
@@ -7,20 +7,20 @@ use crate::number::integer;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Words that a request may announce, as in Redis; its bytes end it earlier.
+/// Maximum argument count of a request, as in Redis. The size limit is reached earlier.
 const ARGS_MAX: i64 = 1024 * 1024;
-/// `*` or `$` with a number; Redis waits for as much as 64 KiB.
+/// Maximum length of a `*` or `$` line; Redis allows 64 KiB.
 const HEADER_BYTES_MAX: usize = 32;
 const INLINE_BYTES_MAX: usize = 4096;
-/// What an idle connection keeps for its next request.
+/// Buffer capacity that an idle connection retains.
 const IDLE_CAPACITY: usize = 64;
 
-/// What is no request; the connection ends, because nobody knows where the next one begins.
+/// A malformed request. It closes the connection, because the start of the next request is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RespError {
     ArgCount,
     ArgLength,
-    /// Something else where a word's length should be.
+    /// An unexpected byte instead of an argument's `$` line.
     ExpectedBulk(u8),
     LongHeader,
     LongInline,
@@ -43,17 +43,17 @@ impl fmt::Display for RespError {
     }
 }
 
-/// A whole request.
+/// A complete request.
 #[derive(Default, Debug)]
 pub struct RespRequest {
     args: Vec<u8>,
     count: usize,
-    /// Longer than a command may be; its words were not kept.
+    /// The request exceeded the size limit, and its arguments were discarded.
     pub is_too_long: bool,
 }
 
 impl RespRequest {
-    /// What it takes of the memory.
+    /// Allocated bytes.
     pub const fn bytes(&self) -> usize {
         self.args.capacity()
     }
@@ -72,9 +72,9 @@ impl RespRequest {
 enum Step {
     #[default]
     Begin,
-    /// The line with the length of the next word.
+    /// Reading the line with the next argument's length.
     Length,
-    /// The next word, and the end of its line.
+    /// Reading an argument's bytes.
     Arg {
         missing: usize,
     },
@@ -87,19 +87,19 @@ enum Step {
 pub struct RespParser {
     request: RespRequest,
     step: Step,
-    /// Words that have not begun.
+    /// Number of arguments still to be read.
     args_left: i64,
     /// The part of a line that has arrived.
     line: Vec<u8>,
 }
 
 impl RespParser {
-    /// What it takes of the memory.
+    /// Allocated bytes.
     pub fn bytes(&self) -> usize {
         self.request.args.capacity() + self.line.capacity()
     }
 
-    /// Takes bytes until a request is complete or none are left. One that becomes longer than `bytes_max` is not kept.
+    /// Consumes `bytes` until a request is complete. The arguments of a request longer than `bytes_max` are discarded.
     pub fn feed(
         &mut self,
         bytes: &mut &[u8],
@@ -122,7 +122,7 @@ impl RespParser {
                 Step::Arg { missing } => {
                     let (part, rest) = bytes.split_at(missing.min(bytes.len()));
                     *bytes = rest;
-                    // Other clients may have taken the memory since the word was announced.
+                    // Other clients may have taken the memory since the argument's length was read.
                     if !part.is_empty() && self.request.args.len() + part.len() > bytes_max {
                         self.request.is_too_long = true;
                         self.request.args = Vec::new();
@@ -154,7 +154,7 @@ impl RespParser {
         }
     }
 
-    /// Gives back the memory of a request that is done with.
+    /// Recycles the buffer of a finished request.
     pub fn reuse(&mut self, mut request: RespRequest) {
         let is_idle = self.request.args.capacity() == 0;
         if is_idle && request.args.capacity() <= IDLE_CAPACITY {
@@ -163,7 +163,7 @@ impl RespParser {
         }
     }
 
-    /// Appends to `line` up to its end; says whether that has come.
+    /// Appends to `line` up to the next newline. Returns whether the line is complete.
     fn take_line(&mut self, bytes: &mut &[u8]) -> Result<bool, RespError> {
         let end = bytes.iter().position(|&byte| byte == b'\n');
         let (part, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));

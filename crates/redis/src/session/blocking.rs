@@ -1,7 +1,8 @@
-//! Commands that wait for elements, such as `BLPOP`.
+//! Blocking commands, such as `BLPOP`.
 //!
-//! The data knows nothing of who waits: an attempt is an entry of the log, and one that found nothing is repeated when
-//! a key gets elements. So clients of all nodes take from the same list, and each element goes to one of them.
+//! The replicated state does not track blocked clients. Each attempt is a log entry, and one that finds nothing is
+//! repeated when a key gets elements. So clients of all nodes pop from the same list, and each element goes to exactly
+//! one.
 
 use super::{Batch, BatchKind, Phase, RedisSession, SessionContext};
 use crate::arguments::Arguments;
@@ -12,11 +13,11 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use rayos_base::time::{Duration, Instant};
 
-/// Who was woken may fail to take the element (the leader changed), and nobody else is woken for it.
+/// Fallback poll: a woken client may fail to pop its element (after a leader change), and no other is woken for it.
 const RECHECK_PERIOD: Duration = Duration::from_secs(5);
-/// Nobody wakes a client whose key is in a shard on other nodes.
+/// A split store has to poll: keys in shards on other nodes cause no wake-up.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
-/// What `Clients` allocates for an awaited key, besides its name.
+/// Bytes that `RedisClients` allocates for an awaited key, besides its name.
 const AWAITED_BYTES: usize = 160;
 
 impl RedisSession {
@@ -44,7 +45,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Tries at once if there may be elements, else when there are.
+    /// Submits an attempt if there may be elements, and blocks otherwise.
     fn wait(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         if self.has_elements(node) {
             self.phase = Phase::Busy {
@@ -55,7 +56,7 @@ impl RedisSession {
         self.sleep(node.now + RECHECK_PERIOD, clients);
     }
 
-    /// An attempt has found nothing.
+    /// Blocks again after an attempt has found nothing.
     pub(super) fn wait_again(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         match node.state.is_split() {
             true => self.sleep(node.now + POLL_PERIOD, clients),
@@ -101,7 +102,7 @@ impl RedisSession {
         self.waits_until().map(|until| until.min(poll_at))
     }
 
-    /// The connection ends; whoever waits behind it gets what it was woken for.
+    /// On disconnect, unblocks this client and passes an unused wake-up on to the next.
     pub(super) fn cancel_wait(&mut self, clients: &mut RedisClients) {
         if self.waits_until().is_none() {
             return;
@@ -136,7 +137,7 @@ impl RedisSession {
         }
     }
 
-    /// The keys whose elements the command takes.
+    /// The keys that the command blocks on.
     fn awaited(&self) -> BTreeSet<Box<[u8]>> {
         let args = self
             .batch

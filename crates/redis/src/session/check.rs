@@ -1,4 +1,4 @@
-//! Whether a client may use the command that a request names.
+//! Command lookup and permission checks.
 
 use super::{RedisSession, SessionContext, connection, subscriptions};
 use crate::STORE_COMMAND_BYTES_MAX;
@@ -8,7 +8,7 @@ use crate::resp::{RespRequest, RespVersion};
 use alloc::string::String;
 
 impl RedisSession {
-    /// The command that a request names, if this client may use it now.
+    /// Looks up the request's command, and checks that this client may use it now.
     pub(super) fn check(
         &self,
         request: &RespRequest,
@@ -48,7 +48,7 @@ impl RedisSession {
     }
 }
 
-/// Web pages can make a browser send requests here, whose contents would be commands.
+/// Detects HTTP. A web page could make a browser send a request here whose body would run as commands.
 pub fn is_http(args: Arguments<'_>) -> bool {
     let first = args.at(0);
     [&b"POST"[..], b"HOST:"]
@@ -57,7 +57,7 @@ pub fn is_http(args: Arguments<'_>) -> bool {
 }
 
 fn unknown(args: Arguments<'_>) -> String {
-    /// What Redis repeats of a command that it does not know.
+    /// Bytes of an unknown command that Redis echoes in its error.
     const SHOWN_MAX: usize = 128;
     let shown = |arg: &[u8]| {
         let arg = &arg[..arg.len().min(SHOWN_MAX)];

@@ -58,7 +58,7 @@ pub const ROWS: &[RedisCommand] = &[
 
 const NO_SCRIPTS: &str = "refused: there are no scripts";
 
-/// Whether a client may use it before `AUTH`.
+/// Whether `command` is allowed before `AUTH`.
 pub fn is_allowed_before_auth(command: &RedisCommand) -> bool {
     ["auth", "hello", "quit", "reset"].contains(&command.name)
 }
@@ -79,7 +79,7 @@ fn is(arg: &[u8], option: &str) -> bool {
 }
 
 impl RedisSession {
-    /// Does it show a password from an address that has sent too many wrong ones, and has to wait?
+    /// Whether `command` is a login that has to wait, because its address has sent too many wrong passwords.
     pub(super) fn is_throttled(
         &mut self,
         command: &RedisCommand,
@@ -111,7 +111,7 @@ impl RedisSession {
                     .report_failure(peer, node.now, &[user, password]);
             }
             if peer.is_some_and(|peer| clients.offenders.on_failure(peer, node.now)) {
-                // Others from there get their turn.
+                // Close the connection, so that other clients at that address get an attempt.
                 self.phase = Phase::Closing;
             }
             return Err(RedisError::Other(

@@ -1,4 +1,4 @@
-//! What clients ask about the server: `INFO`, `COMMAND`, `CONFIG GET`.
+//! Server introspection: `INFO`, `COMMAND` and `CONFIG GET`.
 
 use super::{RedisSession, SessionContext};
 use crate::arguments::Arguments;
@@ -12,7 +12,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
-/// The version of Redis whose commands and errors these are; clients look whether it is new enough.
+/// The Redis version whose commands and errors are implemented. Clients check that it is recent enough.
 pub const VERSION: &str = "7.0.15";
 
 fn is(arg: &[u8], option: &str) -> bool {
@@ -207,6 +207,6 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     for index in [first, last, step] {
         reply.integer(index.into());
     }
-    // Categories, tips, places of keys and subcommands, which clients expect since Redis 7.
+    // ACL categories, tips, key specifications and subcommands, which clients expect since Redis 7.
     (0..4).for_each(|_| reply.array(0));
 }

@@ -1,11 +1,10 @@
-//! What connections hold in memory, and may hold.
+//! Memory accounting and limits for connections.
 //!
-//! That is requests that are not complete, replies that are not fetched, subscriptions, watched and awaited keys, and
-//! queued transactions.
+//! This covers incomplete requests, unsent replies, subscriptions, watched and awaited keys, and queued transactions.
 //!
-//! All clients share `Clients::memory_max`. When little of it is left, short commands and replies still pass, long ones
-//! are refused, and who has fetched nothing for a while has to go. Connections that have not authenticated have a small
-//! allowance outside of it, and the server limits their number.
+//! All clients share `RedisClients::memory_max`. When little is left, short commands and replies still pass, long ones
+//! are rejected, and clients that have stopped reading are dropped. Unauthenticated connections have a small separate
+//! allowance, and the server limits their number.
 
 use super::{Phase, RedisSession, SessionContext};
 use crate::budget::{BYTE_WORK, Budget};
@@ -20,11 +19,11 @@ pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 pub const NO_MEMORY: RedisError =
     RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
-/// The network is slow at times, but not that slow.
+/// Longer than a merely slow network would stall a client.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RedisSession {
-    /// Bytes of a command that may arrive now.
+    /// The current limit on the size of a command.
     pub(super) fn command_bytes_max(&self, clients: &RedisClients) -> usize {
         if self.auth_deadline.is_some() {
             return GUARANTEED_BYTES;
@@ -44,7 +43,7 @@ impl RedisSession {
         }
     }
 
-    /// Bytes of a reply that may be written now.
+    /// The current limit on the size of a reply.
     pub(super) fn reply_bytes_max(clients: &RedisClients) -> usize {
         clients
             .free_bytes()
@@ -64,7 +63,8 @@ impl RedisSession {
         clients.counters.refused += u64::from(reply.end(mark, result).is_err());
     }
 
-    /// Admits more subscriptions, watched or awaited keys. They stay for long, so they leave half of the memory free.
+    /// Checks that more subscriptions, watched or awaited keys fit. They are long-lived, so they must leave half of the
+    /// memory free.
     pub(super) fn check_retain(
         &self,
         bytes: usize,
@@ -79,7 +79,7 @@ impl RedisSession {
         self.subscriptions.bytes + self.watched_bytes + self.awaited_bytes
     }
 
-    /// Counts what this connection holds now.
+    /// Updates this connection's share of the clients' memory.
     pub(super) fn account(&mut self, clients: &mut RedisClients) {
         let parts = [
             size_of::<Self>(),
@@ -116,7 +116,7 @@ impl RedisSession {
         }
     }
 
-    /// Drops a client that has not fetched anything for long, if others need the memory.
+    /// Drops a client that has stopped reading, if others need the memory.
     pub(super) fn check_stalled(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         if self.output.has_progressed() {
             self.last_progress = node.now;

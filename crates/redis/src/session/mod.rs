@@ -1,7 +1,7 @@
-//! One client's connection: bytes become requests, replies stay in order.
+//! One client's connection: parses requests and keeps replies in order.
 //!
-//! Commands that arrive together become one entry of the log, so a pipeline is committed at once. At most one request
-//! is under way for a client. Meanwhile its further bytes stay where they are, in the socket.
+//! Commands that arrive together become one log entry, so a pipeline is committed at once. A client has at most one
+//! batch in flight; meanwhile further input stays in the socket.
 
 mod blocking;
 mod check;
@@ -36,45 +36,45 @@ use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use subscriptions::Subscriptions;
 
-/// What a session learns of its node.
+/// A session's view of its node.
 pub struct SessionContext<'a> {
     pub state: &'a StoreState,
     pub now: Instant,
     /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
-    /// What clients have to say first, if anything.
+    /// The password that clients must authenticate with, if any.
     pub password: Option<&'a Token>,
     pub number: u32,
     pub port: u16,
-    /// Other nodes that surely have what was acknowledged: a majority without this one.
+    /// Number of other nodes guaranteed to have an acknowledged write: a majority minus this node.
     pub replicas: u32,
-    /// Bytes that the data may take.
+    /// Maximum size of the data in bytes.
     pub quota: u64,
 }
 
-/// What a session needs from its node before it goes on.
+/// An action that the node must perform before the session can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionAction<'a> {
     /// Call `read` once the node's data includes everything that was acknowledged before now.
     Read,
-    /// An entry for the log. When this node applies it, the replies go to `replies`, and then call `executed`.
+    /// An entry to propose. When this node applies it, write the replies to `replies` and then call `executed`.
     Write(&'a [u8]),
 }
 
-/// Why an entry or a read was given up.
+/// Why a write or a read failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// It was not executed.
+    /// Not executed: no leader was reachable.
     NoLeader,
-    /// Nobody knows whether it was or will be.
+    /// The command may have been executed, or may still be.
     Unknown,
-    /// It was not executed: its keys stayed locked or kept moving, or too many requests wait.
+    /// Not executed: the keys stayed locked or kept moving, or too many requests are pending.
     Busy,
-    /// It was not executed: the write buffer or the leader's log is full.
+    /// Not executed: the write buffer or the leader's log is full.
     Overloaded,
-    /// It was not executed: the log on this disk has no space for an entry of this size.
+    /// Not executed: the log on this disk has no space for an entry of this size.
     TooLarge,
-    /// It was not executed: this node applies no more entries.
+    /// Not executed: this node has stopped applying entries.
     Stopped,
 }
 
@@ -93,7 +93,7 @@ impl Failure {
     }
 }
 
-/// What the commands under way are.
+/// The kind of commands in a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchKind {
     Reads,
@@ -102,7 +102,7 @@ pub enum BatchKind {
     Watch,
     /// One command that the router answers itself.
     Router,
-    /// One command that waits for elements, until then.
+    /// One blocking command, with its deadline.
     Pop {
         until: Instant,
     },
@@ -115,13 +115,13 @@ struct Batch {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Takes commands.
+    /// Accepting commands.
     Open,
-    /// The batch is to be executed; `is_told` says whether the node knows.
+    /// The batch awaits execution. `is_submitted` is set once the node has taken it.
     Busy {
         is_submitted: bool,
     },
-    /// The batch is a command that waits for elements; it looks for them itself now and then.
+    /// The batch is a blocking command. It also polls for elements at `poll_at`.
     Blocked {
         is_woken: bool,
         poll_at: Instant,
@@ -131,25 +131,25 @@ enum Phase {
 
 pub struct RedisSession {
     id: ClientId,
-    /// The number of this node, as of the latest `step`.
+    /// This node's ID, as of the latest `step`.
     node: u32,
-    /// Set it if it is known.
+    /// The client's address, set by the server if known.
     pub peer: Option<SocketAddr>,
     parser: RespParser,
-    /// Has to wait for the replies to what came before it.
+    /// A parsed request that has to wait for the replies to earlier ones.
     held: Option<Result<RespRequest, RespError>>,
     batch: Option<Batch>,
-    /// The name of its first command.
+    /// Name of the batch's first command.
     command: &'static str,
     phase: Phase,
     output: Output,
     protocol: RespVersion,
     database: u8,
     name: Box<[u8]>,
-    /// It has shown the password, or needs none.
+    /// The client has sent the password, or needs none.
     pub is_authenticated: bool,
     auth_deadline: Option<Instant>,
-    /// Then the password that it has sent is looked at.
+    /// The client's password attempt is delayed until this time.
     throttled_until: Option<Instant>,
     transaction: Option<transaction::Transaction>,
     watched: Vec<WatchedKey>,
@@ -157,9 +157,9 @@ pub struct RedisSession {
     watched_bytes: usize,
     awaited_bytes: usize,
     subscriptions: Subscriptions,
-    /// What `Clients::memory` counts of this connection.
+    /// This connection's share of `RedisClients::memory`.
     accounted: usize,
-    /// When the client has last fetched something.
+    /// When the client last read any output.
     last_progress: Instant,
 }
 
@@ -193,8 +193,8 @@ impl RedisSession {
         }
     }
 
-    /// Takes what has arrived and returns how many bytes of it; the rest has to come again. Call it also without bytes:
-    /// after replies, after events, when output was sent, and at `next_deadline`.
+    /// Processes `input` and returns the number of bytes consumed; pass the rest again later. Also call it without
+    /// input: after replies, after events, when output was sent, and at `next_deadline`.
     pub fn step(
         &mut self,
         input: &[u8],
@@ -242,7 +242,7 @@ impl RedisSession {
         input.len() - rest.len()
     }
 
-    /// The first of the commands under way, and how many there are.
+    /// The name of the batch's first command, and the number of its commands.
     pub fn in_flight(&self) -> (&'static str, usize) {
         let batch = self.batch.as_ref();
         (self.command, batch.map_or(0, |batch| batch.builder.len()))
@@ -256,7 +256,7 @@ impl RedisSession {
             && self.output.len() <= STORE_OUTPUT_BYTES_MAX
     }
 
-    /// What the session waits for; each need is told once.
+    /// Returns the action that the session is waiting for, once.
     pub fn take_action(&mut self) -> Option<SessionAction<'_>> {
         if !self.has_action() {
             return None;
@@ -269,7 +269,7 @@ impl RedisSession {
         })
     }
 
-    /// Answers the reads that `need` has told of.
+    /// Serves the reads that `take_action` has requested.
     pub fn read(&mut self, node: &SessionContext<'_>, seed: u64, clients: &mut RedisClients) {
         let Some(batch) = &self.batch else { return };
         let is_refused = |entry| !node.state.admits(&entry);
@@ -303,12 +303,12 @@ impl RedisSession {
         }
     }
 
-    /// Where `State::apply` writes the replies to this session's entry.
+    /// The buffer to which `StoreState::apply` writes the replies to this session's entry.
     pub fn replies(&mut self) -> &mut Vec<u8> {
         self.output.buffer()
     }
 
-    /// The entry was applied, or a part of it.
+    /// Called when the entry, or a part of it, has been applied.
     pub fn executed(
         &mut self,
         executed: EntryOutcome,
@@ -351,7 +351,7 @@ impl RedisSession {
         }
     }
 
-    /// What `need` has told of will not be answered.
+    /// Fails the current batch.
     pub fn fail(&mut self, failure: Failure) {
         let Some(batch) = &self.batch else { return };
         let is_one = batch.kind == BatchKind::Transaction;
@@ -362,7 +362,7 @@ impl RedisSession {
         self.end_batch();
     }
 
-    /// Bytes for the client.
+    /// Unsent output for the client.
     pub fn output(&self) -> &[u8] {
         self.output.unsent()
     }
@@ -387,7 +387,7 @@ impl RedisSession {
         deadlines.into_iter().flatten().min()
     }
 
-    /// The connection has ended.
+    /// Releases the session's resources when the connection has ended.
     pub fn close(mut self, clients: &mut RedisClients) {
         self.cancel_wait(clients);
         self.unsubscribe_all(clients);
@@ -412,7 +412,7 @@ impl RedisSession {
         }
     }
 
-    /// Starts a command or adds it to the batch; false if it has to wait for the batch.
+    /// Starts a command or adds it to the batch. Returns `false` if it has to wait for the batch.
     fn dispatch(
         &mut self,
         next: &Result<RespRequest, RespError>,

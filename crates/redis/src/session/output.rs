@@ -1,8 +1,8 @@
-//! What is to be sent to a client.
+//! A client's output buffer.
 
 use alloc::vec::Vec;
 
-/// What an idle connection keeps.
+/// Buffer capacity that an idle connection retains.
 const IDLE_CAPACITY: usize = 64;
 
 #[derive(Default)]
@@ -23,18 +23,18 @@ impl Output {
         self.bytes.get(self.sent..).unwrap_or_default()
     }
 
-    /// For the next reply.
+    /// Starts a new reply, and returns the buffer to append it to.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         self.start = self.bytes.len();
         &mut self.bytes
     }
 
-    /// What it takes of the memory.
+    /// Allocated bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Whether the client has fetched something since the last question, or has nothing to fetch.
+    /// Whether output was sent since the last call, or none is pending.
     pub fn has_progressed(&mut self) -> bool {
         core::mem::take(&mut self.has_progressed) || self.len() == 0
     }
@@ -59,7 +59,7 @@ impl Output {
         }
     }
 
-    /// Removes the latest reply if it says that there is nothing.
+    /// Removes the latest reply if it is null.
     pub fn pop_null(&mut self) -> bool {
         let reply = self.bytes.get(self.start..).unwrap_or_default();
         let is_null = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&reply);

@@ -23,16 +23,16 @@ pub const ROWS: &[RedisCommand] = &[
 pub struct RoutedBatch {
     pub kind: BatchKind,
     pub entry: Vec<u8>,
-    /// It came over the network, not from the kernel or its shell.
+    /// The batch came over the network, not from the kernel or its shell.
     pub is_remote: bool,
     pub reply_bytes_max: usize,
 }
 
-/// What the router has made of it.
+/// The router's result for a batch.
 pub enum RoutedReply {
-    /// To as many of the first commands as there are replies.
+    /// Replies to a prefix of the commands.
     Replies(Vec<u8>),
-    /// Of the keys that `WATCH` names.
+    /// Versions of the keys that `WATCH` names.
     Versions(Vec<u64>),
 }
 
@@ -60,7 +60,7 @@ fn accept(
 }
 
 impl RedisSession {
-    /// Takes the batch if it is the router's. Call it before `need`, and answer with `on_served` or `fail`.
+    /// Returns the batch if it needs the router. Call it before `take_action`, and complete with `on_served` or `fail`.
     pub fn route(
         &mut self,
         node: &SessionContext<'_>,
@@ -108,7 +108,7 @@ impl RedisSession {
         }
     }
 
-    /// The first shard has refused the batch, because keys have moved or are locked: it begins again.
+    /// Resubmits a batch that the first shard has rejected because keys have moved or are locked.
     pub(super) fn retry(&mut self) {
         if let Some(batch) = &mut self.batch {
             batch.builder.rewind();

@@ -1,4 +1,4 @@
-//! `SUBSCRIBE`, `PUBLISH` and what comes of them.
+//! Pub/sub subscriptions, and delivery of messages to a session.
 
 use super::{Phase, RedisSession};
 use crate::arguments::Arguments;
@@ -58,7 +58,7 @@ pub struct Subscriptions {
 
 const TOO_MANY: RedisError = RedisError::Other("ERR too many subscriptions");
 
-/// The memory of a subscription, in the session and in `Clients`.
+/// Memory used by a subscription, in the session and in `RedisClients`.
 const fn subscription_bytes(name: &[u8]) -> usize {
     288 + 2 * name.len()
 }
@@ -90,9 +90,9 @@ const fn subscribers(clients: &mut RedisClients, are_patterns: bool) -> &mut Sub
 }
 
 impl RedisSession {
-    /// What `Clients::deliver` has for this client; call `step` afterwards.
+    /// Handles an event from `RedisClients::deliver`; call `step` afterwards.
     pub fn on_event(&mut self, event: RedisClientEvent<'_>) {
-        // `deliver` has added them to the memory of all clients.
+        // `deliver` has already added these bytes to the clients' total.
         self.accounted += event.bytes();
         match event {
             _ if self.is_closing() => {}

@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH`: commands that are one entry of the log.
+//! `MULTI`, `EXEC` and `WATCH`: a transaction is one log entry.
 
 use super::memory::NO_MEMORY;
 use super::{Batch, BatchKind, Phase, RedisSession, SessionContext};
@@ -24,12 +24,12 @@ pub const ROWS: &[RedisCommand] = &[
     }),
 ];
 
-/// All watched keys of a client stand in its entry, which needs room for the commands, too.
+/// All watched keys go into the transaction's entry, which needs space for the commands too.
 const WATCHED_BYTES_MAX: usize = 16 * 1024;
 
 pub struct Transaction {
     builder: EntryBuilder,
-    /// A command was refused, so `EXEC` will be, too.
+    /// A command was rejected, so `EXEC` will fail.
     is_aborted: bool,
 }
 
@@ -39,7 +39,7 @@ impl Transaction {
     }
 }
 
-/// Commands that are not queued behind `MULTI`.
+/// Whether `command` runs immediately instead of being queued after `MULTI`.
 pub fn is_direct(command: &RedisCommand) -> bool {
     ["multi", "exec", "discard", "watch", "quit", "reset"].contains(&command.name)
 }
@@ -169,7 +169,7 @@ fn start_watch(
     _: &SessionContext<'_>,
     clients: &mut RedisClients,
 ) -> Result<(), RedisError> {
-    /// Of a key in an entry, beside its name.
+    /// Overhead of a watched key in an entry.
     const VERSION_BYTES: usize = 17;
     if session.transaction.is_some() {
         return Err(RedisError::Other("ERR WATCH inside MULTI is not allowed"));

@@ -1,7 +1,7 @@
-//! Which shard has which keys, and which nodes have which shard.
+//! The shard directory: maps keys to shards, and shards to nodes.
 //!
-//! It is part of the first shard's data. A node's copy may be old, so every shard checks itself what it owns.
-//! Invariant: numbers of shards, seats and transfers are never used twice.
+//! It is part of the first shard's data. A node's copy may be stale, so every shard checks ownership itself.
+//! Invariant: IDs of shards, replicas and transfers are never reused.
 
 use super::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, block_of};
 use alloc::collections::BTreeMap;
@@ -18,13 +18,13 @@ pub const FIRST_SHARD: ShardId = 0;
 pub struct ShardDirectory {
     pub version: u64,
     pub shards: BTreeMap<ShardId, ShardPlacement>,
-    /// The shard of each block, and the shard that is to get it.
+    /// The current and the desired owner of each block.
     pub owners: Vec<ShardId>,
     pub goal: Vec<ShardId>,
     pub transfer: Option<SlotTransfer>,
     pub last_shard_id: ShardId,
     pub last_replica_id: u32,
-    /// Requests per second above which a shard is split; `None` if the load is not balanced.
+    /// Requests per second above which a shard is split; `None` if balancing is off.
     pub split_rate: Option<u64>,
     /// Clients get `MOVED` instead of having their commands forwarded.
     pub redirects: bool,
@@ -34,16 +34,16 @@ pub struct ShardDirectory {
 pub struct ShardPlacement {
     pub replicas: Vec<ShardReplica>,
     pub initial_replicas: Vec<ShardReplica>,
-    /// The node that leads if it can.
+    /// The preferred leader.
     pub leader: u8,
-    /// The number of the last transfer from or to it.
+    /// The number of the last transfer from or to this shard.
     pub epoch: u64,
 }
 
 /// A replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardReplica {
-    /// Its identity in Raft, so a node that gets a shard a second time cannot vote twice.
+    /// The replica's Raft identity; unique, so that a node that gets a shard a second time cannot vote twice.
     pub id: u32,
     pub node: u8,
     /// The identity of the node's disk.
@@ -51,7 +51,7 @@ pub struct ShardReplica {
     pub is_leaving: bool,
 }
 
-/// Blocks on their way to another shard.
+/// Blocks that are being moved to another shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotTransfer {
     pub number: u64,
@@ -89,18 +89,18 @@ impl ShardDirectory {
         self.shards.get(&shard).map_or(0, |it| it.epoch)
     }
 
-    /// Was it merged into others and deleted?
+    /// Whether `shard` was merged into others and deleted.
     pub fn is_deleted(&self, shard: ShardId) -> bool {
         shard <= self.last_shard_id && !self.shards.contains_key(&shard)
     }
 
-    /// The shards that are to have blocks.
+    /// The shards that own blocks in `goal`.
     pub fn goal_shards(&self) -> Vec<ShardId> {
         let all = self.shards.keys().copied();
         all.filter(|shard| self.goal.contains(shard)).collect()
     }
 
-    /// Have all splits, merges and moves ended?
+    /// Whether all splits, merges and moves have finished.
     pub fn is_converged(&self) -> bool {
         let is_staying = |(shard, placement): (&ShardId, &ShardPlacement)| {
             (*shard == FIRST_SHARD || self.goal.contains(shard))

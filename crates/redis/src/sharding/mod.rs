@@ -1,7 +1,7 @@
-//! What the store needs to keep its keys in several Raft groups, or shards.
+//! Types for spreading the keys over several Raft groups, or shards.
 //!
-//! `slots` maps keys to blocks, and `directory` blocks to shards. `operation` is what a shard can be asked. `plan`
-//! divides a client's commands among the shards, and `replies` joins their answers. `database::shards` does the asking.
+//! `slots` maps keys to blocks, and `directory` blocks to shards. `operation` defines the requests to a shard. `plan`
+//! divides a client's commands among the shards, and `replies` merges their responses. `Shards` sends the requests.
 
 mod directory;
 mod operation;

@@ -1,4 +1,4 @@
-//! What a shard can be asked, and what it answers.
+//! Requests to a shard, and its responses.
 //!
 //! An operation is the header of an entry, followed by `postcard`. It is stored in logs: add variants at the end.
 
@@ -7,11 +7,11 @@ use crate::entry::{self, EntryError, HEADER_BYTES};
 use alloc::vec::Vec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Bytes that are serialized at once instead of one by one.
+/// Bytes that are serialised as one slice instead of one by one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Blob(pub Vec<u8>);
 
-/// One attempt to commit. Later attempts of a node are greater, also after a restart.
+/// Identifies one commit attempt. A node's IDs increase, even across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct TransactionId {
     pub node: u8,
@@ -26,14 +26,15 @@ pub struct ShardWork {
     pub entry: Blob,
     /// Keys with values, to be stored after the commands.
     pub items: Blob,
-    /// Commands on all keys run only if the shard has this epoch, and so the blocks that the caller expects.
+    /// Commands on all keys run only if the shard has this epoch, and therefore owns the blocks that the caller
+    /// expects.
     pub epoch: u64,
 }
 
-/// A database and a place in its table.
+/// A database and a scan position in its table.
 pub type ExportCursor = (u8, u64);
 
-/// Some keys of a transfer.
+/// A batch of the keys being transferred.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TransferChunk {
     pub database: u8,
@@ -82,11 +83,11 @@ pub enum ShardOperation {
     Import(SlotTransfer, TransferChunk),
     Adopt(SlotTransfer),
     Release(SlotTransfer),
-    /// Does no transaction need this shard any more?
+    /// Checks that no transaction needs this shard any more.
     IsIdle,
-    /// A node has started.
+    /// Registers a node's new boot.
     Hello,
-    /// Replaces the directory that has the version before this one.
+    /// Replaces the directory, if the new version directly follows the current one.
     Publish(ShardDirectory),
     /// A part of an operation that is too long for one entry.
     Part {
@@ -100,7 +101,7 @@ pub enum ShardOperation {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShardResponse {
     Done,
-    /// With a reply for each command that has run.
+    /// Holds a reply for each command that has run.
     Executed(Blob),
     Inspected {
         reply: Blob,
@@ -117,7 +118,7 @@ pub enum ShardResponse {
     },
     Committed,
     Aborted,
-    /// A key is locked; ask again.
+    /// A key is locked; retry.
     Busy,
     /// A key belongs to another shard, or is on its way there.
     Moved,
@@ -125,12 +126,12 @@ pub enum ShardResponse {
     Conflict,
     Full,
     TooLarge,
-    /// The operation was executed before, and that answer is gone.
+    /// The operation is a duplicate, and the original response is no longer available.
     Duplicate,
 }
 
 impl ShardOperation {
-    /// Can the leader answer it without the log?
+    /// Whether the leader can serve the operation without the log.
     pub const fn is_read(&self) -> bool {
         matches!(
             self,

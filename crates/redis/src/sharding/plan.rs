@@ -1,8 +1,8 @@
 //! Divides the commands of a transaction among the shards.
 //!
-//! A command goes to the shard of its keys. `MGET` and its like are cut into one command for each key. If a command
-//! needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs the
-//! transaction on them, and sends back what has changed.
+//! A command goes to the shard of its keys. `MGET` and similar commands are split into one command per key. If a
+//! command needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs
+//! the transaction on them, and sends back the changes.
 
 use super::replies::{ReplyMerge, RespReplies};
 use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork, block_of};
@@ -17,7 +17,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Stands for the coordinator among the shards.
+/// Pseudo shard ID of the coordinator.
 const COORDINATOR: ShardId = ShardId::MAX;
 
 /// All keys that a command reads or writes.
@@ -34,12 +34,12 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
         })
 }
 
-/// Does it read or write all keys?
+/// Whether a command reads or writes all keys.
 pub fn is_global(args: Arguments<'_>) -> bool {
     commands::find(args.at(0)).is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
 }
 
-/// Does it need only what never leaves the first shard?
+/// Whether the entry uses only keys that never leave the first shard.
 pub fn is_for_first(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
 }
@@ -57,7 +57,7 @@ fn name_of(args: Arguments<'_>) -> &'static str {
     commands::find(args.at(0)).map_or("", |command| command.name)
 }
 
-/// If a command can be cut: the number of words for each key, and how the replies are joined.
+/// For a command that can be split by key: the number of arguments per key, and how to merge the replies.
 fn split_rule(args: Arguments<'_>) -> Option<(usize, ReplyMerge)> {
     match name_of(args) {
         "mget" => Some((1, ReplyMerge::Concatenate)),
@@ -73,14 +73,14 @@ pub struct TransactionPlan<'a> {
     database: u8,
     /// Commands and items of each participant.
     parts: BTreeMap<ShardId, (EntryBuilder, Blob)>,
-    /// For each of the client's commands, whose replies make its reply.
+    /// For each command, how to merge its replies and which shards send them.
     steps: Vec<(ReplyMerge, Vec<ShardId>)>,
     gathered: BTreeSet<&'a [u8]>,
     replies: BTreeMap<ShardId, Vec<u8>>,
 }
 
 impl<'a> TransactionPlan<'a> {
-    /// For the first `count` commands of the entry.
+    /// Plans the first `count` commands of `entry`.
     pub fn new(
         entry: &StoreEntry<'a>,
         count: usize,
@@ -104,7 +104,7 @@ impl<'a> TransactionPlan<'a> {
             plan.steps.push(step);
         }
         for key in plan.gathered.clone() {
-            // It locks the key; nobody reads its reply.
+            // Only locks the key; the reply is ignored.
             plan.part(directory.owner(key))
                 .0
                 .push_args(&[b"exists", key]);
@@ -191,7 +191,7 @@ impl<'a> TransactionPlan<'a> {
         Ok((join, shards))
     }
 
-    /// In ascending order.
+    /// The participating shards, in ascending order.
     pub fn participants(&self) -> Vec<ShardId> {
         self.parts
             .keys()

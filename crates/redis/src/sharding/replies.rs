@@ -1,11 +1,11 @@
-//! Joins the replies of several shards to one command.
+//! Merges the replies of several shards to one command.
 
 use crate::number::integer;
 use crate::resp::{RespVersion, RespWriter};
 use crate::state::table::key_hash;
 use alloc::vec::Vec;
 
-/// Encoded replies, one after the other.
+/// An iterator over concatenated RESP replies.
 #[derive(Clone, Copy, Default)]
 pub struct RespReplies<'a>(pub &'a [u8]);
 
@@ -51,7 +51,7 @@ impl<'a> Iterator for RespReplies<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMerge {
-    /// All say the same.
+    /// All replies are identical.
     Same,
     Sum,
     Concatenate,
@@ -86,8 +86,8 @@ impl ReplyMerge {
     }
 }
 
-/// All shards order their keys by the same hash. The scan goes on where the slowest one stopped, so a cursor stays
-/// valid while keys move.
+/// All shards order their keys by the same hash. The scan resumes at the lowest cursor, so a cursor stays valid while
+/// keys move.
 fn scan(replies: &[&[u8]], out: &mut Vec<u8>) {
     let cursor =
         |reply: &&[u8]| integer(RespReplies::text(RespReplies::elements(reply).next()?)?).ok();

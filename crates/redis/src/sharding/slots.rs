@@ -21,12 +21,12 @@ pub fn slot_of(key: &[u8]) -> usize {
     usize::from(crc) % SLOTS
 }
 
-/// `None` for keys that stay in the first shard, where existing stores have them: the prefix was once the kernel's.
+/// The key's block; `None` for `rayos:` keys. That prefix was once the kernel's, so they stay in the first shard, where
+/// existing stores have them.
 pub fn block_of(key: &[u8]) -> Option<usize> {
     (!key.starts_with(b"rayos:")).then(|| slot_of(key) / BLOCK_SLOTS)
 }
 
-/// A set of blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SlotBlockSet([u64; BLOCKS / 64]);
 

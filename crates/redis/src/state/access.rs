@@ -1,4 +1,4 @@
-//! What a command sees of the data, and how it changes it.
+//! The contexts through which commands read and write the data.
 
 use super::keyspace::Keyspace;
 use super::system::SYSTEM;
@@ -8,12 +8,12 @@ use crate::budget::{Budget, hard_quota};
 use crate::clients::RedisClients;
 use crate::error::RedisError;
 
-/// The database of the client, at the time of the command.
+/// Read access to the client's database, at the time of the command.
 pub struct ReadContext<'a> {
     pub keys: &'a Keyspace,
     /// Milliseconds since 1970.
     pub now: u64,
-    /// Decides what is random.
+    /// Seed for random choices.
     pub seed: u64,
     pub budget: &'a Budget,
 }
@@ -23,12 +23,12 @@ impl<'a> ReadContext<'a> {
         self.keys.get(key, self.now)
     }
 
-    /// Do `KEYS` and its like show it?
+    /// Whether `KEYS` and similar commands list `item`.
     pub const fn is_listed(&self, item: &Item) -> bool {
         item.expires > self.now
     }
 
-    /// The value of a key, which must be of this kind.
+    /// The value of a key; fails unless it has type `T`.
     pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
         let item = self.item(key);
         item.map(|item| T::of(&item.value).ok_or(RedisError::WrongType))
@@ -44,7 +44,7 @@ pub struct WriteContext<'a> {
     pub seed: u64,
     pub budget: &'a Budget,
     pub(super) quota: u64,
-    /// Of the entry.
+    /// The entry's format version.
     pub(super) version: u8,
 }
 
@@ -66,13 +66,13 @@ impl WriteContext<'_> {
         self.as_read().item(key).is_some()
     }
 
-    /// Refuses what would need more memory than there is.
+    /// Fails if `bytes` more would exceed the quota.
     pub fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
         is_enough.then_some(()).ok_or(RedisError::Full)
     }
 
-    /// Like `check_room`, but allows the margin above the quota.
+    /// Like `check_quota`, but allows the margin above the quota.
     pub fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
         fits.then_some(()).ok_or(RedisError::Full)
@@ -90,13 +90,13 @@ impl WriteContext<'_> {
         result
     }
 
-    /// Sets a value in place of whatever was there.
+    /// Sets a value, replacing any existing one.
     pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
         self.keys().put(key, value, expires);
         self.wake(key);
     }
 
-    /// Removes a key; one that has expired counts as none.
+    /// Removes a key. Returns `None` if it was absent or expired.
     pub fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let now = self.now;
         self.keys().remove(key).filter(|item| item.expires > now)
@@ -126,7 +126,7 @@ impl WriteContext<'_> {
         &mut self.state.databases[usize::from(self.database)]
     }
 
-    /// Tells clients that wait for elements of this key.
+    /// Wakes the clients that are blocked on `key`.
     fn wake(&mut self, key: &[u8]) {
         if self.clients.has_blocked()
             && let Some(item) = self.as_read().item(key)

@@ -1,26 +1,26 @@
-//! Which keys have changed, for those of this node who watch.
+//! Tracks changed keys for this node's watchers.
 //!
-//! It is no part of the replicated data.
+//! This state is not replicated.
 
 use super::StoreState;
 use super::value::Item;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-/// Is told of a key and its new value, if it has one, or of all keys (`None`).
+/// Called with a changed key and its new value, if any. A key of `None` means all keys.
 type ChangeVisitor<'a> = dyn FnMut(Option<&[u8]>, Option<&Item>) + 'a;
 
-/// What has changed in a database since somebody looked.
+/// The changes to a database since the last `drain_changes`.
 #[derive(Default)]
 pub struct ChangedKeys {
-    /// Keys with their versions before, 0 for none.
+    /// Each key's previous version; 0 if it was absent.
     pub keys: BTreeMap<Box<[u8]>, u64>,
     /// All keys were deleted or replaced.
     pub is_cleared: bool,
 }
 
 impl StoreState {
-    /// Notes what changes in the first database from now on, or does not any more.
+    /// Turns change tracking for database 0 on or off.
     pub fn track_changes(&mut self, is_enabled: bool) {
         let changed = &mut self.databases[0].changed_keys;
         if changed.is_some() != is_enabled {
@@ -28,7 +28,7 @@ impl StoreState {
         }
     }
 
-    /// Tells what has changed since the last call.
+    /// Reports the changes since the last call.
     pub fn drain_changes(&mut self, visit: &mut ChangeVisitor<'_>) {
         let keys = &mut self.databases[0];
         let Some(changed) = keys.changed_keys.as_mut().map(core::mem::take) else {

@@ -1,4 +1,4 @@
-//! One database: its keys, when they expire, and what a snapshot needs.
+//! One database: its keys, their expiry times, and snapshot state.
 
 use super::changes::ChangedKeys;
 use super::snapshot::KeyspaceSnapshot;
@@ -12,18 +12,18 @@ use alloc::vec::Vec;
 #[derive(Default)]
 pub struct Keyspace {
     pub(super) items: Table<Item>,
-    /// When a key expires, and its place in the table.
+    /// Expiry time and key hash of each key that expires.
     expiring: BTreeSet<(u64, u64)>,
     /// Counts changes; the newest item has this version.
     pub(super) changes: u64,
     pub(super) snapshot: Option<KeyspaceSnapshot>,
-    /// Kept only while somebody watches.
+    /// Present only while a `kv watch` is active.
     pub(super) changed_keys: Option<ChangedKeys>,
-    /// The last cleared table, whose memory is freed little by little.
+    /// The last cleared table, whose memory is freed incrementally.
     pub(super) cleared: Option<Table<Item>>,
 }
 
-/// What an entry of `expiring` takes.
+/// Bytes per entry of `expiring`.
 const EXPIRY_ENTRY_BYTES: usize = 32;
 
 impl Keyspace {
@@ -31,7 +31,7 @@ impl Keyspace {
         self.items.bytes() + EXPIRY_ENTRY_BYTES * self.expiring.len()
     }
 
-    /// With those that have expired and were not deleted yet, as `DBSIZE` counts them.
+    /// Number of keys, including expired ones that are not deleted yet, as `DBSIZE` counts them.
     pub fn len(&self) -> usize {
         self.items.len()
     }
@@ -48,7 +48,7 @@ impl Keyspace {
         &self.items
     }
 
-    /// When something is to be deleted: at once while a cleared table is being freed.
+    /// When the next deletion is due; immediately while a cleared table is being freed.
     pub fn next_expiry(&self) -> Option<u64> {
         let next = self.expiring.first().map(|(expires, _)| *expires);
         if self.cleared.is_none() {
@@ -58,7 +58,7 @@ impl Keyspace {
         }
     }
 
-    /// Frees up to `count` keys of what was cleared.
+    /// Frees up to `count` keys of the cleared table.
     pub fn free(&mut self, count: usize) {
         if let Some(table) = &mut self.cleared {
             (0..count).for_each(|_| table.remove_first());
@@ -72,8 +72,8 @@ impl Keyspace {
         self.items.get(key).filter(|item| item.expires > now)
     }
 
-    /// Changes a value, or creates it from its empty one. Whoever returns an error must not have changed anything.
-    /// A value that has no elements afterwards is deleted.
+    /// Changes a value, starting from an empty one if the key is absent. If `act` fails, it must not have changed
+    /// anything. A value left without elements is deleted.
     pub fn change<T: Stored, R>(
         &mut self,
         key: &[u8],
@@ -100,7 +100,7 @@ impl Keyspace {
         Ok(result)
     }
 
-    /// Sets a value in place of whatever was there; an empty one deletes the key.
+    /// Sets a value, replacing any existing one; an empty value deletes the key.
     pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
         if value.is_empty() {
             self.remove(key);
@@ -116,7 +116,7 @@ impl Keyspace {
         self.insert(key, item);
     }
 
-    /// Also used by a snapshot that is being read.
+    /// Inserts an item with its version unchanged. Also used to load snapshots.
     pub(super) fn insert(&mut self, key: &[u8], item: Item) {
         let expires = item.expires;
         let old = self.items.insert(key, item);
@@ -155,7 +155,7 @@ impl Keyspace {
         self.expiring.clear();
     }
 
-    /// Takes the keys of another one, whose versions are newer.
+    /// Replaces all keys by those of `other`, whose versions are newer.
     pub(super) fn replace(&mut self, other: Self) {
         self.clear();
         self.items = other.items;
@@ -209,7 +209,7 @@ impl Keyspace {
         }
         let hash = key_hash(key);
         if old != Item::NEVER {
-            // Two keys of one place and one time share an entry; the second one is then deleted when it is next used.
+            // Two keys with the same hash and expiry share an entry; the second is then deleted when it is next used.
             self.expiring.remove(&(old, hash));
         }
         if new != Item::NEVER {
@@ -217,7 +217,7 @@ impl Keyspace {
         }
     }
 
-    /// A snapshot that has not come to this key yet gets it as it was.
+    /// Records the key for watchers, and saves its old value for a snapshot that has not reached it yet.
     fn before_change(&mut self, key: &[u8]) {
         if let Some(changed_keys) = &mut self.changed_keys {
             let version = self.items.get(key).map_or(0, |item| item.version);

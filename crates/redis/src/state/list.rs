@@ -1,9 +1,9 @@
-//! A list: quick at both ends, and at any index.
+//! A list with constant-time access at both ends and by index.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-/// What an element takes beside its bytes.
+/// Overhead per element, in bytes.
 const ELEMENT_OVERHEAD: usize = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,6 @@ impl List {
         self.elements.get(index).map(|element| &**element)
     }
 
-    /// The elements at these places.
     pub fn range(&self, indexes: core::ops::Range<usize>) -> impl Iterator<Item = &[u8]> {
         self.elements.range(indexes).map(|element| &**element)
     }
@@ -75,7 +74,6 @@ impl List {
         }
     }
 
-    /// Keeps the elements for which `is_kept` is true.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         let bytes = &mut self.bytes;
         self.elements.retain(|element| {

@@ -1,7 +1,7 @@
-//! The data, which every node derives from the same entries in the same order.
+//! The replicated state machine.
 //!
-//! Nothing here depends on a node: time, chance and the memory that may be used stand in the entries. So all nodes have
-//! the same data, and any of them can write the reply.
+//! Applying is deterministic: the time, the random seed and the quota come from the entries. So all nodes have the same
+//! data, and any of them can write the reply.
 
 mod access;
 mod changes;
@@ -41,14 +41,14 @@ use alloc::vec::Vec;
 use pending_restore::PendingRestore;
 use system::{SYSTEM, SystemResult};
 
-/// Replies and work of a transaction, which cannot be cut; the commands behind that are refused.
+/// Limit on the replies and work of a transaction, which cannot be split. Commands beyond it are rejected.
 const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
 pub struct StoreState {
     /// The kernel's state has left database 0 (`legacy.rs`).
     is_migrated: bool,
-    /// Those of the clients, then the system keyspace.
+    /// The clients' databases, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
     /// The latest time of an entry; it never goes back, even if the next leader's clock is behind.
     clock: u64,
@@ -59,19 +59,19 @@ pub struct StoreState {
     shard: Option<Box<shard::Shard>>,
 }
 
-/// What became of an entry or of reads.
+/// The outcome of applying an entry or serving reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[must_use]
 pub struct EntryOutcome {
     /// The result of a system entry.
     pub system: Option<SystemResult>,
-    /// Commands that were executed. The others have to come again, because the replies became too long.
+    /// Number of commands executed. The rest must be resubmitted, because the replies became too long.
     pub commands: usize,
-    /// Those that answered with an error.
+    /// Number of commands that replied with an error.
     pub refused: usize,
     /// Nothing was executed, because keys are locked or in another shard.
     pub is_deferred: bool,
-    /// Units of work that it took.
+    /// Units of work spent.
     pub work: usize,
 }
 
@@ -183,7 +183,7 @@ impl StoreState {
         Ok(executed)
     }
 
-    /// Answers commands that only read, each with at most `bytes_max`. The quota of the stamp has no meaning here.
+    /// Serves read-only commands, each with a reply of at most `bytes_max`. The stamp's quota is ignored.
     pub fn read(
         &self,
         commands: &[u8],
@@ -224,7 +224,7 @@ impl StoreState {
         Ok(executed)
     }
 
-    /// Bytes that the data takes, counted in the same way on all nodes.
+    /// Size of the data in bytes, computed identically on all nodes.
     pub fn bytes(&self) -> u64 {
         let data: usize = self.databases.iter().map(Keyspace::bytes).sum();
         let pending_restore = self.pending_restore.as_ref().map_or(0, |it| it.bytes);

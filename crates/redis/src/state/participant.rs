@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct ParticipantState {
-    /// With the primary, which decides.
+    /// Prepared transactions, each with its primary shard and its work.
     pub prepared: BTreeMap<TransactionId, (ShardId, ShardWork)>,
-    /// Those that were decided here, with the other participants.
+    /// Transactions that were decided here, each with its other participants.
     pub committed: BTreeMap<TransactionId, Vec<ShardId>>,
     /// A lock covers the key in all databases.
     locks: BTreeSet<Vec<u8>>,
@@ -83,7 +83,7 @@ impl ParticipantState {
 }
 
 impl StoreState {
-    /// Why the work can neither run nor be prepared.
+    /// Returns the rejection if the work can neither run nor be prepared.
     pub(super) fn check(
         &self,
         id: Option<TransactionId>,

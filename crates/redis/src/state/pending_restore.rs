@@ -1,6 +1,6 @@
-//! A backup that is being restored: it counts once all of it is there.
+//! A backup that is being uploaded; it takes effect once it is complete.
 //!
-//! It is a part of the replicated data, so that all nodes replace theirs with the same entry.
+//! It is part of the replicated state, so that all nodes replace their data at the same entry.
 
 use super::restore::{RestoreError, SnapshotLoader};
 use super::system::SYSTEM;
@@ -10,14 +10,14 @@ use crate::clients::RedisClients;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// The next piece may take so long: who went away leaves no memory in use for ever.
+/// Maximum time between chunks, so that an abandoned upload does not hold memory for ever.
 const TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Clone, Default)]
 pub struct PendingRestore {
-    /// A random number.
+    /// A random ID of the upload.
     pub name: i64,
-    /// The time of the latest piece.
+    /// Time of the latest chunk.
     pub since: u64,
     pub chunks: Vec<Arc<[u8]>>,
     pub bytes: usize,
@@ -35,11 +35,11 @@ impl PendingRestore {
 }
 
 impl WriteContext<'_> {
-    /// Takes a piece of a backup. The first one begins at 0 and ends what another has begun.
+    /// Appends a chunk of a backup. A chunk at offset 0 starts a new upload and aborts any other.
     pub fn receive(&mut self, name: i64, at: usize, chunk: &[u8]) -> Result<(), RestoreError> {
         let state = &mut *self.state;
         if at == 0 {
-            // Nobody sends all of a file that is something else.
+            // Reject a file that is not a backup before all of it is sent.
             SnapshotLoader::default()
                 .push(&chunk[..chunk.len().min(SnapshotLoader::HEADER_BYTES)])?;
             state.pending_restore = Some(PendingRestore {
@@ -100,7 +100,7 @@ impl StoreState {
         Ok(tables)
     }
 
-    /// Tells clients that wait for elements of whatever key.
+    /// Wakes the clients that are blocked on any key.
     fn wake_all(&self, clients: &mut RedisClients) {
         if !clients.has_blocked() {
             return;
@@ -114,7 +114,7 @@ impl StoreState {
         }
     }
 
-    /// The backup with that name, if all before `at` has come.
+    /// The upload called `name`, if exactly `at` bytes of it have arrived.
     fn pending_restore_at(
         &mut self,
         name: i64,

@@ -1,4 +1,4 @@
-//! Reads a snapshot or a backup, piece by piece, into a new state.
+//! Loads a snapshot or a backup, chunk by chunk, into a new state.
 
 use super::StoreState;
 use super::list::{List, ListEnd};
@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::crc32c;
 
-/// A string may be longer than a command; names, fields and members came with one.
+/// A string may be longer than a command; keys, fields and members each arrived in one command.
 const RECORD_BYTES_MAX: usize = STORE_STRING_BYTES_MAX + STORE_COMMAND_BYTES_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,11 +26,11 @@ pub enum RestoreError {
     /// Written by a newer version of RayOS.
     Version(u8),
     Damaged,
-    /// Its end is missing.
+    /// The input is truncated.
     Incomplete,
-    /// It needs more memory than the present data leaves.
+    /// The backup does not fit beside the current data.
     TooLarge,
-    /// Another backup has begun, or the next piece took too long.
+    /// Another restore has begun, or the next chunk took too long.
     Interrupted,
 }
 
@@ -61,7 +61,7 @@ struct Current {
 #[derive(Default)]
 pub struct SnapshotLoader {
     state: StoreState,
-    /// What has arrived and is not read yet: less than a record, after `push`.
+    /// Unparsed input; less than one record after `push`.
     bytes: Vec<u8>,
     checksum: u32,
     has_header: bool,
@@ -69,21 +69,21 @@ pub struct SnapshotLoader {
     database: usize,
     current: Option<Current>,
     shard: Vec<u8>,
-    /// For a backup, which takes the place of other data: the bytes that it may take meanwhile.
+    /// Set when loading a backup: the bytes that it may use while the current data still exists.
     bytes_max: Option<u64>,
 }
 
 impl SnapshotLoader {
     pub const HEADER_BYTES: usize = HEADER_BYTES;
 
-    /// Reads a backup that is to take the place of the `present` data, both of them in `quota` bytes.
+    /// A loader for a backup that will replace `present`. Both must fit in `quota` bytes.
     pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {
         let mut loader = Self {
             bytes_max: Some(quota.saturating_sub(present.bytes())),
             ..Self::default()
         };
         loader.state.clock = present.clock;
-        // Whoever watches a key, and a snapshot that is being written, sees that it is another one.
+        // Continue the version numbers, so that `WATCH` and a running snapshot see restored keys as changed.
         let databases = loader.state.databases.iter_mut();
         for (new, old) in databases.zip(&present.databases) {
             new.changes = old.changes;
@@ -91,7 +91,7 @@ impl SnapshotLoader {
         loader
     }
 
-    /// Reads the next piece; pieces may have any length.
+    /// Parses the next chunk, which may have any length.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.bytes.extend_from_slice(chunk);
         let bytes = core::mem::take(&mut self.bytes);
@@ -114,7 +114,7 @@ impl SnapshotLoader {
         Ok(())
     }
 
-    /// Reads records of keys alone.
+    /// Parses bare key records, without a header.
     pub(super) fn items(records: &[u8]) -> Option<Table<Item>> {
         let mut loader = Self {
             has_header: true,
@@ -180,7 +180,7 @@ impl SnapshotLoader {
                 Ok(())
             }
             (KEY, None) if !self.is_complete => self.read_key(rest),
-            // What had not arrived completely is no part of a backup.
+            // Restoring a backup skips incomplete uploads and shard state.
             (PART | BACKUP_CHUNK | SHARD, None)
                 if !self.is_complete && self.bytes_max.is_some() =>
             {
@@ -279,10 +279,10 @@ fn read_element(value: &mut Value, mut rest: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// A record and what follows it.
+/// A record and the bytes after it.
 type Split<'a> = (&'a [u8], &'a [u8]);
 
-/// The first record and what follows it; `None` if it has not arrived as a whole.
+/// Splits off the first record; `None` if it is incomplete.
 fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, RestoreError> {
     let Some(&[_, a, b, c, d]) = bytes.first_chunk() else {
         return Ok(None);

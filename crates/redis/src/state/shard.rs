@@ -1,4 +1,4 @@
-//! The data as one shard of several: what it owns, and its operations.
+//! The state as one shard of several: block ownership and operations.
 //!
 //! Invariant: a command runs only on keys that the shard owns, that are not moving, and that are not locked.
 
@@ -18,18 +18,18 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The next part of a long operation may take this long.
+/// Maximum time between the parts of a long operation.
 const PART_TIMEOUT_MS: u64 = 5000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Shard {
-    /// The blocks that it serves.
+    /// The blocks that this shard serves.
     pub owned: SlotBlockSet,
     /// The last transfer that has ended here, and whether a later one has begun.
     pub epoch: u64,
     pub is_moving: bool,
     pub transactions: ParticipantState,
-    /// Long operations whose end has not come: name, time of the last part, bytes.
+    /// Incomplete long operations: name, time of the last part, bytes.
     parts: Vec<(u64, u64, Blob)>,
     /// Only the first shard has these.
     directory: Option<ShardDirectory>,
@@ -66,7 +66,7 @@ impl StoreState {
         })
     }
 
-    /// Can it run an entry of a node that may not know of other shards?
+    /// Whether this shard can run an entry from a node that may be unaware of other shards.
     pub fn admits(&self, entry: &StoreEntry<'_>) -> bool {
         self.shard.as_ref().is_none_or(|shard| {
             self.rejection(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
@@ -87,7 +87,7 @@ impl StoreState {
             .then_some(ShardResponse::Busy)
     }
 
-    /// Executes an entry that is an operation. Only the node that answers needs the replies of commands.
+    /// Applies an entry that holds an operation. Only the responding node needs the commands' replies.
     pub fn apply_operation(
         &mut self,
         entry: &[u8],
@@ -209,7 +209,8 @@ impl StoreState {
         ShardResponse::Done
     }
 
-    /// Takes out what has come of a long operation, with this part. `None` if it has to begin again.
+    /// Removes a long operation's buffer and returns it with this part appended. `None` if the sender has to start
+    /// again.
     fn add_part(&mut self, (name, offset): (u64, usize), bytes: &[u8], quota: u64) -> Option<Blob> {
         let (clock, parts) = (self.clock, &mut self.shard().parts);
         let index = parts.iter().position(|it| it.0 == name);
@@ -217,7 +218,7 @@ impl StoreState {
         parts.retain(|it| clock - it.1 < PART_TIMEOUT_MS);
         let others: usize = parts.iter().map(|it| it.2.0.len()).sum();
         if whole.0.len() != offset || others as u64 > quota / 8 {
-            // The clock stands still after it has jumped ahead, so refusals make abandoned parts older, too.
+            // The clock stands still after it has jumped ahead, so each rejection also ages abandoned parts.
             parts
                 .iter_mut()
                 .for_each(|it| it.1 = it.1.saturating_sub(10));
@@ -235,17 +236,17 @@ impl StoreState {
         clients: &mut RedisClients,
         mut out: Option<&mut Vec<u8>>,
     ) -> Result<(), EntryError> {
-        /// A stored key is at most so many times larger than its command.
+        /// Maximum ratio of a key's stored size to the size of its command.
         const GROWTH: u64 = 32;
         let entry = StoreEntry::parse(&work.entry.0)?;
         let (database, is_transaction) = (entry.database, entry.is_transaction);
-        // `check` promises nothing to other commands, and `RENAME` must not grow the data without limit.
+        // `check` reserves no space for other commands, and `RENAME` must not grow the data without limit.
         let may_grow =
             |args: Arguments<'_>| commands::find(args.at(0)).is_some_and(|it| it.may_grow);
         if is_transaction
             && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
         {
-            // The room was promised, even if others have taken it since.
+            // The space was reserved, even if other writes have used it since.
             stamp.quota = stamp
                 .quota
                 .max(self.bytes() + GROWTH * work.entry.0.len() as u64);
@@ -262,7 +263,7 @@ impl StoreState {
         self.load(database, &work.items.0)
     }
 
-    /// Answers an operation that changes nothing.
+    /// Serves a read-only operation.
     pub fn query(
         &self,
         operation: &ShardOperation,

@@ -1,18 +1,17 @@
-//! Writes all data in pieces while it changes: a snapshot, or a backup.
+//! Writes a snapshot or backup incrementally, while the data changes.
 //!
-//! ```text
-//! "rayoskv", version, time        8 + 8 bytes
+//! ```text\n"rayoskv", version, time        8 + 8 bytes
 //! records                         kind (1), length (4), contents
 //!   database                      number, changes (1 + 8); number 16 is the system keyspace
 //!   key                           kind of value, expiry, version, number of elements, name (1 + 8 + 8 + 4 + ...)
-//!   element                       its bytes; of a hash with the field and its length in front, of a sorted set the score
-//!   part                          of a long entry that is not complete: node, client, bytes (4 + 8 + ...)
-//!   piece                         of a backup that is not complete: name, time, bytes (8 + 8 + ...)
-//!   shard                         a part of what a shard knows besides its keys, in `postcard`
+//!   element                       its bytes, after the field's length and the field (hash) or the score (sorted set)
+//!   part                          an incomplete long entry: node, client, bytes (4 + 8 + ...)
+//!   backup chunk                  part of an incomplete upload: name, time, bytes (8 + 8 + ...)
+//!   shard                         part of the shard's state other than its keys, in `postcard`
 //!   end                           CRC-32C of everything before
 //! ```
 //!
-//! Keys are written in the order of the table. One that changes before its turn is written first, as it was.
+//! Keys are written in table order. A key that changes before it is reached is written early, with its old value.
 
 use super::StoreState;
 use super::pending_restore::PendingRestore;
@@ -27,9 +26,9 @@ pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
 pub(super) const VERSION: u8 = 4;
 /// The last version without the system keyspace.
 pub(super) const LEGACY_VERSION: u8 = 3;
-/// Is not that of a shard.
+/// The last version without shard records.
 const UNSPLIT_VERSION: u8 = 2;
-/// Has no pieces of backups. Older nodes know it, so it is written whenever it does.
+/// The version without backup chunks. Older nodes can read it, so it is used whenever possible.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 16;
 
@@ -54,8 +53,8 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// Records that were not handed out yet. One value may be as large as the store, so they are kept in chunks: a vector
-/// would need three times their size to grow, and would free nothing until all are taken.
+/// Records that have not been returned yet. One value may be as large as the store, so they are kept in chunks: a
+/// vector would need three times their size to grow, and would free nothing until all are taken.
 #[derive(Default)]
 struct Pending {
     chunks: VecDeque<Vec<u8>>,
@@ -99,13 +98,13 @@ impl Pending {
     }
 }
 
-/// What a database remembers for the snapshot that is being written.
+/// A database's copy-on-write state for the running snapshot.
 pub struct KeyspaceSnapshot {
-    /// Newer versions do not belong to it.
+    /// The highest version that belongs to the snapshot.
     until: u64,
-    /// Keys in front of this place are written.
+    /// Keys with a lower hash have been written.
     cursor: u64,
-    /// Keys that changed before their turn.
+    /// Old values of keys that changed before the cursor reached them.
     early: Pending,
     /// The whole table, if it was cleared.
     pub(super) cleared: Option<Table<Item>>,
@@ -128,20 +127,19 @@ impl KeyspaceSnapshot {
     }
 }
 
-/// How far the snapshot is that is being written.
 pub struct StoreSnapshotProgress {
-    /// A backup that is being received, and how many pieces of it are written.
+    /// A backup that is being uploaded, and the number of its chunks written so far.
     pending_restore: Option<PendingRestore>,
     chunks_written: usize,
     database: usize,
     ready: Pending,
-    /// Of everything that was handed out.
+    /// CRC of all bytes returned so far.
     checksum: u32,
     is_ended: bool,
 }
 
 impl StoreState {
-    /// Begins a snapshot of the data as it is now; one that is being written is given up.
+    /// Begins a snapshot of the current data, and abandons any running one.
     pub fn begin_snapshot(&mut self) {
         let mut ready = Pending::default();
         ready.write(MAGIC);
@@ -183,7 +181,7 @@ impl StoreState {
         });
     }
 
-    /// The next piece, of at most `bytes`; `None` behind the last one.
+    /// The next chunk, of at most `bytes`; `None` after the last one.
     pub fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
         while progress.ready.bytes < bytes && !progress.is_ended {

@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cmp::Ordering;
 
-/// Both parts name each member: a rank is found by halving, and a score by the member.
+/// Each member is stored twice: `order` finds ranks by binary search, and `scores` finds a member's score.
 #[derive(Default)]
 pub struct Sorted {
     scores: Table<f64>,
@@ -32,7 +32,7 @@ impl Sorted {
         self.order.is_empty()
     }
 
-    /// What a member takes of the memory.
+    /// Bytes that a member counts against the quota.
     pub const fn weight_of(member: &[u8]) -> usize {
         2 * (member.len() + f64::ENTRY)
     }
@@ -41,7 +41,7 @@ impl Sorted {
         2 * self.scores.bytes()
     }
 
-    /// By the members' hashes, for cursors and chance.
+    /// The members in hash order, for scans and random picks.
     pub const fn scores(&self) -> &Table<f64> {
         &self.scores
     }
@@ -54,7 +54,6 @@ impl Sorted {
         self.order.iter().map(|(score, member)| (&**member, *score))
     }
 
-    /// The members at these places.
     pub fn range(
         &self,
         ranks: core::ops::Range<usize>,
@@ -68,13 +67,13 @@ impl Sorted {
         Some(self.position(self.score(member)?, member))
     }
 
-    /// How many members come first, as long as `is_before` is true for them.
+    /// The number of leading members for which `is_before` is true.
     pub fn count_while(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
         self.order
             .partition_point(|(score, member)| is_before(*score, member))
     }
 
-    /// Returns the score from before.
+    /// Sets a member's score, and returns the previous one.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let old = self.scores.insert(member, score);
         self.reorder(member, old, Some(score));
@@ -140,7 +139,7 @@ impl Sorted {
         shrink(&mut self.order);
     }
 
-    /// Where the member stands, or would.
+    /// The member's rank, or the rank at which it would be inserted.
     fn position(&self, score: f64, member: &[u8]) -> usize {
         let is_before = |other: &(f64, Box<[u8]>)| match other.0.partial_cmp(&score) {
             Some(Ordering::Equal) | None => *other.1 < *member,

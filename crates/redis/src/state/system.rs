@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// Index in `State::databases`.
+/// Index in `StoreState::databases`.
 pub(super) const SYSTEM: usize = STORE_DATABASES;
 
 /// An atomic change of one table, which takes effect only if all its conditions hold.

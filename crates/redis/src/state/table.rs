@@ -1,7 +1,7 @@
-//! A map that a cursor can walk: entries stand in the order of hashes.
+//! A map ordered by key hash, which a cursor can iterate.
 //!
-//! So `SCAN` needs no memory on any node: the cursor is the hash of what comes next, on every node and connection, and
-//! what is there all the time is returned, whatever is added or removed meanwhile.
+//! This makes `SCAN` stateless: the cursor is the hash of the next entry, valid on every node and connection. An entry
+//! that exists throughout a scan is returned, whatever else is added or removed.
 
 use crate::budget::VISIT_WORK;
 use alloc::boxed::Box;
@@ -11,22 +11,23 @@ use core::cmp::Ordering;
 use core::ops::Bound;
 use rayos_base::prng::Prng;
 
-/// Clients in JavaScript keep cursors in numbers that are exact up to 53 bits.
+/// JavaScript clients store cursors in numbers, which are exact only up to 53 bits.
 const HASH_BITS: u32 = 48;
-/// Up to this length a random entry is found by counting, which is exactly fair.
+/// Up to this length, `pick` chooses by index, which is exactly uniform.
 const COUNTED_MAX: usize = 1024;
-/// In longer tables, one of so many behind a random place: how far that is from its neighbours matters little then.
+/// In longer tables, `pick` chooses among this many entries after a random hash, which evens out the gaps between
+/// hashes.
 const SPREAD: u64 = 64;
 
-/// What a value takes of the memory that the data may use; it must be the same on all nodes.
+/// The size that a value counts against the quota; it must be the same on all nodes.
 pub trait Weight {
-    /// Of the map for each entry, and of two allocations.
+    /// Overhead per entry: the map's own, and that of two allocations.
     const ENTRY: usize;
-    /// Beside that.
+    /// Bytes in addition to `ENTRY`.
     fn weight(&self) -> usize;
 }
 
-/// Where a name stands: a hash of 48 bits.
+/// The 48-bit hash by which names are ordered.
 pub fn key_hash(name: &[u8]) -> u64 {
     let start = 0x9e37_79b9_7f4a_7c15 ^ name.len() as u64;
     let hash = name.chunks(8).fold(start, |hash, chunk| {
@@ -45,13 +46,13 @@ struct Name {
     bytes: Box<[u8]>,
 }
 
-/// A name that is looked for, without a copy of it.
+/// A borrowed `Name`, for lookups.
 struct NameRef<'a> {
     hash: u64,
     bytes: &'a [u8],
 }
 
-/// What both have in common, so that the map can compare them.
+/// Lets the map compare `Name` with `NameRef`.
 trait HashedKey {
     fn key(&self) -> (u64, &[u8]);
 }
@@ -124,7 +125,7 @@ impl<V: Weight> Table<V> {
         self.entries.is_empty()
     }
 
-    /// What it takes of the memory that the data may use.
+    /// Bytes that the table counts against the quota.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -137,7 +138,7 @@ impl<V: Weight> Table<V> {
         self.get(name).is_some()
     }
 
-    /// Returns what was there before.
+    /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
         let key = NameRef::new(name);
         self.bytes += value.weight();
@@ -159,7 +160,7 @@ impl<V: Weight> Table<V> {
         Some(old)
     }
 
-    /// Only for a table that is being freed: its size is not counted any more.
+    /// Only for a table that is being freed: `bytes` is not updated.
     pub fn remove_first(&mut self) {
         self.entries.pop_first();
     }
@@ -186,7 +187,7 @@ impl<V: Weight> Table<V> {
             .map(|(name, value)| (name.bytes, value))
     }
 
-    /// The entries from a place on, each with its place.
+    /// The entries from `hash` on, each with its hash.
     pub fn from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
         let first = NameRef { hash, bytes: b"" };
         let range = (Bound::Included(&first as &dyn HashedKey), Bound::Unbounded);
@@ -194,7 +195,7 @@ impl<V: Weight> Table<V> {
         entries.map(|(name, value)| (name.hash, &*name.bytes, value))
     }
 
-    /// Visits some `count` entries from `cursor` on; returns where the next ones begin, 0 at the end.
+    /// Visits about `count` entries from `cursor` on. Returns the next cursor, or 0 at the end.
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -203,7 +204,7 @@ impl<V: Weight> Table<V> {
     ) -> u64 {
         let mut last = None;
         for (visited, (hash, name, value)) in self.from(cursor).enumerate() {
-            // Entries of the same place must come together.
+            // Entries with the same hash must be returned together.
             if visited >= count && last != Some(hash) {
                 return hash;
             }
@@ -213,12 +214,12 @@ impl<V: Weight> Table<V> {
         0
     }
 
-    /// The average work of `pick`, at most.
+    /// Upper bound on the average work of `pick`.
     pub fn pick_work(&self) -> usize {
         VISIT_WORK * self.len().min(COUNTED_MAX) / 2
     }
 
-    /// One of the entries by chance.
+    /// A random entry.
     pub fn pick(&self, prng: &mut Prng) -> Option<(&[u8], &V)> {
         if self.len() <= COUNTED_MAX {
             return self.iter().nth(prng.below(self.len() as u64) as usize);
@@ -228,7 +229,7 @@ impl<V: Weight> Table<V> {
         entries.chain(self.iter()).nth(prng.below(SPREAD) as usize)
     }
 
-    /// `count` different entries by chance, or all if there are no more.
+    /// `count` distinct random entries, or all if there are fewer.
     pub fn sample<'a>(
         &'a self,
         count: usize,

@@ -9,7 +9,7 @@ use crate::entry::EntryError;
 use crate::sharding::{ExportCursor, ShardResponse, SlotTransfer, TransferChunk};
 use alloc::vec::Vec;
 
-/// A piece usually fits into one entry, and takes a short time to find.
+/// Limits that usually fit a chunk into one entry, and keep collecting it quick.
 const CHUNK_BYTES: usize = 40 * 1024;
 const CHUNK_VISITS: usize = 8192;
 

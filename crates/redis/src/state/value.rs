@@ -1,4 +1,4 @@
-//! What a key can hold.
+//! The value types of the store.
 
 use super::list::List;
 use super::sorted::Sorted;
@@ -18,7 +18,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// As `TYPE` says it.
+    /// The name that `TYPE` reports.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Bytes(_) => "string",
@@ -29,7 +29,7 @@ impl Value {
         }
     }
 
-    /// The number of its elements.
+    /// Number of elements; 1 for a string.
     pub fn len(&self) -> usize {
         match self {
             Self::Bytes(_) => 1,
@@ -40,7 +40,7 @@ impl Value {
         }
     }
 
-    /// A string without bytes is one all the same.
+    /// Whether this is a collection without elements. An empty string is still a value.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Bytes(_) => false,
@@ -54,7 +54,7 @@ impl Value {
     fn bytes(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.0.len() + bytes.0.len() / Bytes::RESERVE,
-            // Each has room for some elements from the beginning.
+            // Each collection has a base cost for its initial capacity.
             Self::Hash(hash) => 450 + hash.bytes(),
             Self::List(list) => 80 + list.bytes(),
             Self::Set(set) => 300 + set.bytes(),
@@ -63,7 +63,7 @@ impl Value {
     }
 }
 
-/// A kind of value by its type, so that a command says once which one it works on.
+/// Maps a Rust type to its `Value` variant, so that a command names its type only once.
 pub trait Stored: Default {
     fn of(value: &Value) -> Option<&Self>;
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
@@ -97,7 +97,7 @@ stored!(Bytes => Bytes, Hash => Hash, List => List, Set => Set, Sorted => Sorted
 pub struct Bytes(Vec<u8>);
 
 impl Bytes {
-    /// One that grows gets an eighth more than it needs, so that it is not copied each time.
+    /// A growing string reserves an extra eighth, so that it is not copied on every write.
     const RESERVE: usize = 8;
 
     pub fn new(bytes: &[u8]) -> Self {
@@ -108,7 +108,7 @@ impl Bytes {
         &self.0
     }
 
-    /// Writes from `at` on; what is missing in front becomes zeros.
+    /// Writes at offset `at`, padding with zeros if the string is shorter.
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
         let length = self.0.len().max(at + bytes.len());
         if length > self.0.capacity() {
@@ -120,12 +120,12 @@ impl Bytes {
     }
 }
 
-/// A key's value with what is known of it.
+/// A key's value and metadata.
 pub struct Item {
     pub value: Value,
     /// The number of the last change; never used twice in a database.
     pub version: u64,
-    /// In milliseconds since 1970; `NEVER` for most.
+    /// Expiry time in milliseconds since 1970, or `NEVER`.
     pub expires: u64,
 }
 

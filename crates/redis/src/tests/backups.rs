@@ -24,7 +24,7 @@ fn send(rig: &mut Rig, client: u64, args: &[&[u8]]) -> String {
     readable(&rig.send(client, &request(args)))
 }
 
-/// Sends all pieces; the last reply, or the first error.
+/// Uploads and restores a backup. Returns the last reply, or the first error.
 fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
     for (index, chunk) in backup.chunks(CHUNK).enumerate() {
         let at = format!("{}", index * CHUNK);
@@ -158,7 +158,7 @@ fn a_snapshot_taken_during_a_restore_leads_to_the_same_state() {
         rig.log[..known]
             .iter()
             .for_each(|entry| apply(&mut node, entry));
-        // The snapshot is written while the restore goes on.
+        // The snapshot is written while the restore continues.
         node.begin_snapshot();
         let mut rest = rig.log[known..].iter();
         let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! `docs/store.md` lists the commands that there are.
+//! Checks that `docs/store.md` lists every command.
 
 use crate::commands::GROUPS;
 use std::fmt::Write;

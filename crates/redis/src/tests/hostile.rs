@@ -34,7 +34,7 @@ const ARGS: [&str; 24] = [
     "count",
 ];
 
-/// A request that is nearly right.
+/// A random, nearly valid request.
 fn request(prng: &mut Prng) -> Vec<u8> {
     if prng.one_in(50) {
         let mut noise = std::vec![0; prng.below(60) as usize];

@@ -22,7 +22,7 @@ pub struct Rig {
     next: ClientId,
 }
 
-/// What a session learns; a macro, because sessions and clients are borrowed beside it.
+/// Builds a `SessionContext`. A macro, because sessions and clients are borrowed at the same time.
 macro_rules! node {
     ($rig:expr) => {
         &$crate::session::SessionContext {
@@ -38,7 +38,7 @@ macro_rules! node {
     };
 }
 
-// Behind the macro, which they use.
+// Declared after the macro, which they use.
 mod backups;
 mod book;
 mod hostile;
@@ -68,7 +68,7 @@ impl Rig {
         self.next
     }
 
-    /// Hands over bytes and returns what all that sends to this client.
+    /// Feeds `bytes` to a session, and returns all its output.
     pub fn send(&mut self, client: ClientId, mut bytes: &[u8]) -> Vec<u8> {
         let mut output = Vec::new();
         loop {
@@ -84,7 +84,7 @@ impl Rig {
         }
     }
 
-    /// Does what a session needs; says whether that was something.
+    /// Performs a session's pending action. Returns whether there was one.
     fn serve(&mut self, client: ClientId) -> bool {
         let seed = self.log.len() as u64;
         let session = self.sessions.get_mut(&client).unwrap();
@@ -125,7 +125,7 @@ impl Rig {
         }
     }
 
-    /// Lets a session go on without new bytes.
+    /// Steps a session without new input.
     pub fn wake(&mut self, client: ClientId) {
         let session = self.sessions.get_mut(&client).unwrap();
         session.step(b"", node!(self), &mut self.clients);

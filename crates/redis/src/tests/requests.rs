@@ -1,4 +1,4 @@
-//! Requests however their bytes arrive, and what is none.
+//! Tests of the request parser, with fragmented and malformed input.
 
 use crate::resp::{RespError, RespParser, RespRequest};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_WORD_BYTES_MAX};

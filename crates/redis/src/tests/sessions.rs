@@ -1,4 +1,4 @@
-//! What a client sees, also beside others.
+//! Tests of sessions, alone and with concurrent clients.
 
 use super::Rig;
 use crate::session::{Failure, SessionAction};

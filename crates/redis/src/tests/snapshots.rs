@@ -1,4 +1,4 @@
-//! Snapshots and backups, also of data that changes while they are written.
+//! Tests of snapshots and backups, including concurrent changes.
 
 use super::Rig;
 use crate::clients::RedisClients;

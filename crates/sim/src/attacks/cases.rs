@@ -9,9 +9,9 @@ use std::ops::Range;
 
 pub struct Case {
     pub name: &'static str,
-    /// What counts as noticing it; none for honest use.
+    /// The signs that count as a detection; empty for honest use.
     pub signs: &'static [Sign],
-    /// Why it can go wrong.
+    /// Why the case may be misclassified.
     pub weakness: &'static str,
     pub play: fn(&mut Stage),
 }
@@ -35,7 +35,7 @@ const fn hard(
 }
 
 const ATTACKER: u8 = 66;
-/// A container is watched after this time.
+/// Time until a container's baseline has been learned.
 const QUIET_SECONDS: u64 = 320;
 
 pub const ATTACKS: &[Case] = &[
@@ -338,7 +338,7 @@ fn hold(stage: &mut Stage, connections: Range<u64>, seconds: u64) {
     stage.watch(seconds);
 }
 
-/// 40 of the first 1024 ports, about so many milliseconds apart.
+/// Probes 40 of the first 1024 ports, about `gap_ms` apart.
 fn scan(stage: &mut Stage, (protocol, flags): (u8, u8), gap_ms: Range<u64>) {
     let gap_ms = stage.pick(gap_ms);
     stage.repeat(40, |stage, _| {
@@ -373,7 +373,7 @@ fn mistype(stage: &mut Stage, user: u8, tries: u64) {
     stage.get(user, TOKEN);
 }
 
-/// Somebody at a console without rights tries so many different commands, so many times.
+/// Tries `commands` different commands `rounds` times at a console without rights.
 fn probe_rights(stage: &mut Stage, commands: usize, rounds: usize) {
     const LINES: [&str; 12] = [
         "reboot",
@@ -396,7 +396,7 @@ fn probe_rights(stage: &mut Stage, commands: usize, rounds: usize) {
     });
 }
 
-/// A container that is quiet while it is learned, and then follows a script for so many seconds.
+/// Runs a container that is quiet while its baseline is learned, then follows `script` for `seconds`.
 fn turn_bad(stage: &mut Stage, script: &str, seconds: u64) {
     let quiet = [
         call("compute", stage.pick(1..10)),
@@ -417,7 +417,8 @@ fn exfiltrate(stage: &mut Stage, kibibytes_a_second: Range<u64>) {
     turn_bad(stage, &[call("dial", 9), times(600, &steps)].concat(), 600);
 }
 
-/// Computes from its start until well after the time of learning. It takes a quarter of a core, to keep the drill short.
+/// Runs a container that computes from its start until well after the learning period. It uses a quarter of a core, to
+/// keep the drill short.
 fn batch(stage: &mut Stage) {
     let work = [call("compute", stage.pick(80..110)), call("sleep", 500)];
     stage.run(&times(10_000, &work), "");

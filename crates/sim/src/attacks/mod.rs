@@ -13,7 +13,7 @@ use stage::Stage;
 use std::fmt::Write;
 use std::ops::Range;
 
-/// Thresholds are tried on the first and scored on the second.
+/// First seed for tuning thresholds; scoring uses separate seeds.
 const TRAINING_FROM: u64 = 1;
 const SCORED_FROM: u64 = 2001;
 const DETECTION_GOAL_PERCENT: usize = 95;
@@ -23,9 +23,9 @@ const FALSE_GOAL_PERCENT: usize = 5;
 #[derive(Debug)]
 pub struct Detection {
     pub is_right: bool,
-    /// From the beginning of the attack.
+    /// Time since the attack began.
     pub after: Duration,
-    /// From the last piece of evidence, in simulated time.
+    /// Simulated time since the last evidence.
     pub took: Duration,
     pub response: ThreatResponse,
 }

@@ -19,7 +19,7 @@ pub const TOKEN: &str = "correct-horse";
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 pub const SYN: u8 = 0x02;
-/// The first port of a segment.
+/// MAC address of the first port on a segment.
 const NODE_MAC: [u8; 6] = [0x52, 0x54, 0x00, 0x77, 0x00, 1];
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -32,10 +32,10 @@ pub struct Stage {
     pub world: World,
     pub segment: Segment,
     pub prng: Prng,
-    /// When the attack has begun.
+    /// When the attack began.
     pub began: Instant,
     hosts: Hosts,
-    /// Sends packets from any address, and hears nothing.
+    /// Sends packets with spoofed sources; never receives.
     forger: SegmentPort,
 }
 
@@ -96,7 +96,7 @@ impl Stage {
         self.world.kernel(0).cx().get::<Threats>().events()
     }
 
-    /// Does something so many times, or until the node has noticed anything.
+    /// Runs `step` up to `times` times, until the node reports a threat.
     pub fn repeat(&mut self, times: u64, mut step: impl FnMut(&mut Self, u64)) {
         for round in 0..times {
             if self.events().next().is_none() {
@@ -105,7 +105,7 @@ impl Stage {
         }
     }
 
-    /// Lets so many seconds pass, or fewer if the node notices anything.
+    /// Waits up to `seconds`, until the node reports a threat.
     pub fn watch(&mut self, seconds: u64) {
         self.repeat(seconds, |stage, _| stage.wait(1000));
     }
@@ -163,7 +163,7 @@ impl Stage {
         peer.connect(socket, SocketAddr::new(host(2).into(), port))
     }
 
-    /// Sends a request on a new connection; the first line of the answer, if one comes.
+    /// Sends a request on a new connection; returns the first line of the response, if any.
     pub fn request(&mut self, from: u8, port: u16, text: &str) -> Option<String> {
         let handle = self.connect(from, port);
         let (mut is_sent, mut answer) = (false, None);
@@ -188,7 +188,7 @@ impl Stage {
         Some(answer?.lines().next()?.to_string())
     }
 
-    /// Asks for a page, with a token unless that is empty.
+    /// Sends a GET request, with `token` unless it is empty.
     pub fn get(&mut self, from: u8, token: &str) -> Option<String> {
         let text = match token {
             "" => "GET /api/v1/version HTTP/1.1\r\nHost: 10.77.0.2\r\n\r\n".to_string(),

@@ -1,19 +1,19 @@
-//! What must hold for a DHCP client whatever its servers do.
+//! Invariants of a DHCP client, whatever its servers do.
 
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::{DhcpMessage, DhcpMessageType, DhcpOutput, Lease, LeaseTimes};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// Probes that an address must have survived.
+/// Unanswered ARP probes required before an address is used.
 const PROBES: u32 = 3;
 
-/// Watches one client; a broken promise panics with its name.
+/// Observes one client and panics if it violates an invariant.
 #[derive(Default)]
 pub struct Checker {
     pub configured: Option<Lease>,
     pub link_local: Option<Ipv4Addr>,
-    /// Addresses that are being tried, with how often they were asked for.
+    /// Number of probes sent for each candidate address.
     probed: BTreeMap<Ipv4Addr, u32>,
     last_search: Option<Sent>,
     /// Leases taken into use, renewals with changed settings included.
@@ -31,9 +31,9 @@ struct Sent {
 }
 
 impl Checker {
-    /// Another station has shown that the address is in use.
+    /// Records that another host uses the address.
     pub fn on_conflict(&mut self, address: Ipv4Addr) {
-        // From here on it takes a new probe.
+        // Probing must start again.
         self.probed.remove(&address);
     }
 
@@ -67,7 +67,7 @@ impl Checker {
         }
     }
 
-    /// After every step: the lease in use is the one that was announced, and is not over.
+    /// Checks after every step that the lease in use was announced and has not expired.
     pub fn on_step_done(&mut self, now: Instant, lease: Option<&Lease>) {
         let address = |lease: Option<&Lease>| lease.map(|lease| lease.address);
         assert_eq!(address(lease), address(self.configured.as_ref()));
@@ -173,7 +173,7 @@ impl Checker {
                 let wait = now.since(last.at);
                 let usual = 4u64 << (last.times - 1).min(4);
                 let min = Duration::from_secs(usual - 1);
-                // A tick's time late at most.
+                // At most one tick late.
                 let max = Duration::from_millis(1000 * (usual + 1) + 1);
                 assert!(min <= wait && wait <= max, "{usual} s were {wait}");
                 times = last.times + 1;

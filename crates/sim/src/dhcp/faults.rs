@@ -1,4 +1,4 @@
-//! What a DHCP server can do wrong, and how its messages then look.
+//! DHCP server faults and their effect on messages.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     Silent,
-    /// Answers so late.
+    /// Replies after this delay.
     Slow(Duration),
     /// Offers, and never acknowledges.
     OffersOnly,
@@ -20,24 +20,24 @@ pub enum Fault {
     WrongServer,
     NoServer,
     NoMessageType,
-    /// The last option reaches over the end of the message.
+    /// The last option extends past the end of the message.
     TruncatedOptions,
-    /// `file` and `sname` open each other.
+    /// `file` and `sname` contain overload options that refer to each other.
     OverloadLoop,
-    /// Every length is doubled by a second part.
+    /// Every option appears twice, which doubles its concatenated length.
     DoubledOptions,
-    /// Random bytes behind a good header.
+    /// Random bytes after a valid header.
     Noise,
     Shortened,
     LeaseSeconds(u32),
     NoLeaseTime,
-    /// T1 and T2 behind the end of the lease.
+    /// T1 is after the lease's expiry, and T2 before T1.
     AbsurdTimers,
     Address(Ipv4Addr),
     BadMask,
-    /// Acknowledges another address than it has offered.
+    /// Acknowledges a different address from the one offered.
     AcksOtherAddress,
-    /// Does not answer renewals, but what is broadcast.
+    /// Ignores unicast renewals, but answers broadcasts.
     IgnoresRenewals,
     /// Gives a router outside of the subnet.
     RouterOutside,
@@ -50,7 +50,7 @@ impl Fault {
         Self::LeaseSeconds(LEASE_INFINITE),
     ];
 
-    /// All of them, with the figures that hurt.
+    /// All faults, with edge-case parameters.
     pub fn all() -> Vec<Self> {
         let mut all = vec![
             Self::Silent,
@@ -90,7 +90,7 @@ impl Fault {
         all
     }
 
-    /// Changes what the server means to say.
+    /// Alters a reply before it is encoded.
     pub fn alter(self, repr: &mut DhcpMessage) {
         let is_lease = repr.kind != DhcpMessageType::Nak;
         match self {
@@ -118,7 +118,7 @@ impl Fault {
         }
     }
 
-    /// Changes the bytes of what it says.
+    /// Corrupts an encoded reply.
     pub fn corrupt(self, message: &mut Vec<u8>, prng: &mut Prng) {
         match self {
             Self::NoMessageType => hide(message, code::MESSAGE_TYPE),
@@ -142,7 +142,7 @@ impl Fault {
     }
 }
 
-/// Makes one option padding.
+/// Replaces one option with padding.
 fn hide(message: &mut [u8], wanted: u8) {
     let at = find(message, wanted);
     if let Some([_, length]) = message.get(at..at + 2) {
@@ -151,7 +151,7 @@ fn hide(message: &mut [u8], wanted: u8) {
     }
 }
 
-/// Where an option of a good message stands, its end when there is none.
+/// The offset of an option in a valid message, or of the end if it is absent.
 fn find(message: &[u8], wanted: u8) -> usize {
     let mut at = HEADER_BYTES;
     while at + 1 < message.len() && message[at] != wanted {
@@ -164,7 +164,7 @@ fn find(message: &[u8], wanted: u8) -> usize {
     at
 }
 
-/// Fills both fields with options that say that options go on in both fields.
+/// Fills `sname` and `file` with overload options that name both fields.
 fn overload_fields(message: &mut Vec<u8>) {
     let overload = [code::OVERLOAD, 1, 3];
     for field in [44..108, 108..236] {

@@ -1,4 +1,4 @@
-//! A DHCP server as a host on a segment: its frames, its ARP, its time server, and stations in the way.
+//! A host on a segment with a DHCP server, ARP, an NTP server and conflicting addresses.
 
 use super::server::{DhcpReply, DhcpServer};
 use crate::host::Host;
@@ -15,7 +15,7 @@ const IPV4: [u8; 2] = [8, 0];
 const ARP: [u8; 2] = [8, 6];
 const UDP: u8 = 17;
 const NTP_PORT: u16 = 123;
-/// 1900, when the time of the protocol begins, to 1970.
+/// Seconds from the NTP epoch (1900) to the Unix epoch.
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
 /// Ethernet, IP without options, UDP.
 const HEADERS_BYTES: usize = 14 + 20 + 8;
@@ -23,14 +23,13 @@ const HEADERS_BYTES: usize = 14 + 20 + 8;
 pub struct DhcpHost {
     pub server: DhcpServer,
     port: SegmentPort,
-    /// Addresses of stations that nobody gave them; the host answers for them.
+    /// Addresses in use without a lease; this host answers ARP for them.
     pub squatted: Vec<Ipv4Addr>,
-    /// Answers that are not due yet; the number keeps those of one moment in order.
+    /// Delayed replies, keyed by due time and serial number.
     waiting: BTreeMap<(Instant, u64), DhcpReply>,
     answers: u64,
-    /// What its clock showed when the world began; `None` leaves questions about the time unanswered.
+    /// Wall time at the start of the simulation; `None` ignores NTP requests.
     pub time: Option<WallTime>,
-    /// Questions about the time.
     pub ntp_requests: u64,
 }
 
@@ -49,12 +48,12 @@ impl DhcpHost {
         }
     }
 
-    /// Lets the world and the host live for a span.
+    /// Runs the world and this host for `span`.
     pub fn run_for(&mut self, world: &mut World, span: Duration) {
         self.run_until(world, span, |_, _| false);
     }
 
-    /// Lets both live until `is_reached` or the span has passed; says which.
+    /// Runs both for at most `span`; returns whether `is_reached` became true.
     pub fn run_until(
         &mut self,
         world: &mut World,
@@ -74,7 +73,7 @@ impl DhcpHost {
         }
     }
 
-    /// Answers requests for the addresses that are ours or a station's.
+    /// Answers ARP requests for the server's address and the squatted ones.
     fn on_arp(&mut self, bytes: &[u8]) {
         let is_request = bytes[20..22] == [0, 1];
         let target = address_at(bytes, 38);
@@ -85,7 +84,7 @@ impl DhcpHost {
         }
     }
 
-    /// The stations that sit on the address say so to all.
+    /// Broadcasts an ARP announcement for `address`.
     pub fn claim(&mut self, address: Ipv4Addr) {
         self.send_arp(1, address, BROADCAST, address);
     }
@@ -113,7 +112,7 @@ impl DhcpHost {
         if !is_udp || to_port != SERVER_PORT || !is_for_us {
             return;
         }
-        // What a bad wire has changed, a real host would see in the checksum.
+        // Drop corrupted packets, as a real host would.
         let length = usize::from(u16::from_be_bytes([bytes[16], bytes[17]]));
         let Some(packet) = bytes.get(14..14 + length.max(28)) else {
             return;
@@ -129,7 +128,7 @@ impl DhcpHost {
         }
     }
 
-    /// To the client's hardware address, which it has before its IP address.
+    /// Sends a reply by hardware address, since the client may have no IP address yet.
     fn send_answer(&mut self, answer: &DhcpReply) {
         let (to, destination) = match answer.to {
             Some(to) => (to, address_at(&answer.message, 16)),
@@ -142,7 +141,7 @@ impl DhcpHost {
         self.send_udp(to, destination, (SERVER_PORT, CLIENT_PORT), &answer.message);
     }
 
-    /// As a server of stratum 1 answers (RFC 5905).
+    /// Replies as a stratum 1 server (RFC 5905).
     fn on_ntp_request(&mut self, now: Instant, bytes: &[u8]) {
         self.ntp_requests += 1;
         let (Some(start), Some(request)) = (self.time, bytes.get(42..90)) else {
@@ -220,7 +219,7 @@ fn hardware_at(bytes: &[u8], at: usize) -> [u8; 6] {
     address
 }
 
-/// The internet checksum; 0 over bytes that hold their own.
+/// The Internet checksum; 0 for data that includes a correct checksum.
 fn sum(start: u32, bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|pair| {
         let low = pair.get(1).copied().unwrap_or_default();

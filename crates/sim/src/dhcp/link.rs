@@ -1,4 +1,4 @@
-//! A link with DHCP clients, servers and other stations, in simulated time, from one seed.
+//! Seeded simulation of a link with DHCP clients, servers and other hosts.
 
 use super::checker::Checker;
 use super::server::{DhcpReply, DhcpServer};
@@ -10,10 +10,10 @@ use rayos_dhcp::{
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// From one end of the link to the other.
+/// One-way delay.
 const LATENCY: Duration = Duration::from_micros(100);
 
-/// A station that has an address nobody gave it.
+/// A host that uses an address without a lease.
 #[derive(Clone, Copy, Debug)]
 pub struct StaticHost {
     pub hardware_address: [u8; 6],
@@ -27,10 +27,10 @@ pub struct Link {
     pub checkers: Vec<Checker>,
     pub servers: Vec<DhcpServer>,
     static_hosts: Vec<StaticHost>,
-    /// One frame in so many is lost, and one in so many comes twice; 0 for none.
+    /// One in this many frames is lost or duplicated, respectively; 0 for none.
     pub loss_one_in: u64,
     pub duplicate_one_in: u64,
-    /// The number keeps those of one moment in order.
+    /// Keyed by time and serial number.
     queue: BTreeMap<(Instant, u64), Event>,
     events: u64,
 }
@@ -55,7 +55,7 @@ enum Event {
 }
 
 impl Link {
-    /// So many clients, started and with a link.
+    /// Creates a link with `clients` started clients.
     pub fn new(seed: u64, clients: usize, servers: Vec<DhcpServer>) -> Self {
         let mut prng = Prng::new(seed);
         let mut all = Vec::new();
@@ -93,7 +93,7 @@ impl Link {
         self.now
     }
 
-    /// Gives an input to a client and sees to what it wants.
+    /// Steps a client and handles its outputs.
     pub fn input(&mut self, index: usize, input: DhcpInput<'_>) {
         let mut out = DhcpOutputs::new();
         self.clients[index].step(self.now, input, &mut out);
@@ -106,7 +106,7 @@ impl Link {
         self.checkers[index].on_step_done(self.now, lease);
     }
 
-    /// A station appears with an address and tells so.
+    /// Adds a host with a static address, which it announces.
     pub fn add_static_host(&mut self, number: u8, address: Ipv4Addr) {
         let hardware_address = [2, 0, 0, 0, 2, number];
         self.static_hosts.push(StaticHost {
@@ -120,7 +120,7 @@ impl Link {
         self.static_hosts.clear();
     }
 
-    /// The station says again that the address is its own.
+    /// Makes the static host announce `address` again.
     pub fn claim(&mut self, address: Ipv4Addr) {
         let static_hosts = self.static_hosts.clone();
         for host in static_hosts.iter().filter(|host| host.address == address) {
@@ -132,7 +132,7 @@ impl Link {
         self.run_until(span, |_| false);
     }
 
-    /// Runs until `is_reached` or the span has passed; says which.
+    /// Runs for at most `span`; returns whether `is_reached` became true.
     pub fn run_until(&mut self, span: Duration, mut is_reached: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now + span;
         while !is_reached(self) {
@@ -156,7 +156,7 @@ impl Link {
         deadlines.chain(queued).min()
     }
 
-    /// Timers first, then one thing that arrives.
+    /// Fires due timers, then delivers one event.
     fn step(&mut self) {
         for index in 0..self.clients.len() {
             let deadline = self.clients[index].next_deadline();
@@ -267,7 +267,7 @@ impl Link {
         }
     }
 
-    /// To all stations, the one that has sent it included, as some switches do.
+    /// Delivers to all hosts including the sender, as some switches do.
     fn broadcast_arp(&mut self, sender_mac: [u8; 6], sender_ip: Ipv4Addr, target_ip: Ipv4Addr) {
         for index in 0..self.clients.len() {
             if self.clients[index].view().identity.hardware_address != sender_mac {

@@ -1,4 +1,4 @@
-//! DHCP in the simulator: servers, the honest one and all the others, and a link to try them on.
+//! Simulated DHCP: correct and faulty servers, and a link to test clients on.
 
 mod checker;
 mod faults;

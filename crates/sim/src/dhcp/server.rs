@@ -1,4 +1,4 @@
-//! A DHCP server as RFC 2131 wants it; a `Fault` makes it something else.
+//! An RFC 2131 DHCP server with optional faults.
 
 use super::faults::Fault;
 use rayos_base::prng::Prng;
@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 /// Its network is 10.1.0.0/24.
 const MASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
-/// What it answers with at the least.
+/// Minimum reply delay.
 const ANSWER_TIME: Duration = Duration::from_millis(2);
 
 pub struct DhcpServer {
@@ -18,22 +18,22 @@ pub struct DhcpServer {
     pub fault: Option<Fault>,
     pub lease_seconds: u32,
     pub mtu: Option<u16>,
-    /// Names itself as time server.
+    /// Whether the server advertises itself as a time server.
     pub has_time: bool,
-    /// The last octets that it may give away.
+    /// Last octets of the addresses to lease.
     pool: std::ops::Range<u8>,
     bindings: BTreeMap<Vec<u8>, Binding>,
     declined: BTreeSet<Ipv4Addr>,
-    /// What it has received, in order.
+    /// Types of the messages received, in order.
     pub received: Vec<DhcpMessageType>,
     prng: Prng,
 }
 
-/// What a client was given, or only offered.
+/// An address leased or offered to a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Offered {
     pub address: Ipv4Addr,
-    /// `None` for an offer that nobody has asked for yet.
+    /// `None` for an offer that has not been requested yet.
     pub until: Option<Instant>,
 }
 
@@ -43,12 +43,12 @@ type Binding = Offered;
 pub struct DhcpReply {
     pub after: Duration,
     pub message: Vec<u8>,
-    /// The frame's destination; `None` for all stations.
+    /// The destination MAC address; `None` for broadcast.
     pub to: Option<[u8; 6]>,
 }
 
 impl DhcpServer {
-    /// Server `number` is 10.1.0.`number` and gives away addresses of its own.
+    /// Creates server 10.1.0.`number`, with its own address pool.
     pub fn new(number: u8, seed: u64) -> Self {
         Self {
             hardware_address: [0x02, 0xd0, 0, 0, 0, number],
@@ -75,7 +75,7 @@ impl DhcpServer {
         self.bindings.clear();
     }
 
-    /// What it says to a message; `is_broadcast` as the message came.
+    /// Handles a message and returns the reply, if any.
     pub fn receive(&mut self, now: Instant, bytes: &[u8], is_broadcast: bool) -> Option<DhcpReply> {
         let request = DhcpMessage::parse(bytes, &mut DhcpErrorCounts::default()).ok()?;
         if request.kind.is_from_server() {
@@ -136,7 +136,7 @@ impl DhcpServer {
 
     fn acknowledge(&mut self, now: Instant, request: &DhcpMessage) -> Option<DhcpMessage> {
         if request.server.is_some_and(|server| server != self.address) {
-            // It has chosen another server.
+            // The client has chosen another server.
             self.bindings.remove(&request.client_id[..]);
             return None;
         }
@@ -153,13 +153,13 @@ impl DhcpServer {
             && self.is_mine(wanted)
             && !self.is_taken(now, wanted, request)
         {
-            // What it has forgotten it gives again.
+            // Restore a forgotten binding.
             let (address, until) = (wanted, None);
             self.bindings
                 .insert(request.client_id.to_vec(), Binding { address, until });
         }
         let Some(binding) = self.bindings.get(&request.client_id[..]) else {
-            // Of another server, perhaps: RFC 2131 4.3.2 wants silence.
+            // The address may be another server's, in which case RFC 2131 4.3.2 requires silence.
             return match self.is_mine(wanted) {
                 true => Some(self.nak(request)),
                 false => None,
@@ -224,7 +224,7 @@ impl DhcpServer {
         repr
     }
 
-    /// The client's address of before, the one it wants, or a free one.
+    /// The client's previous address, the requested one, or a free one.
     fn pick(&mut self, now: Instant, request: &DhcpMessage) -> Option<Ipv4Addr> {
         if let Some(binding) = self.bindings.get(&request.client_id[..]) {
             return Some(binding.address);

@@ -1,30 +1,30 @@
-//! What goes wrong with a simulated disk, by chance and by place.
+//! Random and sector-specific faults of a simulated disk.
 
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::ops::Range;
 
-/// `one_in: 0` is never.
+/// Fault rates; 0 in a `*_one_in` field means never.
 #[derive(Clone, Default, Debug)]
 pub struct DiskFaults {
-    /// Writes that are answered and not done.
+    /// Writes that are acknowledged but dropped.
     pub lost_one_in: u64,
     /// Writes that go to another sector.
     pub misdirected_one_in: u64,
-    /// Writes and reads with a bit that is wrong.
+    /// Writes and reads with one flipped bit.
     pub rotten_write_one_in: u64,
     pub rotten_read_one_in: u64,
-    /// Flushes that are answered and not done.
+    /// Flushes that are acknowledged but dropped.
     pub lying_flush_one_in: u64,
     /// Requests that touch these sectors fail.
     pub bad_sectors: Vec<u64>,
-    /// Requests that touch these take so much longer.
+    /// Requests that touch these sectors are delayed by `slower_by`.
     pub slow_sectors: Vec<Range<u64>>,
     pub slower_by: Duration,
-    /// After so many requests every second one fails; on the way there, ever more do.
+    /// Number of requests over which the failure rate rises to one half.
     pub dying_after: u64,
-    /// Of a thousand requests, so many fail.
+    /// Failures per thousand requests.
     pub failing_per_mille: u64,
 }
 
@@ -60,7 +60,7 @@ impl Faults {
         &mut self.prng
     }
 
-    /// What becomes of a request that is carried out now.
+    /// Chooses the fault, if any, for a request executed now.
     pub fn effect(
         &mut self,
         operation: DiskOperation,

@@ -1,11 +1,11 @@
-//! When a request is answered.
+//! Completion times of disk requests.
 
 use super::DiskModel;
 use super::model::{Access, Model};
 use rayos_base::disk::DiskRequest;
 use rayos_base::time::{Duration, Instant};
 
-/// The kernel's own model of a disk, or the same time for everything.
+/// A fixed latency or a disk timing model.
 pub enum Timer {
     Fixed(Duration),
     Model(Model),

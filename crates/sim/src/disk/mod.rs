@@ -1,7 +1,7 @@
-//! A simulated disk: it outlives its machine, answers in its time, and can go wrong.
+//! A simulated disk with latency and faults, which survives reboots.
 //!
-//! What was written and not flushed is in its cache. A cut of the power keeps, loses or
-//! tears each of these writes by itself; what was flushed stays.
+//! Unflushed writes are in its cache. A power cut keeps, loses or tears each of them independently; flushed data
+//! survives.
 
 mod faults;
 mod latency;
@@ -21,13 +21,13 @@ use rayos_base::disk::{
 use rayos_base::time::Instant;
 use store::Store;
 
-/// What the disk does with requests from now on.
+/// How the disk responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskMode {
     Healthy,
     /// Every request fails.
     Failing,
-    /// Nothing is answered.
+    /// No request completes.
     Silent,
 }
 
@@ -39,12 +39,12 @@ pub struct SimDisk {
     timer: Timer,
     mode: DiskMode,
     now: Instant,
-    /// In the order in which they came, each with the time of its answer.
+    /// Requests in submission order, with their completion times.
     in_flight: Vec<(Instant, DiskRequest)>,
     view: DiskView,
     /// Writes, zeroes, discards and flushes that were carried out.
     boundaries: u64,
-    /// The power goes before the boundary of that number.
+    /// Value of `boundaries` at which the power fails.
     cut_at: Option<u64>,
 }
 
@@ -55,7 +55,7 @@ impl Default for SimDisk {
 }
 
 impl SimDisk {
-    /// The disk of that place; `seed` decides what goes wrong, and when.
+    /// Creates disk number `index`; `seed` determines its faults.
     pub fn new(index: usize, settings: DiskSettings, seed: u64) -> Self {
         let names = [
             "disk0", "disk1", "disk2", "disk3", "disk4", "disk5", "disk6", "disk7",
@@ -79,22 +79,21 @@ impl SimDisk {
         self.mode = mode;
     }
 
-    /// What goes wrong from now on.
     pub fn set_faults(&mut self, faults: DiskFaults) {
         self.faults.set(faults);
     }
 
-    /// What is on the disk, its cache included, as the kernel sees it.
+    /// The contents as the kernel sees them, including the cache.
     pub fn sectors_mut(&mut self) -> &mut [u8] {
         self.store.visible_mut()
     }
 
-    /// What would be left after a power cut.
+    /// The contents that are certain to survive a power cut.
     pub fn durable(&self) -> &[u8] {
         self.store.durable()
     }
 
-    /// Changes what is on the disk, behind the kernel's back and for good.
+    /// Durably changes a sector without the kernel's knowledge.
     pub fn tamper(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
         self.store.change(sector, change);
     }
@@ -104,8 +103,7 @@ impl SimDisk {
         self.boundaries
     }
 
-    /// The power of the disk goes once so many of these were carried out; nothing is
-    /// answered from then on.
+    /// Cuts the power once `boundaries()` reaches this value; no request completes after that.
     pub const fn cut_after(&mut self, boundaries: u64) {
         self.cut_at = Some(boundaries);
     }
@@ -114,8 +112,7 @@ impl SimDisk {
         self.cut_at.is_some_and(|at| self.boundaries >= at)
     }
 
-    /// The power goes and comes back: of what was not flushed, each write is kept, lost or
-    /// torn, and so is what was on its way.
+    /// Cycles the power: each unflushed or in-flight write is kept, lost or torn.
     pub fn cut_power(&mut self) {
         for (_, request) in std::mem::take(&mut self.in_flight) {
             if changes(request.operation) && self.is_in_range(&request) {
@@ -127,8 +124,7 @@ impl SimDisk {
         self.cut_at = None;
     }
 
-    /// A disk that holds what a power cut at this moment would leave of this one, if chance
-    /// wants it so. This one goes on.
+    /// Returns a copy in one of the states that a power cut now could leave.
     pub fn after_cut(&self, seed: u64) -> Self {
         let mut disk = Self::new(0, self.settings.clone(), seed);
         disk.store = self.store.clone();
@@ -140,11 +136,10 @@ impl SimDisk {
         disk
     }
 
-    /// The machine starts anew without a power cut: the cache stays, what was on its way
-    /// ends unheard.
+    /// Simulates a reset without a power cut: the cache survives, and in-flight requests finish unreported.
     pub fn reset(&mut self) {
         for (_, mut request) in std::mem::take(&mut self.in_flight) {
-            // Nobody hears of its result.
+            // The submitter is gone.
             let _ = self.execute(&mut request);
         }
     }
@@ -153,7 +148,7 @@ impl SimDisk {
         self.now = now;
     }
 
-    /// When it answers next.
+    /// The time of the next completion.
     pub fn next_event(&self) -> Option<Instant> {
         if self.mode == DiskMode::Silent || self.is_off() {
             return None;
@@ -182,7 +177,7 @@ impl SimDisk {
             .effect(request.operation, sectors, self.settings.sectors)
         {
             FaultEffect::Normal => self.apply(request),
-            // It says that it did.
+            // Reported as successful.
             FaultEffect::Lost => self.count(request),
             FaultEffect::Misdirected { sector } => {
                 let right = std::mem::replace(&mut request.sector, sector);
@@ -237,7 +232,7 @@ const fn changes(operation: DiskOperation) -> bool {
     !matches!(operation, DiskOperation::Read | DiskOperation::Flush)
 }
 
-/// Turns a bit of what was read.
+/// Flips a bit in the data read.
 fn flip(request: &mut DiskRequest, bit: u64) {
     let total = request.sectors as usize * SECTOR_BYTES;
     let mut at = (bit / 8) as usize;

@@ -1,4 +1,4 @@
-//! What is chosen when a simulated disk is made.
+//! Configuration of a simulated disk.
 
 use super::DiskFaults;
 use super::model::ModelKind;
@@ -9,13 +9,13 @@ pub struct DiskSettings {
     pub sectors: u64,
     pub model: DiskModel,
     pub has_write_cache: bool,
-    /// Does a power cut tear writes, or keep and lose whole ones?
+    /// Whether a power cut can tear a write.
     pub tears_writes: bool,
-    /// Requests that it takes at the same time.
+    /// The queue depth.
     pub requests_max: usize,
     pub segments_max: usize,
     pub transfer_bytes_max: usize,
-    /// Up to so much later each answer comes, so that answers overtake each other.
+    /// Maximum random extra latency, which reorders completions.
     pub jitter: Duration,
     pub faults: DiskFaults,
 }
@@ -23,9 +23,9 @@ pub struct DiskSettings {
 /// How long requests take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskModel {
-    /// As long as any other.
+    /// The same latency for every request.
     Fixed(Duration),
-    /// As long as a disk of this kind.
+    /// The timing model of this kind of disk.
     Of(ModelKind),
 }
 
@@ -46,12 +46,12 @@ impl Default for DiskSettings {
 }
 
 impl DiskSettings {
-    /// A solid-state disk of so many mebibytes with a queue as deep as usual.
+    /// An SSD with a typical queue depth.
     pub fn ssd(mebibytes: u64) -> Self {
         Self::of(ModelKind::Ssd, mebibytes)
     }
 
-    /// A disk with an arm and a spindle.
+    /// A rotating hard disk.
     pub fn hdd(mebibytes: u64) -> Self {
         Self::of(ModelKind::Hdd, mebibytes)
     }

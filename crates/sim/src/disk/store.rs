@@ -6,11 +6,11 @@ use std::ops::Range;
 
 #[derive(Clone)]
 pub struct Store {
-    /// What a reader sees.
+    /// The contents that reads return.
     visible: Vec<u8>,
-    /// What is there whatever happens.
+    /// The contents that survive a power cut.
     durable: Vec<u8>,
-    /// Writes in their order that were not flushed: where they begin, and their bytes.
+    /// Offset and data of each unflushed write, in order.
     cached: Vec<(usize, Vec<u8>)>,
 }
 
@@ -63,7 +63,7 @@ impl Store {
         self.cached.push((range.start, written));
     }
 
-    /// Turns a bit of what was just written.
+    /// Flips a bit in the last write.
     pub fn flip(&mut self, request: &DiskRequest, bit: u64) {
         let at = (bit / 8) as usize;
         let offset = sectors(request.sector, request.sectors).start + at;

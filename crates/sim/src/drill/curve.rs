@@ -1,12 +1,12 @@
-//! How a trouble develops: its level over time, as a share of its limit.
+//! The level of a fault over time, as a fraction of its limit.
 //!
 //! The benign curves are meant to be hard: some begin exactly like failures.
 
 use rayos_base::prng::Prng;
 
-/// Before a curve begins, so that the node has seen its ordinary level.
+/// Delay before a curve begins, so that the node sees a baseline.
 const QUIET_SECONDS: u64 = 60;
-/// A benign run goes on for so long after its curve.
+/// Time that a benign run continues after its curve.
 const AFTER_SECONDS: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ pub enum Form {
     Bursts,
     /// Rises and is cleaned up, again and again.
     Sawtooth,
-    /// Approaches a level below the limit, as a cache does that warms up.
+    /// Approaches a level below the limit, like a cache warming up.
     Saturating,
     /// Rises like `Linear`, and stops without notice.
     Stopping,
@@ -60,9 +60,9 @@ pub struct Curve {
     base: f64,
     /// A failing curve fails here.
     top: f64,
-    /// Of the rise.
+    /// Duration of the rise, in seconds.
     span: f64,
-    /// Of stairs, bursts and teeth.
+    /// Period of stairs, bursts and sawtooth, in seconds.
     period: f64,
 }
 
@@ -85,7 +85,7 @@ impl Curve {
         }
     }
 
-    /// When it fails, or how long a benign run is.
+    /// Time until the failure, or the length of a benign run.
     pub fn seconds(&self) -> u64 {
         let after = if self.form.is_failing() {
             0

@@ -19,13 +19,13 @@ pub const GRADUAL: [DrillFault; 7] = [
     DrillFault::DiskErrors,
     DrillFault::PacketLoss,
 ];
-/// Runs of one trouble in which every failing form and every benign one is there equally often.
+/// Number of runs per fault that covers the failing forms evenly, and the benign ones too.
 pub const ROUND: u64 = 30;
-/// Far from those of the drill, which begin at 0.
+/// Disjoint from the drill's runs, which begin at 0.
 const TRAINING_RUNS: Range<u64> = 30_000..30_000 + ROUND;
-/// A warning is in time from this lead on, and false if no failure follows within the other one.
+/// Valid lead times: a warning with less is late, and one with more is false.
 const LEAD_SECONDS: Range<u64> = 30..600;
-/// The models learn whether a failure follows within so many seconds.
+/// The models predict whether a failure follows within this time.
 const HORIZON_SECONDS: u64 = 180;
 
 /// Every other run fails.
@@ -47,10 +47,10 @@ pub fn plan(fault: DrillFault, run: u64) -> Plan {
 #[derive(Default)]
 pub struct Tally {
     pub failures: u64,
-    /// Of each failure that had a warning.
+    /// Lead time of each failure that had a warning.
     pub leads: Vec<u64>,
     pub false_alarms: u64,
-    /// Of benign runs.
+    /// Number of benign runs.
     benign: u64,
     benign_alarms: u64,
     benign_seconds: u64,

@@ -3,7 +3,7 @@
 use crate::programs;
 use std::fmt::Write;
 
-/// Of 64 KiB: the containers of drills get `--memory 8M`.
+/// In pages of 64 KiB: drill containers get `--memory 8M`.
 pub const PAGES_MAX: u64 = 128;
 
 /// Grows its memory to each of these sizes in turn, with a pause before each. It traps when it gets no more.
@@ -34,7 +34,7 @@ pub fn growing(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8
     wat::parse_str(text).map_err(|error| error.to_string())
 }
 
-/// A program of about that size, and another one for each number.
+/// A program of about `bytes` bytes, distinct for each `number`.
 pub fn padded(number: u64, bytes: u64) -> Result<Vec<u8>, String> {
     let mut program = programs::compile("hello")?;
     // A custom section without a name; its size is in three bytes of LEB128.

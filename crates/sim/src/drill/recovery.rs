@@ -1,4 +1,4 @@
-//! The same troubles with and without recovery.
+//! The same faults with and without recovery.
 
 use super::detection::{GRADUAL, plan};
 use super::programs::{self, PAGES_MAX};
@@ -104,8 +104,8 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Crashes and planned restarts of one node. Four containers leak, each to its limit in 10 minutes to 8 hours; a fifth
-/// is well for 6 to 24 hours and then asks for too much at once.
+/// Counts crashes and planned restarts on one node. Four containers leak, reaching their limits in 10 minutes to 8
+/// hours; a fifth is healthy for 6 to 24 hours and then allocates too much at once.
 pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
     let mut world = rig::node(1, &format!("recover={recover}"), None, true);
     let mut prng = Prng::new(1);

@@ -1,7 +1,7 @@
-//! One whole kernel with one trouble that follows a curve.
+//! One whole kernel with one fault that follows a curve.
 //!
-//! Containers and files really run out. The other troubles are made by the simulated hardware, and count as failed
-//! where their curve ends.
+//! Container memory and file space really run out. The other faults come from the simulated hardware, and count as
+//! failures where their curve ends.
 
 use super::curve::{Curve, Form};
 use super::programs::{self, PAGES_MAX};
@@ -19,9 +19,9 @@ use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers::Containers;
 
 const MEMORY_BYTES: u64 = 2 << 30;
-/// A disk that hangs has failed after so long.
+/// Time after which a hung disk counts as failed.
 const HANG_SECONDS: u64 = 60;
-/// What really runs out may do so a little after its curve.
+/// Real exhaustion may occur slightly after the curve ends.
 const OVERTIME_SECONDS: u64 = 30;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ pub enum DrillFault {
     SlowDisk,
     DiskErrors,
     PacketLoss,
-    /// Without any sign before.
+    /// Occurs without warning.
     HungDisk,
 }
 
@@ -65,7 +65,7 @@ pub struct Plan {
     pub seed: u64,
     /// The value of the setting `recover`.
     pub recover: &'static str,
-    /// Does the trouble end when its device is reset?
+    /// Whether resetting the device clears the fault.
     pub is_curable: bool,
 }
 
@@ -75,7 +75,7 @@ pub struct Record {
     pub seconds: u64,
     pub has_failed: bool,
     pub warnings: Vec<(u64, Signal)>,
-    /// Of the trouble's signal.
+    /// Features of the fault's signal.
     pub features: Vec<(u64, Features)>,
     pub attempts: u64,
 }
@@ -224,7 +224,7 @@ impl Rig {
         self.prng.below(2001) as f64 / 1000.0 - 1.0
     }
 
-    /// Makes the trouble as bad as it is in that second; false if something has run out.
+    /// Sets the fault's level for that second; returns false if a resource has run out.
     fn inject(&mut self, second: u64) -> Result<bool, String> {
         let level = if self.is_cured() {
             0.0
@@ -235,7 +235,7 @@ impl Rig {
         let mut faults = DiskFaults::default();
         match self.plan.fault {
             DrillFault::ContainerLeak => {
-                // A program that has crashed is away for a second.
+                // A crashed program is absent for a second.
                 let containers = self.world.kernel(0).cx().get::<Containers>();
                 return Ok(containers.programs().count() == 1 || crashes(&mut self.world) == 0);
             }

@@ -27,11 +27,11 @@ impl Readers {
         }
     }
 
-    /// A sector each.
+    /// Submits a one-sector read for each reader.
     pub fn read(&mut self, world: &mut World) {
         let now = world.now();
         let storage = world.kernel(0).cx().get_mut::<Storage>();
-        // The kernel's own loads look at these only once there has been one.
+        // The kernel drains these only once it has run a load of its own.
         self.buffers.extend(
             storage
                 .load_completions
@@ -77,11 +77,11 @@ impl EchoClients {
         Self { peer, sockets }
     }
 
-    /// A message each.
+    /// Sends one message per client, then runs for `span`.
     pub fn send(&mut self, world: &mut World, span: Duration) {
         for handle in &self.sockets {
             let socket = self.peer.socket(*handle);
-            // One that is not connected yet, or is held up, skips its turn.
+            // A socket that is not connected yet, or is blocked, skips this round.
             let _ = socket.recv_slice(&mut [0; 4096]);
             let _ = socket.send_slice(&[0; 64]);
         }

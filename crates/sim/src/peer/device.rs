@@ -1,4 +1,4 @@
-//! A port on a simulated segment, as smoltcp wants its devices.
+//! A port on a simulated segment as a smoltcp device.
 
 use crate::segment::SegmentPort;
 use smoltcp::phy::{Device, DeviceCapabilities, RxToken, TxToken};

@@ -1,4 +1,4 @@
-//! A host with smoltcp's network stack: a partner for the kernel's TCP that others have written.
+//! A host running smoltcp: an independent peer for the kernel's TCP.
 
 mod device;
 mod stack;

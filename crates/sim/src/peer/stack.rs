@@ -12,13 +12,13 @@ use smoltcp::wire::{EthernetAddress, IpCidr};
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 
-/// The first port that is given to connections of ours.
+/// The first ephemeral port.
 const PORTS_START: u16 = 49_152;
-/// What a program of the host takes until its next call into the stack.
+/// Time between an application's calls into the stack.
 const CALL_TIME: Duration = Duration::from_micros(1);
 
 thread_local! {
-    /// A source of timestamps is a plain function for smoltcp, so their clock cannot be in the peer.
+    /// smoltcp takes a plain function for timestamps, so the clock cannot be a field of `Peer`.
     static CLOCK_MS: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -52,7 +52,7 @@ impl Peer {
         }
     }
 
-    /// Where the host is on its segment.
+    /// The host's port index on its segment.
     pub const fn index(&self) -> usize {
         self.device.port.index()
     }
@@ -69,14 +69,13 @@ impl Peer {
         self.sockets.add(socket)
     }
 
-    /// Takes one connection; the socket is that connection then.
+    /// Listens for one connection, which then uses the same socket.
     pub fn listen(&mut self, mut socket: tcp::Socket<'static>, port: u16) -> SocketHandle {
         let started = socket.listen(port);
         invariant!(started.is_ok(), "the peer cannot listen on port {port}");
         self.sockets.add(socket)
     }
 
-    /// Nobody uses the socket any more.
     pub fn remove(&mut self, handle: SocketHandle) {
         self.sockets.remove(handle);
     }
@@ -103,7 +102,7 @@ impl Host for Peer {
     fn next_event(&mut self) -> Option<Instant> {
         let due = self.interface.poll_at(peers_time(self.now), &self.sockets);
         let due = due.map(|at| Instant::from_nanos(at.total_micros() as u64 * 1000));
-        // What a program has just written is sent at once, and yet time passes.
+        // Newly written data is due immediately, but time must still advance.
         let due = due.map(|at| at.max(self.now + CALL_TIME));
         due.into_iter().chain(self.device.port.next_event()).min()
     }

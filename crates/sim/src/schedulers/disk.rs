@@ -12,7 +12,7 @@ pub const SECTORS: u64 = 1 << 28;
 pub struct ModelDisk {
     model: Model,
     now: Instant,
-    /// Each with when it is answered.
+    /// Requests with their completion times.
     in_flight: Vec<(Instant, DiskRequest), BLOCK_REQUESTS_MAX>,
 }
 
@@ -25,12 +25,11 @@ impl ModelDisk {
         }
     }
 
-    /// It is later now.
     pub fn advance(&mut self, now: Instant) {
         self.now = now;
     }
 
-    /// When the next answer comes.
+    /// The time of the next completion.
     pub fn next_end(&self) -> Option<Instant> {
         self.in_flight.iter().map(|(end, _)| *end).min()
     }
@@ -67,7 +66,7 @@ impl Disk for ModelDisk {
         Ok(())
     }
 
-    /// A model begins at once.
+    /// Requests start on submission.
     fn kick(&mut self) {}
 
     fn completed(&mut self) -> Option<DiskCompletion> {

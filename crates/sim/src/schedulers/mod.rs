@@ -1,8 +1,7 @@
 //! Compares I/O schedulers: the kernel's own queue, simulated disks, simulated time.
 //!
-//! Every scheduler gets the same requests. Throughput and latency are times of the models, so
-//! they are the same on every machine and in every run; what the processor needed for a
-//! request is measured on this one.
+//! Every scheduler gets the same requests. Throughput and latency come from the models, so they are the same on every
+//! machine and in every run; only CPU time per request is measured.
 
 mod disk;
 mod report;
@@ -27,7 +26,7 @@ pub fn run(setting: Setting) -> Outcome {
     round.outcome(began.elapsed())
 }
 
-/// Runs all that is wanted, workload by workload; `None` stands for every one.
+/// Runs the selected schedulers on the selected workloads; `None` selects all.
 pub fn compare(policy: Option<IoPolicy>, workload: Option<Workload>) -> Report {
     let mut outcomes = Vec::new();
     let workloads = Workload::ALL.into_iter();

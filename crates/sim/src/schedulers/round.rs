@@ -14,10 +14,10 @@ use rayos_block::schedulers::IoPolicy;
 use rayos_block::{BlockQueue, IoOwner, IoRequest, IoTag};
 
 const STREAMS_MAX: usize = 4;
-/// Bits of a request's number that say whose it is; the others say when it came.
+/// Low bits of a request's number that identify its stream; the rest is its arrival time.
 const STREAM_BITS: u32 = 2;
 
-/// What is compared with what.
+/// The parameters of one run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setting {
     pub policy: IoPolicy,
@@ -30,25 +30,25 @@ pub struct Round {
     queue: BlockQueue,
     disk: ModelDisk,
     prng: Prng,
-    /// Simulated; it begins with the round.
+    /// Simulated time since the round began.
     now: Instant,
     states: Vec<State, STREAMS_MAX>,
-    /// Of requests that are timed, and of the others.
+    /// Latencies of timed streams; `others` has the rest.
     latencies: Histogram,
     others: Histogram,
     outcome: Outcome,
 }
 
-/// How far a stream is.
+/// The progress of a stream.
 struct State {
     in_flight: usize,
-    /// Where the next request is, for one that goes through its part of the disk.
+    /// The next sector of a sequential stream.
     next_sector: u64,
-    /// When the next comes at the earliest.
+    /// Earliest time of the next request.
     next_at: Instant,
 }
 
-/// What a round has shown. Times are the model's.
+/// The results of a round, in model time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outcome {
     pub setting: Setting,
@@ -58,14 +58,14 @@ pub struct Outcome {
     pub p50: Option<Duration>,
     pub p99: Option<Duration>,
     pub others_p99: Option<Duration>,
-    /// Requests that went to the disk with another one.
+    /// Requests that were merged into another.
     pub merged: u64,
-    /// Requests with a deadline that have ended, and those that ended after it.
+    /// Completed requests that had a deadline, and those that missed it.
     pub deadlines: u64,
     pub missed: u64,
-    /// Bytes of each stream, as far as there are so many.
+    /// Bytes transferred by each of the first streams.
     pub shares: [u64; SHARES.len()],
-    /// What the machine's own processor needed for all of it, which is measured.
+    /// Measured host time for the whole round.
     pub cpu_time: std::time::Duration,
 }
 
@@ -75,7 +75,7 @@ impl Round {
         let streams = setting.workload.streams();
         let mut states = Vec::new();
         for index in 0..streams.len().min(STREAMS_MAX) {
-            // As many as there is room for.
+            // The loop stays within the capacity.
             let _ = states.push(State {
                 in_flight: 0,
                 next_sector: SECTORS / STREAMS_MAX as u64 * index as u64,
@@ -86,7 +86,7 @@ impl Round {
             setting,
             queue: BlockQueue::new(setting.policy.scheduler()),
             disk: ModelDisk::new(setting.kind),
-            // The same for all, so that all are asked for the same.
+            // A fixed seed, so that all schedulers get the same requests.
             prng: Prng::new(1),
             now: Instant::ZERO,
             states,
@@ -114,13 +114,13 @@ impl Round {
         self.outcome.requests >= workload.requests(kind)
     }
 
-    /// Until something happens next, and what happens then.
+    /// Advances to the next event and handles it.
     pub fn step(&mut self) {
         for index in 0..self.states.len() {
             self.submit_due(index);
         }
         self.queue.step(self.now, Some(&mut self.disk));
-        // What is due and found no place comes when there is one.
+        // Overdue requests are submitted once the queue has space.
         let arrivals = self.states.iter().map(|state| state.next_at);
         let next = [self.disk.next_end(), self.queue.next_deadline(self.now)];
         let next = arrivals
@@ -142,7 +142,7 @@ impl Round {
         }
     }
 
-    /// Puts the requests of a stream into the queue that are to come now.
+    /// Submits a stream's due requests.
     fn submit_due(&mut self, index: usize) {
         let stream = &self.setting.workload.streams()[index];
         while self.queue.space() > 0 {
@@ -190,7 +190,7 @@ impl Round {
             operation,
             sector,
             sectors: stream.sectors,
-            // A model looks at no data, so none is there; requests are merged all the same.
+            // The model ignores data, and requests with empty buffers are still merged.
             data: Some(Buffer::new(&mut [], 0)),
             priority: stream.priority,
             deadline: stream.deadline.map(|within| arrived + within),
@@ -200,7 +200,7 @@ impl Round {
 
     fn on_done(&mut self, request: &IoRequest) {
         if self.is_over() {
-            // What ends at the same moment as the last one is not counted.
+            // Ignore further completions at the same instant as the last one.
             return;
         }
         let index = request.tag.number as usize % STREAMS_MAX;
@@ -232,7 +232,6 @@ impl Round {
         }
     }
 
-    /// `worked`: the processor's time for all of it.
     pub fn outcome(&self, cpu_time: std::time::Duration) -> Outcome {
         Outcome {
             cpu_time,

@@ -17,34 +17,34 @@ pub enum Workload {
     Shares,
 }
 
-/// Somebody who asks for the same kind of thing again and again.
+/// A source of similar requests.
 pub struct Stream {
     pub tenant: usize,
     pub priority: IoPriority,
     pub pattern: AccessPattern,
-    /// Of eight requests.
+    /// Writes per eight requests.
     pub writes: u64,
     pub sectors: u64,
     pub pace: Pace,
-    /// From an answer to the next request.
+    /// Delay from a completion to the next request.
     pub think_time: Duration,
-    /// By when each is wanted.
+    /// Deadline of each request, relative to its arrival.
     pub deadline: Option<Duration>,
-    /// Is it what latencies are shown of?
+    /// Whether this stream's latencies are reported.
     pub is_timed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessPattern {
     Random,
-    /// One behind the other, in a part of the disk of its own.
+    /// Consecutive sectors in the stream's own region of the disk.
     Sequential,
 }
 
 pub enum Pace {
-    /// So many are under way always: the next comes when one has ended.
+    /// Closed loop: keeps this many requests in flight.
     AtOnce(usize),
-    /// One comes every so often, whatever has become of those before.
+    /// Open loop: one request per interval, regardless of completions.
     Every { hdd: Duration, ssd: Duration },
 }
 
@@ -87,13 +87,13 @@ const fn sharer(tenant: usize, priority: IoPriority) -> Stream {
     Stream {
         tenant,
         priority,
-        // More than the disk takes, so that each always has something that waits.
+        // More than the disk's queue depth, so that each tenant always has a backlog.
         pace: Pace::AtOnce(40),
         ..USUAL
     }
 }
 
-/// Reads that come whatever has become of those before.
+/// Open-loop reads.
 const READS: Stream = Stream {
     pace: Pace::Every {
         hdd: Duration::from_millis(50),
@@ -210,7 +210,7 @@ impl Workload {
         }
     }
 
-    /// From when on times count: what a disk is like when a scheduler has come to know it.
+    /// Warm-up time for the scheduler to adapt before latencies count.
     pub const fn timed_from(self) -> Duration {
         match self {
             Self::Background => ADAPTED_AFTER,
@@ -218,7 +218,7 @@ impl Workload {
         }
     }
 
-    /// After so many answers enough is known.
+    /// Number of completions after which a run ends.
     pub const fn requests(self, kind: ModelKind) -> u64 {
         match (kind, self) {
             (_, Self::Sequential | Self::SequentialMixed) => 40_000,

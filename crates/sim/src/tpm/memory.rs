@@ -5,7 +5,6 @@ use rayos_tpm::codec::nv::{NvPublic, NvRead, NvWrite, attribute};
 use rayos_tpm::codec::response_code::ResponseCode;
 use std::collections::BTreeMap;
 
-/// Indices that fit.
 const INDICES_MAX: usize = 8;
 const BYTES_MAX: u16 = 2048;
 
@@ -19,7 +18,7 @@ impl Memory {
         self.0.get_mut(&index).map(|(_, data)| data)
     }
 
-    /// Nothing for an index that is not there.
+    /// The TPM name of an index; empty if it is undefined.
     pub fn name(&self, index: Option<u32>) -> Vec<u8> {
         let entry = index.and_then(|index| self.0.get(&index));
         entry.map_or_else(Vec::new, |(public, _)| public.name().to_vec())

@@ -1,7 +1,7 @@
 //! A simulated TPM: a SHA-256 bank, random bytes, NV memory, the owner's sessions.
 //!
-//! It speaks commands, not registers, and cannot quote. It says of itself that it is
-//! simulated: interface `simulated`, manufacturer `SIM`.
+//! It works at the command level, without registers, and cannot quote. It identifies itself with interface `simulated`
+//! and manufacturer `SIM`.
 
 mod memory;
 mod owner;
@@ -26,21 +26,21 @@ use rayos_tpm::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Star
 
 const PCRS: usize = 24;
 const ALL_PCRS: u32 = (1 << PCRS) - 1;
-/// Bytes of one answer with random ones, as in TPMs whose longest hash is SHA-256.
+/// Maximum `GetRandom` size, as in TPMs whose longest hash is SHA-256.
 const RANDOM_BYTES_MAX: usize = 32;
-/// When a transport gives up a TPM that stalls.
+/// Transport timeout for a stalled TPM.
 const TIMEOUT: Duration = Duration::from_millis(5000);
 
-/// What a simulated TPM is made with.
+/// Configuration of a simulated TPM.
 #[derive(Clone, Debug)]
 pub struct TpmSettings {
     /// The owner's secret; empty for none.
     pub owner: String,
-    /// From a command to its answer.
+    /// Time from a command to its response.
     pub latency: Duration,
-    /// The number of the command, from 1 on, from which on it is in failure mode.
+    /// Number of the first command in failure mode, counted from 1.
     pub fails_from: Option<u64>,
-    /// The number of the command from which on nothing is answered.
+    /// Number of the command from which the TPM stops responding.
     pub stalls_from: Option<u64>,
     /// The number of one command that is executed, but answered too late.
     pub late_at: Option<u64>,
@@ -69,11 +69,11 @@ pub struct SimTpm {
     owner: Owner,
     commands: u64,
     faults: u64,
-    /// What comes, and when.
+    /// The pending response and its due time.
     pending: Option<(Instant, Result<Vec<u8>, TpmFault>)>,
 }
 
-/// The inside of a good answer.
+/// The bytes of a successful response, or an error code.
 pub(crate) type Body = Result<Vec<u8>, ResponseCode>;
 
 impl SimTpm {
@@ -93,7 +93,7 @@ impl SimTpm {
         }
     }
 
-    /// Takes the power away and gives it back: only NV memory stays.
+    /// Cycles the power; only NV memory survives.
     pub fn restart(&mut self) {
         (self.is_started, self.is_shut_down) = (false, false);
         self.pcrs = [[0; 32]; PCRS];
@@ -106,13 +106,13 @@ impl SimTpm {
         self.pcrs.get(pcr).copied()
     }
 
-    /// Somebody else on the bus extends a register.
+    /// Extends a PCR without the kernel's knowledge.
     pub fn extend_unseen(&mut self, pcr: usize, digest: &Digest) {
         self.pcrs[pcr] = sha256(&[&self.pcrs[pcr], digest]);
         self.update_counter += 1;
     }
 
-    /// What is in an index, for tests that damage it.
+    /// The data of an NV index, for tests that corrupt it.
     pub fn nv_mut(&mut self, index: u32) -> Option<&mut Vec<u8>> {
         self.memory.data_mut(index)
     }
@@ -121,7 +121,7 @@ impl SimTpm {
         &mut self.settings
     }
 
-    /// Was it told that its power goes, and nothing since?
+    /// Whether the last command was `Shutdown`.
     pub const fn is_shut_down(&self) -> bool {
         self.is_shut_down
     }
@@ -130,7 +130,7 @@ impl SimTpm {
         self.commands
     }
 
-    /// The answer to a whole command.
+    /// Executes a command and returns the response.
     pub fn execute(&mut self, bytes: &[u8]) -> Vec<u8> {
         if let Some(from) = self.settings.fails_from
             && self.commands >= from
@@ -242,7 +242,7 @@ impl SimTpm {
         Ok(with_password(&[]))
     }
 
-    /// What has no secret is open to everybody who gives an empty password.
+    /// Authorises access to an object without a secret, which takes the empty password.
     fn check_empty_password(&self, area: Option<AuthArea<'_>>) -> Result<(), ResponseCode> {
         let area = area.ok_or(ResponseCode::AUTH_MISSING)?;
         match area.handle == handle::PASSWORD && area.hmac.is_empty() {
@@ -251,7 +251,7 @@ impl SimTpm {
         }
     }
 
-    /// What only the owner may do.
+    /// Runs a command that needs owner authorisation.
     fn as_owner<'a, R: TpmCommand<'a>>(
         &mut self,
         command: &CommandPacket<'a>,
@@ -309,7 +309,7 @@ fn error_response(code: ResponseCode) -> Vec<u8> {
     bytes[..length].to_vec()
 }
 
-/// What `write` writes.
+/// Collects the output of `write`.
 pub(crate) fn written(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     let mut bytes = vec![0; TPM_MESSAGE_BYTES_MAX];
     let mut out = Writer::new(&mut bytes);
@@ -323,7 +323,7 @@ pub(crate) fn sized(bytes: &[u8]) -> Vec<u8> {
     written(|out| out.sized(bytes))
 }
 
-/// A good answer without sessions.
+/// A successful response without sessions.
 pub(crate) fn plain(body: &[u8]) -> Vec<u8> {
     written(|out| {
         out.u16(tag::NO_SESSIONS);
@@ -333,7 +333,7 @@ pub(crate) fn plain(body: &[u8]) -> Vec<u8> {
     })
 }
 
-/// A good answer with the session's part behind it.
+/// A successful response followed by an authorisation area.
 pub(crate) fn with_session(body: &[u8], area: &AuthArea<'_>) -> Vec<u8> {
     let area = written(|out| area.emit_response(out));
     written(|out| {

@@ -1,4 +1,4 @@
-//! A simulated TPM's owner: who proves to know the secret, by HMAC.
+//! Owner authorisation of a simulated TPM, by password or HMAC session.
 
 use super::{Body, plain, sized, with_session};
 use rayos_base::digest::{Digest, sha256};
@@ -6,9 +6,8 @@ use rayos_tpm::codec::codes::{CommandCode, handle};
 use rayos_tpm::codec::response_code::ResponseCode;
 use rayos_tpm::codec::session::{AuthArea, Session, command_hash, response_hash};
 
-/// Sessions that fit.
 const SESSIONS_MAX: usize = 3;
-/// The session stays for a next command.
+/// The `continueSession` attribute.
 const CONTINUE: u8 = 1;
 
 pub struct Owner {
@@ -16,7 +15,7 @@ pub struct Owner {
     sessions: Vec<Session>,
 }
 
-/// How somebody has proved to be the owner.
+/// How the owner was authenticated.
 pub enum Proof {
     Password,
     Session { handle: u32, attributes: u8 },
@@ -84,7 +83,7 @@ impl Owner {
         }
     }
 
-    /// A good answer without parameters, with the proof that it is the TPM's own.
+    /// An authenticated success response without parameters.
     pub fn sign(&mut self, code: CommandCode, proof: &Proof, random: u64) -> Vec<u8> {
         let Proof::Session { handle, attributes } = *proof else {
             let area = AuthArea {

@@ -1,4 +1,4 @@
-//! Is a history of transactions on lists strictly serializable?
+//! Checks that a history of list transactions is strictly serializable.
 //!
 //! As in Elle (Kingsbury and Alvaro, 2020), every appended value is unique, so the longest read of a list shows the order
 //! of its writes. That gives the dependencies between transactions, which must have no cycle. With one step per
@@ -31,7 +31,7 @@ pub struct Transaction {
 pub enum Anomaly {
     Invented,
     Duplicate,
-    /// Of two reads of a list, neither is the beginning of the other.
+    /// Two reads of a list, neither a prefix of the other.
     Diverged,
     Lost,
     /// A transaction does not see its own writes in their order.

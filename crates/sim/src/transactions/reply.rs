@@ -31,7 +31,7 @@ impl Reply {
         })
     }
 
-    /// All that it contains, separated by commas.
+    /// The contents, flattened and separated by commas.
     pub fn text(&self) -> String {
         match self {
             Self::Null => String::new(),

@@ -73,7 +73,7 @@ impl Workload {
         .map(drop)
     }
 
-    /// Does one thing; `None` if that has failed.
+    /// Performs one random operation; `None` if it failed.
     pub async fn act(&self, connection: &mut impl Connection, prng: &mut Prng) -> Option<()> {
         let (a, b, amount) = (prng.below(ACCOUNTS), prng.below(ACCOUNTS), prng.below(100));
         match prng.below(20) {

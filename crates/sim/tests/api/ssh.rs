@@ -1,4 +1,4 @@
-//! The SSH server in whole kernels: when it listens, which host key it has, and who gives way.
+//! The SSH server in whole kernels: listening, host keys and connection eviction.
 
 use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
@@ -67,7 +67,7 @@ fn the_port_is_open_only_while_a_key_is_authorised() {
         let socket = dial(&mut world, &mut peer);
         assert_eq!(peer.socket(socket).can_recv(), is_open, "{line}");
     }
-    // A stranger must not keep it open.
+    // An unauthenticated connection must not keep the port open.
     world.answer_of(0, &format!("ssh remove {KEY}"));
     let socket = dial(&mut world, &mut peer);
     assert!(!peer.socket(socket).can_recv());

@@ -14,7 +14,7 @@ const ED25519: &[u8] = b"ssh-ed25519";
 /// Just enough of a client to start shells. It decrypts nothing; the tests ask the node what has happened.
 struct Client {
     stream: Stream,
-    /// With the next nonce.
+    /// The cipher and its next nonce.
     cipher: Option<(Aes256Gcm, u128)>,
 }
 

@@ -11,7 +11,7 @@ use std::panic::resume_unwind;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
-/// Until then, wall clocks may step the store's clock.
+/// Seconds after startup during which wall clocks may step the store's clock.
 const STARTUP: u64 = 61;
 
 fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {

@@ -72,7 +72,7 @@ fn a_node_that_joined_stays_a_member_across_restarts() {
     world.answer_of(3, line.trim());
     world.answer_of(0, "kv set greeting hello");
     for _ in 0..2 {
-        // A snapshot takes the place of all older records.
+        // A snapshot replaces all older records.
         world.answer_of(3, "kv backup all.kv force");
         world.run_for(SECOND);
         world.crash(3);
@@ -112,7 +112,7 @@ fn a_failed_join_reports_its_reason() {
         let answer = error_of(&mut world, machine, &line);
         assert!(answer.contains(reason), "{line}: {answer}");
     }
-    // A token that nobody shall use any more.
+    // A revoked token.
     let line = world.answer_of(0, "raft token");
     let tokens = world.answer_of(1, "raft tokens");
     let id = tokens.lines().last().expect("one token");

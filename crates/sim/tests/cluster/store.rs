@@ -1,4 +1,4 @@
-//! What one node of a cluster tells of the clients of another.
+//! `kv watch` across the nodes of a cluster.
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;

@@ -12,22 +12,22 @@ const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 const BALANCER_PORT: u16 = 8080;
 const MESH_PORT: u16 = 8000;
 const CLIENTS: usize = 8;
-/// How often clients ask.
+/// Interval between requests.
 const ROUND: Duration = Duration::from_millis(20);
-/// An answer that takes longer never comes.
+/// A request that takes longer counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: 10.77.0.1\r\nConnection: close\r\n\r\n";
 
-/// Clients that ask again as soon as they have an answer, each time over a new connection.
+/// Closed-loop clients that use a new connection for each request.
 struct Load {
     port: u16,
     world: World,
     peer: Peer,
     clients: Vec<Client>,
-    /// They have said that they are done, and are gone in the next round.
+    /// Closed sockets, to be removed in the next round.
     closing: Vec<SocketHandle>,
     answered: usize,
-    /// When requests had begun that got no answer.
+    /// Start times of the failed requests.
     lost: Vec<Instant>,
 }
 
@@ -39,7 +39,7 @@ struct Client {
 }
 
 impl Load {
-    /// Node 1 is asked at that port, the others serve their own pages.
+    /// Node 1 takes requests on `port`; the others are the back ends.
     fn new(port: u16) -> Self {
         let segment = Segment::new(1);
         let machine = |number| Settings {

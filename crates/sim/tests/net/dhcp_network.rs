@@ -65,7 +65,7 @@ impl Lab {
         addresses.collect()
     }
 
-    /// Waits until a machine has so many leases.
+    /// Waits until a machine has `count` leases.
     fn expect(&mut self, node: usize, count: usize, within: Duration) -> Vec<Ipv4Addr> {
         let end = self.world.now() + within;
         loop {
@@ -127,7 +127,7 @@ fn commands_right_after_boot_wait_for_the_lease() {
     for (command, expected) in [
         (format!("net ping {other} 2"), "received  2"),
         (format!("net fetch http://{other}/"), "RayOS"),
-        // The server's host has no name service, and has been asked.
+        // The query is sent, but the server's host runs no DNS.
         ("net dns a.test".into(), "did not answer"),
         ("dhcp inform".into(), "request sent"),
     ] {
@@ -164,7 +164,7 @@ fn the_mtu_of_a_lease_is_that_of_the_interface() {
 fn a_release_reaches_a_server_that_was_never_spoken_to_directly() {
     let mut lab = Lab::new(9, 1, None);
     lab.expect(0, 1, seconds(3));
-    // The server's hardware address is asked for, and told when the own address is gone.
+    // The server's ARP reply arrives only after the client has dropped its address.
     lab.ask(0, "dhcp release");
     lab.run_for(seconds(1));
     assert_eq!(
@@ -181,7 +181,7 @@ fn an_address_in_use_is_declined() {
     let addresses = lab.expect(0, 1, seconds(20));
     assert_ne!(addresses, [taken]);
     assert!(lab.host.server.received.contains(&DhcpMessageType::Decline));
-    // One that comes later and insists gets it, too.
+    // The client also yields to a host that repeatedly claims its address later.
     lab.run_for(seconds(30));
     let own = addresses[0];
     lab.host.squatted.push(own);
@@ -232,7 +232,7 @@ fn a_tenant_gets_its_address_by_itself_once_it_may_use_the_network() {
     let output = lab.ask(0, "device audit | match forbidden | limit 1");
     assert!(output.contains("NET: not held"), "{output}");
     lab.ask(0, "cap grant tenant-1 NET 1h");
-    // The longest pause of its retransmissions, and the probe of what it is offered.
+    // The longest retransmission interval, plus the ARP probes.
     lab.expect(0, 2, seconds(75));
     lab.ask(0, "cap revoke 1");
     let output = lab.ask(0, "cap check tenant-1 NET");

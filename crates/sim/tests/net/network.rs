@@ -1,4 +1,4 @@
-//! Several kernels on one wire: they find each other and answer, whatever the wire does.
+//! Neighbour discovery and connectivity between kernels on a faulty segment.
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::{Faults, NicFeatures, Segment};
@@ -73,7 +73,7 @@ fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
     let span = Duration::from_secs(9);
     let output = ask(&mut world, 0, "firewall add deny in any", span);
     assert!(output.contains("added as"), "{output}");
-    // Long enough for neighbours to be asked for again.
+    // Long enough for neighbours to be resolved again.
     world.run_for(Duration::from_secs(60));
     for to in ["10.77.0.2", "fe80::5054:ff:fe77:2", "127.0.0.1"] {
         let output = ask(&mut world, 0, &format!("net ping {to} 2"), span);
@@ -115,13 +115,13 @@ fn each_connection_failure_is_reported_promptly_with_its_own_error() {
             "could not connect to 8.8.8.8 port 80: network is unreachable",
         ),
         (
-            // Its firewall drops what nobody offers.
+            // The firewall drops packets to closed ports.
             "10.77.0.2:81",
             16,
             "could not connect to 10.77.0.2 port 81: connection timed out",
         ),
         ("a.test", 1, "could not resolve host a.test: no name server"),
-        // It takes every connection, and says nothing.
+        // The discard service accepts connections and sends nothing.
         (
             "10.77.0.2:9",
             16,

@@ -1,4 +1,4 @@
-//! Whole kernels and what time it is: from the real-time clock, and from a time server.
+//! Wall time in whole kernels, from the real-time clock and from NTP.
 
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
@@ -14,7 +14,7 @@ fn settings(rtc: Option<WallTime>, command_line: &str) -> Settings {
     }
 }
 
-/// A kernel beside a host that leases addresses and knows the time.
+/// A kernel and a host that serves DHCP and NTP.
 fn with_server(settings: Settings, time: WallTime) -> (World, DhcpHost) {
     let segment = Segment::new(1);
     let world = World::new(vec![Settings {
@@ -52,7 +52,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     assert!(output.contains("source ntp 10.1.0.1\n"), "{output}");
     assert!(output.ends_with("ntp synchronized"), "{output}");
-    // Moments before that have a time now, too.
+    // Earlier instants now have a wall time too.
     let output = lines(&mut world, "uptime");
     assert!(
         output.starts_with("started 2025-01-02T00:00:00Z\n"),
@@ -60,7 +60,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     let output = lines(&mut world, "log | match clock");
     assert!(output.contains("set to 2025-01-02T00:00:0"), "{output}");
-    // One question was enough, and more are not asked for a while.
+    // One request is enough for a while.
     host.run_for(&mut world, Duration::from_secs(600));
     assert_eq!(host.ntp_requests, 1);
 }

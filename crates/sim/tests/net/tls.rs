@@ -69,7 +69,7 @@ fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
     socket
 }
 
-/// What comes back within a second.
+/// Sends `bytes` and returns the data received within a second.
 fn exchange(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u8]) -> String {
     peer.socket(socket).send_slice(bytes).expect("it is open");
     world.run_with(peer, SECOND, |_, _| false);
@@ -105,7 +105,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         .unwrap();
     world.answer_of(0, "tls reload");
     expect(&mut world, "net fetch https://10.77.0.3/", "status 200");
-    // A root for servers makes nobody a node.
+    // A root trusted for servers does not authenticate cluster nodes.
     world.answer_of(0, "mesh set web --tls cluster");
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
         world.answer_of(0, &format!("mesh register web {instance}"));

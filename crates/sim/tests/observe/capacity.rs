@@ -1,4 +1,4 @@
-//! What is full says so, and is to be seen in `status` and `limits`.
+//! Exhausted limits are reported, and appear in `status` and `limits`.
 
 use rayos_base::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
@@ -128,7 +128,7 @@ fn a_report_of_any_length_goes_out_over_a_console_of_any_speed() {
         let within = Duration::from_secs(1200);
         let slow = world.try_ask(0, "limits --json", within);
         let slow = slow.expect("no answer").text;
-        // What is in use differs in a few digits.
+        // The usage figures differ in a few digits.
         assert!(slow.len().abs_diff(fast.len()) < 100);
         assert!(slow.ends_with("]}]}\n"), "{slow}");
     }

@@ -1,4 +1,4 @@
-//! What monitoring gets of a whole node: each measurement once, with one meaning.
+//! A node exports each measurement once, with one meaning.
 
 use rayos_base::measurement::Value;
 use rayos_base::time::Duration;

@@ -1,4 +1,4 @@
-//! The one gate in whole kernels: what is not allowed is not done, by nobody and at no face.
+//! Authorisation in whole kernels: forbidden actions fail for every subject and interface.
 
 use rayos_base::capability::Capability;
 use rayos_base::digest::Digest;
@@ -42,7 +42,7 @@ impl Rig {
     }
 }
 
-/// A line that the action understands, as far as its arguments tell.
+/// A valid command line for the action, derived from its declared arguments.
 fn sample(command: &Command, action: &Action) -> String {
     let mut line = command.name.to_string();
     if !action.name.is_empty() {
@@ -100,8 +100,8 @@ fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
     all.flat_map(|command| command.actions.iter().map(move |action| (command, action)))
 }
 
-/// The promise of the catalog: a handler that wants something done and whose row needs no
-/// capability would break an invariant here; and what needs one is not done without it.
+/// A handler with side effects that declares no capability would break an invariant here, and one that declares a
+/// capability must not run without it.
 #[test]
 fn without_a_capability_only_read_only_commands_run() {
     let mut rig = Rig::new();
@@ -113,14 +113,14 @@ fn without_a_capability_only_read_only_commands_run() {
         let answer = rig.ask(&line);
         let needs = action.access.needs();
         if needs.is_empty() {
-            // What was refused before may stand in an answer.
+            // Successful output may quote earlier denials.
             let is_refused = !answer.has_succeeded && answer.text.contains("permission denied");
             assert!(!is_refused, "{line}");
             allowed += 1;
             continue;
         }
         assert!(!answer.has_succeeded, "{line}: {}", answer.text);
-        // The first that is missing is named.
+        // The error names the first missing capability.
         let missing = Capability::ALL
             .into_iter()
             .find(|capability| needs.contains(*capability));
@@ -152,12 +152,12 @@ fn every_mutating_action_needs_a_capability() {
     }
 }
 
-/// Looking really ran to its end: what a sample line could not reach would prove nothing.
+/// A sample line that fails early would prove nothing, so check that they succeed.
 #[test]
 fn every_read_only_command_succeeds_without_capabilities() {
     let mut rig = Rig::new();
     rig.ask("cap standing serial none");
-    // One is for a person, the others show what this machine does not have.
+    // `watch` is interactive; the others show things that this machine lacks.
     let absent = [
         "watch",
         "display",

@@ -61,7 +61,7 @@ impl Rig {
         number_after(&answer.unwrap().text, "ticks")
     }
 
-    /// The number behind the last of those words.
+    /// The number after the last `name` in a command's output.
     fn number(&mut self, line: &str, name: &str) -> u64 {
         number_after(&self.ask(line).text, name)
     }
@@ -191,7 +191,7 @@ fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
                 .unwrap_or_else(|| panic!("{from} {stalls}: no answer"))
                 .text;
             let is_marked = text.contains("software (not attested)");
-            // What comes behind the last measurement does not take the attestation away.
+            // A failure after the last measurement does not revoke attestation.
             let is_before_the_end = from + 2 < commands;
             assert!(is_marked || !is_before_the_end, "{from} {stalls}: {text}");
             assert!(
@@ -202,7 +202,7 @@ fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     }
 }
 
-/// What waits for a TPM waits for time to pass, and does not ask again and again.
+/// Waiting for a TPM uses timers rather than busy polling.
 #[test]
 fn the_loop_sleeps_while_a_tpm_stalls_fails_or_is_done() {
     let stalling = |from| TpmSettings {
@@ -285,9 +285,9 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     let launched = rig.ask("device load start 1 console 1 1");
     assert!(!launched.has_succeeded);
     assert!(launched.text.contains("log is full"), "{}", launched.text);
-    // The log and the registers still say the same.
+    // The log still matches the registers.
     assert!(rig.ask("tpm verify").has_succeeded);
-    // A policy that cannot be measured is refused once, and not the one that was stored.
+    // An unmeasurable policy counts as one rejection, and differs from the stored one.
     assert!(rig.ask("tpm nv store").has_succeeded);
     let before = rig.number("tpm status", "refused");
     assert!(rig.ask("security rule add deny visitor * *").has_succeeded);
@@ -364,7 +364,7 @@ fn an_anchor_pending_on_a_slow_tpm_causes_no_busy_loop() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
     rig.tpm().settings_mut().latency = Duration::from_secs(4);
-    // They are measured first, one after the other.
+    // These changes are measured first, one at a time.
     for _ in 0..20 {
         let rule = "security rule add deny visitor * *";
         rig.maybe_ask(rule, Duration::from_millis(10));

@@ -37,9 +37,9 @@ struct Port {
     free: Vec<Buffer>,
     sending: VecDeque<Frame>,
     arrived: VecDeque<Frame>,
-    /// Frames that found no room in the ring.
+    /// Frames dropped because the ring was full.
     overrun: u64,
-    /// Bytes that the wire could have carried and has not.
+    /// Unused link capacity in bytes.
     credit: usize,
 }
 
@@ -55,7 +55,7 @@ impl Port {
         }
     }
 
-    /// The wire takes a tick's worth of frames.
+    /// Transmits one tick's worth of frames.
     fn drain(&mut self) {
         let per_tick = 125_000_000 / 1_000_000 * TICK.as_micros() as usize;
         self.credit = (self.credit + per_tick).min(2 * per_tick);
@@ -165,7 +165,7 @@ impl World {
                 .add_tenant_interface(now, 0, tenant, port, handlers);
             added.unwrap();
         }
-        // Addresses are used once nobody else has claimed them.
+        // Wait for duplicate address detection.
         world.run(Duration::from_secs(3), |_| {});
         world
     }
@@ -284,7 +284,7 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
         .network
         .add_tenant_interface(now, 0, tenant, port, handlers);
     added.unwrap();
-    // Who has this address, is there a router: neither has a port.
+    // Neighbour and router solicitations have no port.
     world.run(Duration::from_secs(3), |_| {});
     let send = |world: &mut World| {
         world.start(tenant, multicast(), 1_000_000);

@@ -1,4 +1,4 @@
-//! The simulated TPM: the kernel's own client finds in it what a TPM has.
+//! The kernel's TPM client against the simulated TPM.
 
 use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
@@ -78,7 +78,7 @@ fn extended_pcrs_are_read_back_and_lost_on_restart() {
     assert_eq!(view.identity.vendor.as_str(), "simulated");
     assert_eq!(view.facts.unwrap().interface, "simulated");
     rig.tpm.restart();
-    // Nobody may go on with PCRs that say nothing any more.
+    // The client must fail once the PCRs have been reset.
     assert!(rig.ask(TpmJob::ReadPcrs).is_err());
     assert!(matches!(rig.client.view().state, TpmClientState::Failed(_)));
 }
@@ -107,7 +107,7 @@ fn only_the_owner_writes_nv_memory_and_it_persists() {
         panic!("nothing loaded");
     };
     assert_eq!(&bytes[..], &[2; 256]);
-    // More often than sessions fit: none is left open, also by what was refused.
+    // More rounds than session slots: no session leaks, even after a rejection.
     for _ in 0..10 {
         assert!(rig.store("hunter3", 3).is_err());
         assert!(rig.store("hunter2", 3).is_ok());
@@ -147,7 +147,7 @@ fn fails_and_stalls_from_the_configured_command() {
             .collect();
         assert!(results.last().unwrap().is_err(), "{from}");
         assert!(matches!(rig.client.view().state, TpmClientState::Failed(_)));
-        // Four commands are its start.
+        // Initialisation takes four commands.
         let good = results.iter().filter(|result| result.is_ok()).count() as u64;
         assert_eq!(good, from.saturating_sub(5));
     }

@@ -1,4 +1,4 @@
-//! A whole kernel talked to over the framed protocol.
+//! The framed shell protocol of a whole kernel.
 
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;

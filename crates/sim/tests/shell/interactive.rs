@@ -1,4 +1,4 @@
-//! A person at two consoles: what they type and what they see.
+//! Interactive sessions on two consoles.
 
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
@@ -9,7 +9,7 @@ use rayos_sim::{Settings, TextScreen, Wire, World};
 const SERIAL: usize = 0;
 const SCREEN: usize = 1;
 
-/// A machine with two consoles and what stands on them.
+/// A machine with two consoles and their screen contents.
 struct Rig {
     world: World,
     screens: [TextScreen; 2],
@@ -138,14 +138,14 @@ fn pasted_megabytes_do_no_harm() {
     let junk: String = ('\u{1}'..='\u{2fff}').collect();
     let mut fed = 0;
     while fed < 4 << 20 {
-        // As fast as the line takes it: what it drops is the device's business.
+        // Feed at full speed; the device may drop bytes.
         rig.type_at(SERIAL, &junk);
         fed += junk.len();
     }
     rig.wire(SERIAL).feed(b"\x03\x1b\x03\r\x1b[201~\x03\r");
     rig.world.wake(0);
     rig.run(Duration::from_secs(10));
-    // Whatever the junk had switched on, an interrupt and a moment later a line works.
+    // Whatever mode the junk has enabled, a line works after Ctrl-C.
     rig.type_at(SERIAL, "\x03");
     rig.type_at(SERIAL, "echo still here\r");
     let text = rig.text(SERIAL);
@@ -202,7 +202,7 @@ fn warnings_appear_above_the_line_being_typed() {
     log.write(now, Level::Info, "net", format_args!("not for the prompt"));
     log.write(now, Level::Warn, "net", format_args!("cable pulled"));
     rig.world.wake(0);
-    // An idle session looks at the log in the next round.
+    // An idle session checks the log in the next round.
     rig.run(Duration::from_millis(21));
     let text = rig.text(SERIAL);
     assert!(
@@ -256,7 +256,7 @@ fn output_fits_the_screen() {
     rig.type_at(SCREEN, "limits; help; status\r");
     let text = rig.text(SCREEN);
     assert!(text.lines().all(|line| line.chars().count() <= 100));
-    // A long text goes on below itself, and nothing of it is cut off.
+    // Long text wraps and is not truncated.
     let limit = rayos_base::limits::LIMITS
         .iter()
         .find(|limit| limit.reason.len() > 80);

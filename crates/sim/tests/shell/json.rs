@@ -1,4 +1,4 @@
-//! The JSON face, read by a parser that nobody here wrote.
+//! JSON output, checked with an independent parser.
 
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};

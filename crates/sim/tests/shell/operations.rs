@@ -1,4 +1,4 @@
-//! Commands whose answer comes later: how sessions wait for it, and how that ends.
+//! Asynchronous commands: waiting, cancellation and timeouts.
 
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::DISK_ERRANDS_MAX;
@@ -56,7 +56,7 @@ impl Rig {
         self.run(Duration::from_millis(10));
     }
 
-    /// The last line but the prompt, which stands behind it.
+    /// The last line before the prompt.
     fn answer(&self, console: usize) -> String {
         let text = self.screens[console].text();
         let text = text.strip_suffix("\nrayos>").expect("a prompt");

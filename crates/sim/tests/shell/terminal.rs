@@ -1,4 +1,4 @@
-//! A person at a terminal: what is pasted, narrow windows, long answers, files by name, a text editor.
+//! Terminal features: pasting, narrow windows, the pager, file name completion and the editor.
 
 use rayos_base::time::Duration;
 use rayos_kernel::registry::REGISTRY;
@@ -59,7 +59,7 @@ impl Rig {
         self.screen.text()
     }
 
-    /// Answers the question for the terminal's size.
+    /// Replies to the terminal size query.
     fn resize(&mut self, columns: usize, rows: usize) {
         self.type_in("clear\r");
         self.screen = TextScreen::new(columns);
@@ -164,10 +164,10 @@ fn an_answer_longer_than_the_screen_is_read_page_by_page() {
     assert!(rig.type_in("G").contains(last));
     let text = rig.type_in("q");
     assert!(text.ends_with("\nbehind\nrayos>"), "{text}");
-    // What is typed ahead is for the prompt, not for a pager.
+    // Type-ahead goes to the prompt, not to the pager.
     let text = rig.type_in("limits\recho ahead\r");
     assert!(text.ends_with("\nahead\nrayos>"), "{text}");
-    // Its size is unknown again when it leaves questions unanswered.
+    // Unanswered size queries have made the size unknown again.
     rig.resize(100, 24);
     rig.type_in("pager off\r");
     rig.type_in("limits\r");

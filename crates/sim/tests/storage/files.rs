@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 
-/// Large enough to be laid out.
+/// Large enough to be formatted.
 const DISK_MEBIBYTES: u64 = 24;
 const CUTS: u64 = 40;
 
@@ -15,7 +15,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// A disk that is laid out, a program at the serial line, a person at the screen.
+    /// A machine with a formatted disk, a framed serial shell and an interactive screen.
     fn new() -> Self {
         let world = World::single(Settings {
             command_line: "shell=framed".to_string(),
@@ -39,14 +39,14 @@ impl Rig {
         self.screen.feed(&screen.take_arrived());
     }
 
-    /// At the serial line.
+    /// Runs a command on the serial line.
     fn ask(&mut self, line: &str) -> Answer {
         let answer = self.world.ask(0, line);
         self.run(Duration::ZERO);
         answer
     }
 
-    /// At the screen.
+    /// Types at the screen console and returns its contents.
     fn type_in(&mut self, text: &str) -> String {
         let screen = self.world.machine(0).screen.as_mut().expect("there is one");
         screen.feed(text.as_bytes());
@@ -77,7 +77,7 @@ fn a_key_ends_a_watched_line_of_a_script_and_ctrl_c_ends_all_scripts() {
     rig.type_in("clear\rrun outer.txt\r");
     let seen = rig.type_in("\x03");
     assert!(!seen.contains("of the"), "{seen}");
-    // Nothing of it is left for the next line.
+    // No script lines are left over for the next command.
     let seen = rig.type_in("echo well\r");
     assert!(
         seen.contains("\nwell\n") && !seen.contains("of the"),
@@ -122,7 +122,7 @@ fn acknowledged_writes_survive_a_power_cut() {
         assert!(rig.ask(&line).has_succeeded);
         assert!(rig.ask("append log.txt x").has_succeeded);
         counts.push(number);
-        // Something that the cut is in the middle of.
+        // A command for the power cut to interrupt.
         let line = match prng.below(4) {
             0 => "append log.txt x".to_string(),
             1 => format!("put '{name}' round {number}"),
@@ -139,7 +139,7 @@ fn acknowledged_writes_survive_a_power_cut() {
         let lines = rig.ask("cat log.txt").text.lines().count() as u64;
         let answered = counts.len() as u64;
         assert!(lines >= answered, "{lines} lines of {answered}");
-        // What the cut let through counts as answered from now on.
+        // Appends that survived the cut count as acknowledged from now on.
         counts.resize(lines as usize, 0);
     }
 }

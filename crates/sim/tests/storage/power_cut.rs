@@ -1,8 +1,8 @@
-//! Whole kernels whose power is cut at every write of a random life.
+//! Whole kernels whose power is cut at every write of a random workload.
 //!
-//! At each write, flush or discard that the disk has carried out, a copy of it loses its power, with what was not
-//! flushed kept, lost or torn as chance wants it, and another kernel is booted on the copy. It must find what was
-//! acknowledged, and of the command that was running all or nothing.
+//! After each write, flush or discard, a copy of the disk loses power: unflushed writes are randomly kept, lost or
+//! torn. Another kernel boots on the copy and must find all acknowledged changes, and all or nothing of the running
+//! command.
 
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
@@ -40,7 +40,7 @@ impl Rig {
         rig
     }
 
-    /// A disk that was laid out, with a volume for objects.
+    /// A machine with a formatted disk and an object volume.
     fn fresh() -> Self {
         let mut rig = Self::new(None);
         rig.world.format_disk(0, "disk0");
@@ -64,7 +64,6 @@ impl Rig {
         self.world.feed(0, format!("{line}\n").as_bytes());
     }
 
-    /// The answer, if it is there.
     fn answer(&mut self) -> Option<Answer> {
         let bytes = self.world.serial(0).take_arrived();
         let mut events = bytes.into_iter().filter_map(|byte| self.decoder.push(byte));
@@ -75,7 +74,7 @@ impl Rig {
         })
     }
 
-    /// The document that answers a command that must succeed.
+    /// Runs a command that must succeed, and parses its JSON output.
     fn ask(&mut self, line: &str) -> Value {
         let answer = self.world.answer_of(0, line);
         serde_json::from_str(&answer).expect("a document")

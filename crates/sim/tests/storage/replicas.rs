@@ -1,4 +1,4 @@
-//! A pool over two disks: each alone holds what was acknowledged while it was whole.
+//! A mirrored pool: each disk alone holds everything acknowledged while it was in sync.
 
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
@@ -66,7 +66,7 @@ impl Rig {
         panic!("the pool is {last}, not {state}: {status}");
     }
 
-    /// The power goes; the disks that are there when it is back are these.
+    /// Cuts the power and boots with the disks that `disks` returns.
     fn boot_with(&mut self, disks: impl FnOnce(Vec<SimDisk>) -> Vec<SimDisk>) {
         self.0.crash(0);
         let own = &mut self.0.machine(0).disks;
@@ -82,7 +82,7 @@ impl Rig {
         answer.has_succeeded.then_some(answer.text)
     }
 
-    /// Every key has the value that it is to have, or the one that was perhaps put.
+    /// Checks that every key has its acknowledged value or that of the interrupted put.
     fn check(&mut self, expected: &BTreeMap<String, String>, running: Option<&(String, String)>) {
         for (key, value) in expected {
             let found = self.get(key).unwrap_or_else(|| panic!("{key} is lost"));
@@ -94,7 +94,7 @@ impl Rig {
     }
 }
 
-/// Puts values until the time is over; the one that was not answered may be there or not.
+/// Puts random values; returns the last put if it was not acknowledged in time.
 fn put_random(
     rig: &mut Rig,
     prng: &mut Prng,
@@ -134,7 +134,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
             other = Some(disks.remove(1 - alone));
             disks
         });
-        // The other one was whole when it was last seen: nobody knows who is further.
+        // The missing disk was in sync when last seen, so it may be newer.
         rig.until("waits");
         assert!(!rig.0.ask(0, "storage get bag first").has_succeeded);
         rig.ask_ok("storage degraded");
@@ -147,7 +147,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
             }
         }
         let more = put_random(&mut rig, &mut prng, &mut expected, 4);
-        // This one is the newest now, and knows it: it starts by itself.
+        // This disk is now known to be the newest, so the pool starts by itself.
         rig.boot_with(|disks| disks);
         rig.until("degraded");
         rig.check(&expected, more.as_ref());
@@ -156,7 +156,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         {
             expected.insert(key, value);
         }
-        // The other one is back, and is filled, whichever comes first now.
+        // The other disk returns and is resynchronised, in either disk order.
         rig.boot_with(|mut disks| {
             disks.extend(other.take());
             if seed % 3 == 0 {
@@ -166,7 +166,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         });
         rig.until("ready");
         rig.check(&expected, None);
-        // And now it holds all that the first one holds.
+        // The resynchronised disk now holds everything too.
         let keeps = if seed % 3 == 0 { 0 } else { 1 };
         rig.boot_with(|mut disks| vec![disks.remove(keeps)]);
         rig.until("waits");
@@ -269,7 +269,7 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
     rig.quiesce();
     for rotten in [0, 1] {
         rig.until("ready");
-        // Everything of the pool but its header.
+        // The whole pool except its header.
         let sectors = rig.0.machine(0).disks[rotten].sectors_mut().len() / 512;
         for sector in POOL_FIRST + 8..sectors - 2048 {
             let is_used = |bytes: &[u8]| bytes.iter().any(|byte| *byte != 0);
@@ -291,7 +291,7 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
         assert!(status.contains("ended"), "{status}");
         rig.until("ready");
     }
-    // The second was rotten last, and is whole by itself now.
+    // The second disk was corrupted last, and is now intact on its own.
     rig.boot_with(|mut disks| vec![disks.remove(1)]);
     rig.ask_ok("storage degraded");
     rig.until("degraded");

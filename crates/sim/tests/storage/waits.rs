@@ -1,9 +1,9 @@
-//! Commands that come before the disks are known, or the pool is there, wait for it.
+//! Early commands wait until the disks are probed and the pool is ready.
 
 use rayos_base::time::Duration;
 use rayos_sim::{DiskSettings, Settings, World};
 
-/// Large enough to be laid out.
+/// Large enough to be formatted.
 const DISK_MEBIBYTES: u64 = 24;
 
 fn world(disks: Vec<DiskSettings>) -> World {

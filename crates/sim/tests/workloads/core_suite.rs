@@ -13,7 +13,7 @@ use wasmi::{
     Mutability, Nullable, Ref, RefType, Store, Table, TableType, Val,
 };
 
-/// No test needs so much; without it, each would end at once.
+/// More than any test needs; without fuel, each would trap at once.
 const FUEL: u64 = 1 << 40;
 
 #[test]
@@ -48,7 +48,7 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 impl Suite {
-    /// With the module that the tests import from.
+    /// Creates a suite with the `spectest` module that the tests import.
     fn new() -> Result<Self, Error> {
         let engine = interpreter();
         let (mut linker, mut store) = (Linker::new(&engine), Store::new(&engine, ()));
@@ -118,7 +118,7 @@ impl Suite {
                 }
             },
             WastDirective::Invoke(call) => self.invoke(call).map(drop),
-            // How text is written does not matter to the interpreter.
+            // The interpreter does not parse the text format.
             WastDirective::AssertMalformed {
                 module: QuoteWat::QuoteModule(..),
                 ..
@@ -237,7 +237,7 @@ impl Suite {
             (Val::I64(value), WastRetCore::I64(wanted)) => value == wanted,
             (Val::F32(value), WastRetCore::F32(wanted)) => match wanted {
                 NanPattern::Value(wanted) => value.to_bits() == wanted.bits,
-                // Quiet; which one is left open where a NaN went in.
+                // Any quiet NaN: the payload is unspecified if an input was a NaN.
                 NanPattern::ArithmeticNan => value.to_bits() & 0x7fc0_0000 == 0x7fc0_0000,
                 NanPattern::CanonicalNan => value.to_bits() & 0x7fff_ffff == 0x7fc0_0000,
             },

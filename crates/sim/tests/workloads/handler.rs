@@ -40,7 +40,7 @@ impl Server {
         self.0.wasi_mut().connections.get(slot).unwrap()
     }
 
-    /// What comes back until nothing moves any more.
+    /// Sends `text` and collects the output until there is no more progress.
     fn exchange(&mut self, slot: usize, text: impl AsRef<[u8]>) -> String {
         let (mut rest, mut received) = (text.as_ref(), Vec::new());
         loop {
@@ -194,7 +194,7 @@ fn damaged_requests_and_outputs_end_with_their_connection() {
         bytes[at] = (prng.next_u64() as u8).max(1);
         let slot = server.connect();
         server.connection(slot).is_ended = true;
-        // That would make the program sleep.
+        // `~` would make the program sleep.
         bytes.retain(|byte| *byte != b'~');
         server.exchange(slot, bytes);
         assert!(server.connection(slot).is_closed);

@@ -1,4 +1,4 @@
-//! Hostile and damaged programs: each ends with its reason in the log, and a server beside it goes on.
+//! Hostile and mutated programs: each ends with a logged reason, and a server beside it keeps running.
 
 use crate::workloads::wasi::wasi_context;
 use rayos_base::prng::Prng;
@@ -28,7 +28,7 @@ impl Node {
         Self(world)
     }
 
-    /// How it ended, or why it was refused. One that takes longer is stopped.
+    /// Runs a module for at most `time`; returns its exit reason, or why it was refused.
     fn run(&mut self, name: &str, module: &[u8], time: Duration) -> Result<String, String> {
         let world = &mut self.0;
         world.put_file(0, "bad.wasm", module).unwrap();
@@ -93,7 +93,7 @@ fn mutants_are_refused_or_end_with_a_reason() {
             Ok("stopped") => "stopped",
             Ok(_) => "failed",
             Err(why) => {
-                // Else the check has panicked, or the node has run out of something.
+                // These would mean that validation panicked or the node ran out of a resource.
                 let is_own_fault =
                     ["could not be checked", "full", "disk", "job"].map(|it| why.contains(it));
                 assert!(!is_own_fault.contains(&true), "{why}: {bytes:02x?}");
@@ -136,7 +136,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
         let words = (0..BYTES / 4).flat_map(|_| (value() as u32).to_le_bytes());
         let mut memory: Vec<u8> = words.collect();
         for import in IMPORTS.iter().cycle().take(5_000) {
-            // Else hardly any path would be valid, and soon nothing would be open.
+            // Keep paths mostly valid and descriptor 4 open.
             memory[..8].copy_from_slice(b"ab/a/../");
             let values = [(); 9].map(|()| value());
             if ["fd_close", "fd_renumber"].contains(&import.name) && values[..2].contains(&4) {

@@ -139,7 +139,7 @@ fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
         );
         node.cut_power();
         node.expect("containers logs secret", VALUE);
-        // That is how the log spells it; the file has it as it is.
+        // The log stores the value in hex; only the source file has the raw bytes.
         let digits = Hex(VALUE.as_bytes()).to_string();
         let is_clear =
             String::from_utf8_lossy(node.0.machine(0).disks[0].durable()).contains(&digits);

@@ -10,7 +10,7 @@ use rayos_sim::programs;
 use rayos_wasi::{WasiConfig, WasiContext};
 use std::cell::Cell;
 
-/// Whatever is in a file, it is refused, or its program ends or goes on, and nothing else happens.
+/// Any file is either refused or runs within its limits.
 #[test]
 fn damaged_programs_harm_nobody() {
     const ROUNDS: u64 = 3_000;
@@ -39,7 +39,7 @@ fn damaged_programs_harm_nobody() {
     assert!(started > ROUNDS / 20, "only {started} have run");
 }
 
-/// Else it would have a core to itself, and nobody could stop it.
+/// Otherwise it would monopolise a core and could not be stopped.
 #[test]
 fn a_program_that_only_makes_host_calls_yields_its_core() {
     let program = Program::new(&programs::compile("random").unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Streams in memory, for tests: what one end writes the other end reads.
+//! In-memory stream pairs for tests.
 
 use super::{ConnectError, StreamId, StreamState, Streams};
 use crate::packet::Endpoint;
@@ -21,13 +21,13 @@ struct End {
 pub struct MemoryStreams {
     ends: Pool<End, ENDS_MAX>,
     waiting: VecDeque<StreamId>,
-    /// Bytes that an end holds for its reader.
+    /// Receive buffer size of each end.
     pub window: usize,
-    /// Bytes that `readable` shows at once.
+    /// Maximum length of the slice that `readable` returns.
     pub read_max: usize,
-    /// Is every port one for requests?
+    /// Whether `accept` waits for data, as after `listen_for_requests`.
     pub defers_accept: bool,
-    /// Are connections answered at all?
+    /// Whether `connect` finds a route.
     pub is_reachable: bool,
     /// Makes `connect` fail as if all connections were in use.
     pub is_full: bool,
@@ -48,7 +48,7 @@ impl Default for MemoryStreams {
 }
 
 impl MemoryStreams {
-    /// A client from an address; the server's end waits to be accepted.
+    /// Connects from `client`; the server's end waits to be accepted.
     pub fn dial_from(&mut self, client: IpAddr, port: u16) -> StreamId {
         let local = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
         let end = |port, address| End {
@@ -78,19 +78,19 @@ impl MemoryStreams {
         self.dial_from(IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2)), port)
     }
 
-    /// Everything that has arrived at an end, taken out.
+    /// Drains all bytes received by an end.
     pub fn take(&mut self, id: StreamId) -> Vec<u8> {
         self.ends
             .get_mut(id)
             .map_or_else(Vec::new, |end| core::mem::take(&mut end.received))
     }
 
-    /// Ends that nobody has released.
+    /// Number of unreleased ends.
     pub fn in_use(&self) -> usize {
         self.ends.used()
     }
 
-    /// Lets go whoever waits and will say nothing any more.
+    /// Releases unaccepted connections that have closed without data.
     fn hang_up(&mut self) {
         for _ in 0..self.waiting.len() {
             let Some(id) = self.waiting.pop_front() else {

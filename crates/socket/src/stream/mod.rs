@@ -8,13 +8,13 @@ use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::fixed::{Handle, Vec};
 
-/// What goes from one connection to another at once.
+/// Maximum number of bytes moved by one `forward`.
 const FORWARD_BYTES: usize = 4096;
 
-/// Names one life of one connection.
+/// Generational handle of a connection.
 pub type StreamId = Handle;
 
-/// A server that hears of its own connections: the number of its list, below `TCP_AUDIENCES_MAX`.
+/// Index of the event queue of the server that owns a connection; below `TCP_AUDIENCES_MAX`.
 pub type SocketOwner = u8;
 
 /// The application protocols that one side offers (RFC 7301).
@@ -43,41 +43,39 @@ pub enum Protection {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StreamState {
-    /// We have asked for it and wait for the other side.
+    /// An outgoing connection that is not established yet.
     Connecting,
     Open,
-    /// The other side sends nothing more; what it sent may still be read, and we may write.
+    /// The peer has finished sending. Buffered data can still be read, and we may write.
     Ended,
-    /// Over, by either side or by time; nothing can be read or written.
+    /// Closed by either side or by a timeout; nothing can be read or written.
     Closed,
 }
 
-/// Why there is no connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectError {
     /// All connections are in use.
     Full,
-    /// There is no way to that address.
+    /// There is no route to the address.
     Unreachable,
 }
 
-/// Connections by their ids. An id whose connection is gone reads nothing and takes nothing.
+/// Connections addressed by id. Reads and writes on a closed connection transfer nothing.
 pub trait Streams {
-    /// The oldest connection that was opened from outside to the port and was not taken yet.
-    /// At a port for requests, only once the client has said something.
+    /// Accepts the oldest pending connection on `port`. On a port opened with `listen_for_requests`, a connection is
+    /// pending only once it has data.
     fn accept(&mut self, port: u16) -> Option<StreamId>;
 
-    /// Gives a connection back to its port for requests until the client says more. Then
-    /// `accept` brings it again, maybe under another id.
+    /// Returns an idle connection to its listener. When the client sends more, `accept` yields it again, possibly under
+    /// another id.
     fn park(&mut self, id: StreamId, port: u16);
 
-    /// A connection to which something has happened since it was named last. Each audience
-    /// hears of its own.
+    /// Returns a connection that has had an event since it was last returned. Each socket owner sees only its own.
     fn next_event(&mut self) -> Option<StreamId>;
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
 
-    /// The same with TLS, if asked for: it is `Connecting` until the server is authenticated.
+    /// Like `connect`, with optional TLS. The stream is `Connecting` until the server is authenticated.
     fn connect_with(
         &mut self,
         remote: Endpoint,
@@ -90,8 +88,8 @@ pub trait Streams {
         }
     }
 
-    /// A stream for one request to a server that speaks HTTP/2. Only the layer `http2` has these.
-    /// Its memory counts for the client on whose behalf it is, if there is one.
+    /// Opens a stream for one request to an HTTP/2 server; supported only by the `http2` layer. Its memory is charged
+    /// to the client, if one is given.
     fn connect_http2(
         &mut self,
         _remote: Endpoint,
@@ -105,34 +103,32 @@ pub trait Streams {
     /// transfers would use up the server's share, which all its clients need.
     fn charge_to(&mut self, id: StreamId, client: IpAddr);
 
-    /// Short writes do not wait for the confirmation of earlier ones, as with `TCP_NODELAY`.
+    /// Disables Nagle's algorithm, like `TCP_NODELAY`.
     fn set_no_delay(&mut self, id: StreamId);
 
-    /// Was it opened with this protection? Of accepted connections, only those without TLS have `None`.
+    /// Whether the connection was opened with this mode. An accepted connection matches `None` only if it has no TLS.
     fn has_tls_mode(&self, _id: StreamId, tls_mode: &Protection) -> bool {
         *tls_mode == Protection::None
     }
 
     fn state(&self, id: StreamId) -> StreamState;
 
-    /// A sentence on why the connection is over, where that is an error.
+    /// The error message, if the connection ended with an error.
     fn failure(&self, _id: StreamId) -> Option<&'static str> {
         None
     }
 
-    /// Our end of it.
     fn local(&self, id: StreamId) -> Option<Endpoint>;
 
     fn remote(&self, id: StreamId) -> Option<Endpoint>;
 
-    /// The oldest received bytes that lie in one run; there may be more behind them once
-    /// these are consumed.
+    /// The next contiguous received bytes; more may follow once they are consumed.
     fn readable(&self, id: StreamId) -> &[u8];
 
     fn consume(&mut self, id: StreamId, count: usize);
 
-    /// Moves received bytes on to another connection, at most `most`, and says how many. What
-    /// that one has no room for stays, and so slows its sender down.
+    /// Moves at most `limit` received bytes to another connection and returns the count. Bytes that do not fit stay
+    /// unread, which applies backpressure.
     fn forward(&mut self, from: StreamId, to: StreamId, limit: usize) -> usize {
         let mut bounce = Vec::<u8, FORWARD_BYTES>::new();
         let bytes = self.readable(from);
@@ -147,19 +143,19 @@ pub trait Streams {
 
     fn write_space(&self, id: StreamId) -> usize;
 
-    /// Bytes that were written and that the other side has not confirmed.
+    /// Bytes written but not yet acknowledged by the peer.
     fn unacknowledged(&self, id: StreamId) -> usize;
 
-    /// Takes as many bytes as fit and says how many.
+    /// Writes as many bytes as fit and returns the count.
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize;
 
-    /// Nothing more is written; what was written goes out.
+    /// Shuts down the sending side; pending output is still sent.
     fn finish(&mut self, id: StreamId);
 
-    /// Ends the connection without saying why.
+    /// Resets the connection.
     fn abort(&mut self, id: StreamId);
 
-    /// Nobody will use the id again. What was written still goes out.
+    /// Invalidates the id; pending output is still sent.
     fn release(&mut self, id: StreamId);
 }
 

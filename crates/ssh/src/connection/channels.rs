@@ -1,16 +1,16 @@
-//! Session channels (RFC 4254, sections 5 and 6). Nothing is forwarded.
+//! Session channels (RFC 4254, sections 5 and 6), without forwarding.
 //!
-//! Limits: `CHANNELS_MAX`; a channel has at most `WINDOW_BYTES` that were not consumed.
+//! Limits: `CHANNELS_MAX`; at most `WINDOW_BYTES` of unconsumed data per channel.
 
 use super::{Connection, Event, KexState, OUTPUT_BYTES};
 use crate::SshError;
 use crate::wire::{Reader, Writer, number};
 use alloc::string::String;
 
-/// Of one connection, as in OpenSSH.
+/// Channels per connection, as in OpenSSH.
 pub const CHANNELS_MAX: usize = 10;
 pub const WINDOW_BYTES: usize = 128 * 1024;
-/// In one packet, either way.
+/// Maximum data per packet, in either direction.
 const DATA_BYTES_MAX: usize = 32 * 1024;
 const PROHIBITED: u32 = 1;
 const RESOURCE_SHORTAGE: u32 = 4;
@@ -22,7 +22,7 @@ pub enum Program {
     Sftp,
 }
 
-/// As the client says; 0 if it does not know.
+/// Terminal size as reported by the client; 0 if unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
     pub columns: u32,
@@ -39,26 +39,26 @@ pub enum Stream {
 enum Stage {
     Opened,
     Running,
-    /// We have closed it, and the client has not yet.
+    /// Closed by us, but not yet by the client.
     Closing,
 }
 
 pub struct Channel {
     id: u32,
-    /// The client's number for it.
+    /// The client's channel number.
     peer: u32,
     stage: Stage,
     terminal: Option<Size>,
-    /// Bytes that we may send, in all and in one packet.
+    /// Bytes that we may still send, at most `packet_bytes_max` per packet.
     remote_window: u32,
     packet_bytes_max: u32,
-    /// Bytes that the client may send, and those that it may send again once it is told.
+    /// Bytes that the client may still send; the next window adjustment adds `consumed`.
     local_window: usize,
     consumed: usize,
 }
 
 impl Connection {
-    /// Sends as many of the bytes as the client takes now, and says how many.
+    /// Sends as many bytes as currently allowed and returns the count.
     pub fn write(&mut self, id: u32, stream: Stream, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while let KexState::Idle = self.exchange {
@@ -85,7 +85,7 @@ impl Connection {
         bytes.len() - rest.len()
     }
 
-    /// So many bytes of `Event::Data` take no memory any more.
+    /// Reports that `count` bytes of `Event::Data` have been freed.
     pub fn on_consumed(&mut self, id: u32, count: usize) {
         let Some(channel) = self.running(id) else {
             return;
@@ -99,7 +99,7 @@ impl Connection {
         }
     }
 
-    /// The program has ended; no more events come for its channel.
+    /// Sends the exit status and closes the channel, which yields no further events.
     pub fn exit(&mut self, id: u32, status: u32) {
         let Some(channel) = self.running(id) else {
             return;
@@ -117,7 +117,7 @@ impl Connection {
         self.send(head(number::CHANNEL_CLOSE));
     }
 
-    /// Is there one that the client has not closed?
+    /// Whether any channel has not been closed by the client.
     pub fn has_channels(&self) -> bool {
         !self.channels.is_empty()
     }
@@ -207,7 +207,7 @@ impl Connection {
 }
 
 impl Channel {
-    /// The number of the answer, and what the request brought.
+    /// Returns the reply's message number and any event.
     fn on_request(
         &mut self,
         name: &[u8],

@@ -1,4 +1,6 @@
-//! Authentication by public key, the only method (RFC 4252, section 7). The user's name means nothing.
+//! Public key authentication (RFC 4252, section 7).
+//!
+//! This is the only method. The user name is ignored.
 
 use super::{Connection, Event};
 use crate::SshError;
@@ -14,7 +16,7 @@ const ATTEMPTS_MAX: u8 = 20;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AuthState {
     NotStarted,
-    /// With the attempts so far.
+    /// Holds the number of attempts so far.
     InProgress(u8),
     Done,
 }
@@ -24,7 +26,7 @@ impl Connection {
         if reader.text()? != SERVICE || self.login == AuthState::Done {
             return Err(SshError::Unexpected);
         }
-        // Some clients ask again before each attempt.
+        // Some clients repeat the service request before each attempt.
         if self.login == AuthState::NotStarted {
             self.login = AuthState::InProgress(0);
         }

@@ -1,8 +1,8 @@
-//! One connection: bytes in, events and bytes out. This file is the transport layer (RFC 4253).
+//! The transport layer (RFC 4253): bytes in, events and bytes out.
 //!
-//! Limits: one packet of input; about `OUTPUT_BYTES` of output, for nothing is read or accepted beyond them.
-//! Invariants: between our KEXINIT and our NEWKEYS only the exchange's messages leave; while `Work` is out,
-//! nothing is read.
+//! Limits: one packet of input; about `OUTPUT_BYTES` of output, beyond which nothing is read or accepted.
+//! Invariants: only key exchange messages are sent between our KEXINIT and our NEWKEYS; nothing is read while `Work` is
+//! outstanding.
 
 mod channels;
 mod login;
@@ -27,17 +27,17 @@ use sha2::{Digest, Sha256};
 
 pub const VERSION: &str = "SSH-2.0-RayOS";
 const VERSION_BYTES_MAX: usize = 255;
-/// What every implementation must take (RFC 4253, section 6.1).
+/// The size that every implementation must accept (RFC 4253, section 6.1).
 const PACKET_BYTES_MAX: usize = 35_000;
-/// Before the login; the longest honest packet is a KEXINIT of 4 KiB.
+/// The longest legitimate packet before login is a KEXINIT of 4 KiB.
 const PREAUTH_PACKET_BYTES_MAX: usize = 8192;
-/// Before the login; an honest client needs seven, and one or two for each key that it tries.
+/// A legitimate client needs seven packets to log in, plus one or two per key that it tries.
 const PREAUTH_PACKETS_MAX: u32 = 64;
 const OUTPUT_BYTES: usize = 32 * 1024;
-/// Answers that wait for the end of a key exchange.
+/// Maximum messages held back during a key exchange.
 const HELD_MAX: usize = 256;
-/// After so many bytes one way, new keys are asked for; after twice as many, the client has had its chance. The shortest
-/// packet has eight, so no sequence number comes twice.
+/// Bytes in one direction that trigger a rekey; a client that sends twice as many is disconnected. Packets have at
+/// least eight bytes, so no sequence number repeats.
 const REKEY_BYTES: u64 = 1 << 30;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -46,12 +46,12 @@ pub enum Event {
     LoggedIn(Fingerprint),
     /// The client has offered a key that is not authorised, or a wrong signature.
     Refused(Fingerprint),
-    /// Keys were exchanged, not for the first time.
+    /// A key re-exchange has completed.
     Rekeyed,
-    /// With the size of its terminal, if it has one.
+    /// A channel's program started; includes the terminal size, if any.
     Started(u32, Program, Option<Size>),
     Resized(u32, Size),
-    /// The client sends more once `on_consumed` was called.
+    /// Channel data; `on_consumed` reopens the window.
     Data(u32, Vec<u8>),
     InputEnded(u32),
     Closed(u32),
@@ -59,19 +59,19 @@ pub enum Event {
 
 enum KexState {
     Idle,
-    /// With our KEXINIT.
+    /// Holds the KEXINIT that we sent.
     KexInitSent(Vec<u8>),
     Negotiated(Negotiated, Sha256),
     Computing(Negotiated),
-    /// The client's packets have this cipher behind its NEWKEYS.
+    /// Holds the inbound cipher to use after the client's NEWKEYS.
     Switching(Cipher),
 }
 
 pub struct Connection {
     host: Arc<HostKey>,
-    /// Changes with every use, so that keys of the past cannot be found from it.
+    /// Ratcheted on every use, so that it does not reveal past keys.
     random: Hash,
-    /// Empty until it has come.
+    /// The client's version string; empty until received.
     version: Vec<u8>,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -120,7 +120,7 @@ impl Connection {
         connection
     }
 
-    /// How far the client has come: 0 before its version, 4 once it is logged in.
+    /// Handshake progress, from 0 (no version received) to 4 (logged in).
     pub fn progress(&self) -> u8 {
         let has_shared = self.session_id.is_some() || self.is_waiting;
         let steps = [
@@ -132,13 +132,13 @@ impl Connection {
         steps.into_iter().map(u8::from).sum()
     }
 
-    /// The client's name for itself, such as `OpenSSH_9.2p1`; printable ASCII.
+    /// The client's software version, such as `OpenSSH_9.2p1`; printable ASCII.
     pub fn client(&self) -> &str {
         let version = core::str::from_utf8(&self.version).unwrap_or_default();
         version.splitn(3, '-').nth(2).unwrap_or_default()
     }
 
-    /// Bytes that are to be sent.
+    /// Bytes waiting to be sent.
     pub fn output(&self) -> &[u8] {
         &self.output
     }
@@ -147,13 +147,13 @@ impl Connection {
         self.output.drain(..count);
     }
 
-    /// Takes bytes up to the end of one packet; says how many, and what the packet brought. After an error, call `fail`.
+    /// Consumes at most one packet. Returns the number of bytes consumed and any event. After an error, call `fail`.
     pub fn receive(
         &mut self,
         bytes: &[u8],
         is_authorized: &dyn Fn(&Fingerprint) -> bool,
     ) -> Result<(usize, Option<Event>), SshError> {
-        // Data stops at half of it, so a client that reads slowly can still interrupt.
+        // Channel data stops at half this limit, so a client that reads slowly can still interrupt.
         if self.is_waiting || self.output.len() > 2 * OUTPUT_BYTES {
             return Ok((0, None));
         }
@@ -183,7 +183,7 @@ impl Connection {
         Ok((taken, event))
     }
 
-    /// What has to be computed before the connection goes on.
+    /// Takes the computation that the connection is waiting for.
     pub fn take_work(&mut self) -> Option<Work> {
         self.work.take()
     }
@@ -206,7 +206,7 @@ impl Connection {
         }
     }
 
-    /// Asks for a sign of life; every client answers, if only that it does not know the request.
+    /// Sends a keepalive; every client responds, if only to reject the request.
     pub fn ping(&mut self) {
         self.send(
             Writer::new(number::GLOBAL_REQUEST)
@@ -215,14 +215,14 @@ impl Connection {
         );
     }
 
-    /// Tells the client what it did wrong; nothing but `output` is used afterwards.
+    /// Sends a disconnect message for `error`. Only `output` may be used afterwards.
     pub fn fail(&mut self, error: SshError) {
         if error != SshError::Disconnected {
             self.send_disconnect(error.code(), &error);
         }
     }
 
-    /// The same for a reason of the server's.
+    /// Like `fail`, for a disconnect initiated by the server.
     pub fn disconnect(&mut self, reason: &str) {
         const BY_APPLICATION: u32 = 11;
         self.send_disconnect(BY_APPLICATION, &reason);
@@ -334,7 +334,7 @@ impl Connection {
     }
 
     fn on_kexinit(&mut self, payload: &[u8], reader: Reader<'_>) -> Result<(), SshError> {
-        // A stranger gets one exchange for each connection.
+        // No rekeying before authentication.
         if self.is_encrypted && self.login != AuthState::Done {
             return Err(SshError::Unexpected);
         }
@@ -388,7 +388,7 @@ impl Connection {
         self.send_now(&Writer::new(number::NEWKEYS));
         self.outbound.switch(outbound, self.is_strict);
         (self.session_id, self.exchange) = (Some(output.session_id), KexState::Switching(inbound));
-        // Without it, clients would sign with RSA and SHA-1 (RFC 8308).
+        // Without this extension, clients would sign with RSA and SHA-1 (RFC 8308).
         if !self.is_encrypted && negotiated.supports_ext_info {
             let message = Writer::new(number::EXT_INFO)
                 .u32(1)

@@ -1,4 +1,6 @@
-//! A client that sends what a test tells it to. Real clients are in `tests/tests/api/interop/ssh.rs` of the source tree.
+//! A scriptable test client.
+//!
+//! Tests with real clients are in `tests/tests/api/interop/ssh.rs` of the source tree.
 
 use crate::cipher::{Algorithm, Direction};
 use crate::exchange::{self, CIPHERS, Hash};
@@ -10,7 +12,7 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 pub const VERSION: &str = "SSH-2.0-test";
 pub const STRICT: &str = "curve25519-sha256,kex-strict-c-v00@openssh.com";
-/// Of the one key that is authorised.
+/// Seed of the only authorised key.
 pub const USER: [u8; 32] = [2; 32];
 
 pub struct Client {
@@ -25,7 +27,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Nothing was sent yet.
+    /// A client that has sent nothing yet.
     pub fn silent(cipher: usize) -> Self {
         let mut server = Connection::new(Arc::new(HostKey::new(&[1; 32])), [3; 32]);
         server.on_sent(
@@ -71,7 +73,7 @@ impl Client {
         client
     }
 
-    /// With a shell on channel 0, which may send so many bytes.
+    /// A client with a shell on channel 0, to which the server may send `window` bytes.
     pub fn with_shell(cipher: usize, window: u32) -> Self {
         let mut client = Self::logged_in(cipher);
         client.send(open("session", window)).unwrap();
@@ -82,7 +84,7 @@ impl Client {
         client
     }
 
-    /// Stops where the server takes no more.
+    /// Feeds bytes until the server accepts no more.
     pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), SshError> {
         while !bytes.is_empty() {
             let (taken, event) = self.server.receive(bytes, &|key| *key == self.authorized)?;
@@ -176,7 +178,7 @@ impl Client {
         Ok(())
     }
 
-    /// Shows the key of one seed, and signs with that of the other.
+    /// A login request that presents the key of one seed, signed with the key of the other.
     pub fn login(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
         let message = Writer::new(number::USERAUTH_REQUEST)
             .string("me")

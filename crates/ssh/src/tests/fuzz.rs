@@ -68,7 +68,7 @@ fn no_message_panics_or_bypasses_authentication() {
             3 => Client::logged_in(cipher),
             _ => Client::with_shell(cipher, rng.u32(..)),
         };
-        // Going on after errors reaches more states than a real client could.
+        // Continuing after errors reaches more states than a real client could.
         for _ in 0..60 {
             let mut message = message(rng, &client);
             if rng.bool() {

@@ -1,4 +1,4 @@
-//! What clients get that break the rules.
+//! Tests with clients that violate the protocol.
 
 mod fuzz;
 
@@ -84,7 +84,7 @@ fn a_modified_or_replayed_packet_is_rejected() {
             let mut client = Client::with_shell(cipher, 0);
             let mut packet = client.seal(&data(1));
             packet[at] ^= 0x10;
-            // A longer packet is waited for.
+            // A corrupted length makes the server wait for more bytes.
             packet.resize(5000, 0);
             assert!(
                 client.feed(&packet).is_err() && client.events.is_empty(),

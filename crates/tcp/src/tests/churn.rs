@@ -1,4 +1,4 @@
-//! Connections come and go, and leave nothing behind.
+//! Opening and closing many connections leaks nothing.
 
 use super::simulation::{LinkConditions, Simulation, address};
 use crate::header::{HEADER_BYTES_MAX, Header, flags};
@@ -16,7 +16,7 @@ fn used(tcp: &Tcp) -> [Option<u64>; 2] {
     [view.connections.used, view.chunks.used]
 }
 
-/// One request, one answer, closed by one side or the other, or broken off.
+/// Runs one request and response, then closes from either side or aborts.
 fn serve_one(sim: &mut Simulation, round: usize) {
     let (client, server) = sim.open();
     assert_eq!(sim.sides[0].write(client, b"ping"), 4);
@@ -82,13 +82,13 @@ fn a_full_table_refuses_new_connections_and_serves_existing_ones() {
     assert_eq!(sim.sides[0].write(client, &[5; 3000]), 3000);
     sim.run_for(Duration::from_millis(100));
     assert_eq!(sim.sides[1].readable(server).len(), 3000);
-    // A place becomes free, and the late one gets it.
+    // A slot becomes free, and the late connection gets it.
     sim.sides[1].abort(pairs[0].1);
     sim.sides[1].release(pairs[0].1);
     sim.run_for(Duration::from_secs(30));
     assert!(sim.sides[1].accept(sim.listener).is_some());
     assert_eq!(sim.sides[0].status(late).and_then(|it| it.end), None);
-    // Connections of our own do not give way.
+    // Outbound connections are not evicted.
     let mut tcp = Tcp::new([0; 16], 2048);
     let remote = Endpoint {
         address: address(0),
@@ -135,7 +135,7 @@ fn a_syn_flood_does_not_affect_open_connections() {
     assert_eq!(sim.sides[0].write(client, b"still here"), 10);
     sim.run_for(Duration::from_millis(100));
     assert_eq!(sim.sides[1].readable(server), b"still here");
-    // The flood never answers, and after a while a new connection is as good as ever.
+    // The flood never completes a handshake; new connections still succeed.
     sim.open();
     sim.run_for(Duration::from_secs(100));
     assert_eq!(sim.sides[1].view().half_open.used, Some(0));

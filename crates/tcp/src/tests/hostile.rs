@@ -1,4 +1,4 @@
-//! Segments of somebody who means no good, against connections in every state.
+//! Malicious segments against connections in every state.
 
 use super::simulation::{PORT, address};
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps};
@@ -14,7 +14,7 @@ use rayos_socket::packet::Endpoint;
 use std::collections::BTreeMap;
 use std::vec::Vec;
 
-/// What the attacker has seen of a connection: he sits on the path.
+/// The connection state observed by an on-path attacker.
 #[derive(Clone, Copy, Default)]
 struct Seen {
     sequence: u32,
@@ -112,7 +112,7 @@ impl Attack {
             header.mss = Some(self.prng.next_u64() as u16 >> self.prng.below(16));
             header.is_sack_permitted = self.prng.one_in(2);
             header.window_shift = Some(self.prng.below(20) as u8);
-            // Not all of it fits; the options that we write stay as they are.
+            // SACK blocks do not fit alongside the SYN options.
             header.sack = Default::default();
         }
         let mut buffer = [0; HEADER_BYTES_MAX];

@@ -1,4 +1,4 @@
-//! What TCP promises.
+//! Tests of the TCP stack.
 
 mod churn;
 mod hostile;

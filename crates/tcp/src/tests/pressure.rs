@@ -1,4 +1,4 @@
-//! Many peers, some of them greedy: who is served when places are few.
+//! Fairness among many peers when slots or memory run short.
 
 use super::simulation::{PORT, address};
 use crate::connection::Connection;
@@ -17,7 +17,7 @@ use std::vec::Vec;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// The last segment that each peer was sent.
+/// The last segment sent to each peer.
 #[derive(Default)]
 struct Peers(BTreeMap<Endpoint, Header>);
 
@@ -87,14 +87,14 @@ impl Server {
         self.now = end;
     }
 
-    /// The first segment of a peer; its answer, if there is one.
+    /// Sends a peer's SYN and returns the reply, if any.
     fn send_syn(&mut self, remote: Endpoint, syn: &Header) -> Option<Header> {
         self.peers.0.remove(&remote);
         self.send(remote, syn, &[]);
         self.peers.0.get(&remote).copied()
     }
 
-    /// Answers what the peer was sent last.
+    /// Acknowledges the last segment sent to the peer.
     fn send_ack(&mut self, remote: Endpoint, payload: &[u8]) {
         let theirs = self.peers.0[&remote];
         let length = theirs.sequence_length(0);
@@ -112,7 +112,7 @@ impl Server {
         self.send(remote, &header, payload);
     }
 
-    /// Is the peer connected? It opens with no window, as one that will read nothing.
+    /// Connects with a zero window, like a peer that never reads. Returns whether it succeeded.
     fn open(&mut self, remote: Endpoint) -> bool {
         if self.send_syn(remote, &syn(5)).is_none() {
             return false;
@@ -154,7 +154,7 @@ fn syn(sequence: u32) -> Header {
     }
 }
 
-/// A port of host 1, 2, 3...
+/// An endpoint on the numbered test host.
 fn peer(host: u32, port: u16) -> Endpoint {
     Endpoint {
         address: IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
@@ -188,7 +188,7 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
     assert!(bytes <= 1280, "{bytes} bytes are too many");
 }
 
-/// Without looking at everything each time.
+/// Delivers a segment without the slow consistency check.
 fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
     let mut buffer = [0; HEADER_BYTES_MAX];
     let arrival = IncomingSegment {
@@ -211,10 +211,10 @@ fn a_full_table_evicts_the_idlest_connection_of_the_top_address() {
     let mut server = Server::with_slots(16);
     assert!((0..15).all(|port| server.open(peer(1, port))));
     assert!(server.open(peer(2, 0)));
-    // Another address gets a place of the one with most.
+    // A new address takes a slot from the address with the most connections.
     assert!(server.open(peer(3, 0)) && server.was_reset(peer(1, 0)));
     assert!(server.is_open(peer(1, 1)) && server.is_open(peer(2, 0)));
-    // The greediest gets no more while all of its own are fresh, and then one of them.
+    // That address is refused while its connections are fresh; later it evicts one of its own.
     assert!(!server.open(peer(1, 20)));
     server.wait(Duration::from_secs(1));
     server.send_ack(peer(1, 1), b"I am busy");
@@ -274,7 +274,7 @@ fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
     let all: [_; 6] = core::array::from_fn(|index| peer(1 + index as u32 % 2, index as u16));
     all.into_iter().for_each(|it| release(&mut server, it));
     server.wait(MILLISECOND);
-    // An eighth of all places.
+    // An eighth of all slots.
     assert_eq!(server.used(), [4, 4, 4]);
     assert!(server.was_reset(all[0]) && server.was_reset(all[1]));
     for port in 0..29 {
@@ -282,7 +282,7 @@ fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
     }
     assert_eq!(server.used(), [32, 3, 3]);
     assert_eq!(server.tcp.view().counters.guests_displaced, 0);
-    // The peers answer each question, and their windows stay closed.
+    // The peers answer every probe, but their windows stay closed.
     for _ in 0..16 {
         server.wait(Duration::from_secs(1));
         for remote in all {
@@ -304,7 +304,7 @@ fn clients_connect_during_a_syn_flood() {
         }
     };
     flood(&mut server, 0);
-    // The answer comes from 100 ms away, through more of the flood.
+    // The final ACK arrives 100 ms later, while the flood continues.
     for (port, has_timestamps) in [(0, true), (1, false)] {
         let header = Header {
             timestamps: syn(0).timestamps.filter(|_| has_timestamps),
@@ -370,7 +370,7 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     server.send_ack(chatty, b"GET /");
     let first = server.accept().unwrap();
     server.tcp.consume(first, 5);
-    // It comes again when it says more, and nobody can use the old id.
+    // A parked connection returns with new data, and its old id is invalid.
     let listener = server.listener;
     server.tcp.park(first, listener);
     assert_eq!((server.accept(), server.tcp.status(first)), (None, None));
@@ -380,7 +380,7 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     let again = server.accept().unwrap();
     assert_ne!(first, again);
     assert_eq!(server.tcp.readable(again), b"GET /2");
-    // Who hangs up without a word is nobody's business.
+    // A peer that closes without sending data is never accepted.
     let last = server.peers.0[&brief];
     let end = Header {
         sequence: last.acknowledgement,
@@ -425,7 +425,7 @@ fn a_peer_that_never_reads_leaves_memory_for_others() {
     let greedy: usize = written[..4].iter().map(|(_, bytes)| bytes).sum();
     assert!(greedy <= chunks * 2 / 3 * TCP_CHUNK_BYTES, "{greedy}");
     assert!(written[4].1 >= 4 * TCP_CHUNK_BYTES, "{written:?}");
-    // Who was refused is asked again once memory has come back.
+    // A starved writer is woken once memory is freed.
     server.wait(MILLISECOND);
     while server.tcp.write(written[3].0, &[1; TCP_CHUNK_BYTES]) > 0 {}
     server.tcp.abort(written[0].0);

@@ -1,4 +1,4 @@
-//! What goes over the wire when connections open, close and are attacked.
+//! Packet traces of opening, closing and attacked connections.
 
 use super::script::{accepted, check};
 

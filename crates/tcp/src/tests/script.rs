@@ -1,9 +1,9 @@
-//! Scenarios as text: user, peer, and what must come out.
+//! Text scenarios: socket calls, peer segments and expected output.
 //!
-//! A line is an action (`connect`, `listen`, `write 100`, `read`, `shutdown`, `abort`,
-//! `release`, `+200` milliseconds) or a segment of the peer (`< A 1+100 ack 1 win 500`).
-//! Indented below stands what it brings: `> ...` segments, `! ...` events. Sequence numbers
-//! count from each side's SYN, which is 0. Times are milliseconds since the action began.
+//! A line is an action (`connect`, `listen`, `write 100`, `read`, `shutdown`, `abort`, `release`, `+200` milliseconds)
+//! or a segment from the peer (`< A 1+100 ack 1 win 500`). The expected output is indented below it: `> ...` segments,
+//! `! ...` events. Sequence numbers are relative to each side's SYN, which is 0. Times are milliseconds since the
+//! action began.
 
 use super::simulation::{PORT, address};
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
@@ -42,7 +42,7 @@ macro_rules! accepted {
 }
 pub(super) use accepted;
 
-/// Runs a scenario and compares all that came out with what stands in it.
+/// Runs a scenario and compares the actual output with the expected one.
 #[track_caller]
 pub fn check(text: &str) {
     let mut script = Script::new();
@@ -75,7 +75,7 @@ struct Script {
     first_clock: Option<u32>,
 }
 
-/// Writes down what is sent.
+/// Records sent segments.
 struct Recorder {
     mtu: usize,
     out: Vec<(Header, usize, u16)>,
@@ -345,7 +345,7 @@ fn remote() -> Endpoint {
     }
 }
 
-/// A place in the stream; a negative one lies before it.
+/// Parses a relative sequence number, which may be negative.
 fn parse_offset(text: &str) -> usize {
     text.parse::<i32>().unwrap() as u32 as usize
 }

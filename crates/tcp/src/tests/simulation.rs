@@ -1,4 +1,4 @@
-//! Two instances and a wire that loses, delays, reorders, repeats.
+//! Two TCP instances on a link that drops, delays, reorders and duplicates.
 
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::{ConnectionId, ListenerId, Tcp};
@@ -16,22 +16,22 @@ pub fn address(side: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, side as u8 + 1))
 }
 
-/// What happens to a segment on its way.
+/// Properties and fault rates of the simulated link.
 #[derive(Clone, Debug)]
 pub struct LinkConditions {
     pub delay: Duration,
-    /// Each segment takes up to that much longer, and so some overtake others.
+    /// Maximum random extra delay, which reorders segments.
     pub jitter: Duration,
-    /// Of a thousand segments.
+    /// Per thousand segments.
     pub lost: u64,
     pub duplicated: u64,
-    /// Of a thousand departures that the network has no room for.
+    /// Sends per thousand that fail with `Busy`.
     pub refused: u64,
     pub mtu: usize,
     pub departure_bytes_max: usize,
-    /// Rows of segments arrive whole, as from a device that joins them.
+    /// Batches arrive as one segment, as with receive offload.
     pub is_coalesced: bool,
-    /// Bytes a second; what waits longer than `queue` is dropped.
+    /// Bytes per second; segments that would wait longer than `queue` are dropped.
     pub rate: Option<u64>,
     pub queue: Duration,
 }
@@ -131,7 +131,7 @@ impl SegmentSink for Socket<'_> {
             let sequence = sequence.wrapping_add(start as u32);
             header[4..8].copy_from_slice(&sequence.to_be_bytes());
             if index + 1 < count {
-                // FIN and PSH belong to the last of the row.
+                // Only the last segment of a batch carries FIN and PSH.
                 header[13] &= !0x09;
             }
             let packet = Packet {
@@ -225,7 +225,7 @@ impl Simulation {
             .unwrap()
     }
 
-    /// Both ends of a connection that is open.
+    /// Opens a connection and returns both ends.
     pub fn open(&mut self) -> (ConnectionId, ConnectionId) {
         let client = self.connect();
         let deadline = self.now + Duration::from_secs(100);
@@ -251,7 +251,7 @@ impl Simulation {
         }
     }
 
-    /// Lets the next thing happen; false when nothing does until `deadline`.
+    /// Advances to the next event; returns false if there is none up to `deadline`.
     pub fn step(&mut self, deadline: Instant) -> bool {
         self.transmit();
         let timers = self.sides.iter().filter_map(Tcp::next_deadline);

@@ -1,4 +1,4 @@
-//! How fast two instances talk to each other; a figure for people.
+//! Prints the throughput between two TCP instances.
 
 use super::simulation::{LinkConditions, Simulation};
 use rayos_base::time::Duration;

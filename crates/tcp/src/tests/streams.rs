@@ -1,4 +1,4 @@
-//! What goes over the wire when data is lost, delayed, repeated or not wanted.
+//! Packet traces of loss, delay, duplication and flow control.
 
 use super::script::{accepted, check};
 
@@ -130,7 +130,7 @@ write 3000
 
 #[test]
 fn a_dsack_for_a_window_probe_does_not_widen_the_reorder_window() {
-    // The loss is found after a quarter of the shortest round trip, as without a probe.
+    // The loss is detected after a quarter of the minimum RTT, as without a probe.
     check(accepted!(
         "write 1460
   > PA 1+1460 ack 1 win 2048
@@ -277,8 +277,8 @@ fn a_duplicate_segment_is_reported_by_dsack() {
 
 #[test]
 fn acks_are_delayed_when_not_urgent() {
-    // Sixteen at once at the start, then within 40 ms, or with the second full segment. A peer
-    // that sends nothing more before it is confirmed does not wait every time.
+    // The first 16 ACKs are immediate; later ones follow within 40 ms or on the second full segment. A peer that waits
+    // for each ACK is not delayed every time.
     check(
         "listen
 < S 0 win 64000 mss 1460 sackok

@@ -1,4 +1,4 @@
-//! Streams arrive whole and in order, whatever the wire does to them.
+//! Streams arrive intact and in order over a faulty link.
 
 use super::simulation::{LinkConditions, Simulation};
 use crate::{ConnectionId, Tcp};
@@ -83,7 +83,7 @@ fn transfer(sim: &mut Simulation, bytes: [usize; 2]) -> Duration {
     transfer_with(sim, bytes, |_, _| {})
 }
 
-/// `meddle` gets the server's end before each step.
+/// Calls `before_step` with the server's connection before each step.
 fn transfer_with(
     sim: &mut Simulation,
     bytes: [usize; 2],
@@ -131,7 +131,7 @@ fn usages(sim: &Simulation) -> Vec<Option<u64>> {
         .collect()
 }
 
-/// 10 MB, or the promised 100 MB where time is not short.
+/// 10 MB, or the full 100 MB with `RAYOS_LONG`.
 fn bulk_bytes() -> usize {
     if std::env::var_os("RAYOS_LONG").is_some() {
         100 << 20
@@ -222,8 +222,8 @@ fn reordering_alone_is_not_taken_for_loss() {
     assert!(counters.segments_retransmitted * 20 < counters.segments_sent);
 }
 
-/// Go-back-N sends a whole window again for each loss: with p = 5 % and a window of W
-/// segments it needs 1 / (1 - p + W p) of the time at best, and one time-out a loss.
+/// Go-back-N resends a whole window per loss: with p = 5 % and a window of W segments its efficiency is at best 1 / (1
+/// - p + W p), with one timeout per loss.
 #[test]
 fn retransmissions_barely_exceed_losses() {
     let bytes = 4 << 20;
@@ -275,7 +275,7 @@ fn a_transfer_resumes_after_an_outage() {
     assert!(sim.sides[0].view().counters.timeouts >= 3);
 }
 
-/// Two streams share a slow line and its queue.
+/// Two streams share a slow link and its queue.
 #[test]
 fn two_streams_share_a_link_fairly() {
     let conditions = LinkConditions {

@@ -1,8 +1,8 @@
-//! A scenario file as steps; what is not a step is kept as it stands.
+//! Parses a scenario file into steps, preserving all other lines.
 
 use rayos_base::time::Duration;
 
-/// Where a scenario is meant to run when not everywhere (`# only: sim`).
+/// Restricts a scenario to one kind of target (`# only: sim`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Only {
     Sim,
@@ -31,12 +31,12 @@ pub enum Item {
 pub struct Command {
     pub line: String,
     pub expected: Vec<String>,
-    /// Where it stands in the file.
+    /// Line number in the file.
     pub number: usize,
 }
 
 impl Item {
-    /// The item as it stands in the file; `None` for a command, whose answer may change.
+    /// The item's original text; `None` for a command, whose answer may change.
     pub fn verbatim(&self) -> Option<String> {
         match self {
             Self::Other(text) | Self::Advance { text, .. } | Self::Act { text, .. } => {
@@ -48,15 +48,14 @@ impl Item {
 }
 
 pub struct Scenario {
-    /// For messages: the file's name.
+    /// The file name, for messages.
     pub name: String,
     pub only: Option<Only>,
-    /// What the kernel's command line must say besides `shell=framed`.
+    /// Kernel command line in addition to `shell=framed`.
     pub command_line: String,
-    /// Sizes of the simulated machine's disks (`# disk: 24 MiB` for each), when there is not the
-    /// usual one.
+    /// Sizes of the simulated disks (`# disk: 24 MiB` for each); empty for the default disk.
     pub disks_mebibytes: Vec<u64>,
-    /// Machines of a cluster (`# nodes: 3`), or one that is in none.
+    /// Cluster size (`# nodes: 3`); `None` for a standalone machine.
     pub nodes: Option<u8>,
     pub items: Vec<Item>,
 }

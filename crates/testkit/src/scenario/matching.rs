@@ -8,7 +8,7 @@ const PLACEHOLDERS: [&str; 4] = ["<int>", "<time>", "<hex>", "<any>"];
 const ANY: &str = "<any>";
 const TIME_UNITS: [&str; 7] = ["ns", "us", "ms", "s", "min", "h", "d"];
 
-/// Is the answer what was expected?
+/// Whether `actual` matches `expected`.
 pub fn is_match(expected: &[String], actual: &[&str]) -> bool {
     let is_exact = !expected.iter().any(|line| has_placeholder(line));
     if is_exact {
@@ -17,7 +17,7 @@ pub fn is_match(expected: &[String], actual: &[&str]) -> bool {
     match_lines(expected, actual)
 }
 
-/// The answer with the placeholders of what was expected where they still fit.
+/// Returns `actual`, keeping the placeholders of `expected` where they still match.
 pub fn keep_placeholders(expected: &[String], actual: &[&str]) -> Vec<String> {
     if is_match(expected, actual) {
         return expected.to_vec();

@@ -1,7 +1,6 @@
 //! Scenario files: commands and the exact answers that they must get.
 //!
-//! The same files run on a simulated machine and, through the framed protocol, on a
-//! real one: whoever implements `Target` runs them.
+//! The same files run on any `Target`: a simulated machine, or a real one through the framed protocol.
 
 mod file;
 mod matching;
@@ -39,20 +38,20 @@ pub trait Target {
     fn run(&mut self, line: &str) -> Result<Answer, String>;
     /// Lets time pass (`@ 150ms`).
     fn advance(&mut self, span: Duration) -> Result<(), String>;
-    /// Does something to the world (`! cut 1 2`).
+    /// Performs an action on the environment (`! cut 1 2`).
     fn act(&mut self, action: &str) -> Result<(), String>;
 }
 
-/// What a run has shown.
+/// The result of running a scenario.
 pub struct Outcome {
-    /// Each failure as a person reads it; none when all is as the file says.
+    /// A description of each failure; empty on success.
     pub failures: Vec<String>,
     /// The file as it would have to be for the run to succeed, placeholders kept.
     pub rewritten: String,
 }
 
 impl Scenario {
-    /// Runs all steps; goes on behind an answer that was not expected.
+    /// Runs all steps, continuing after mismatches.
     pub fn run(&self, target: &mut dyn Target) -> Outcome {
         let mut failures = Vec::new();
         let mut rewritten = String::new();
@@ -94,7 +93,7 @@ impl Scenario {
             Err(reason) => return Err(format!("{location}\n    {reason}")),
         };
         let mut actual: Vec<&str> = answer.text.lines().collect();
-        // Empty lines at the end look in the file like those between two steps.
+        // In the file, trailing empty lines are indistinguishable from those between steps.
         while actual.last().is_some_and(|line| line.is_empty()) {
             actual.pop();
         }
@@ -105,7 +104,7 @@ impl Scenario {
         if !is_match(expected, &actual) {
             return Err(difference(&location, expected, &actual));
         }
-        // A page that was fetched may say so, too, further down.
+        // Check only the first line: a fetched page may contain the same text.
         let is_json_failure = actual.first().is_some_and(|it| it.contains("\"ok\":false"));
         let shows_failure =
             is_json_failure || actual.iter().any(|line| line.starts_with("error: "));

@@ -1,4 +1,4 @@
-//! What rustls needs of a machine: cryptography, random bytes and the time.
+//! The platform support for rustls: cryptography, randomness and time.
 
 mod exchange;
 mod hash;
@@ -17,7 +17,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
-/// Each machine has its own, so that simulated machines in one process stay deterministic.
+/// One provider per machine, so that simulated machines in one process stay deterministic.
 #[derive(Clone, Debug)]
 pub struct Provider {
     pub(crate) crypto: Arc<CryptoProvider>,
@@ -30,7 +30,7 @@ pub struct Provider {
 pub(crate) struct Clock(AtomicU64);
 
 impl Provider {
-    /// Call it once per boot: rustls wants static references, so some bytes are never freed.
+    /// Call once per boot: rustls requires static references, so this leaks a few bytes.
     pub fn new(seed: [u8; 32]) -> Self {
         let random = Random::new(seed);
         let crypto = CryptoProvider {
@@ -62,7 +62,7 @@ impl Provider {
         provider
     }
 
-    /// Certificates are issued at this time, and checked against it.
+    /// Sets the time used to issue and validate certificates.
     pub fn set_time(&self, unix_secs: u64) {
         self.clock.0.store(unix_secs, Relaxed);
     }

@@ -1,8 +1,8 @@
 //! Random bytes from a seed, for several cores without a lock.
 //!
-//! Each draw hashes the key with a number that no other draw has. Half of the hash is the result; the other half
-//! replaces the key, so that the state does not reveal earlier results. Draws that race may see words of two keys,
-//! which is as secret as either of them.
+//! Each draw hashes the key with a unique counter value. Half of the hash is the result; the other half replaces the
+//! key, so that the state does not reveal earlier results. Racing draws may see a mix of two keys, which is as secret
+//! as either.
 
 use alloc::boxed::Box;
 use core::convert::Infallible;

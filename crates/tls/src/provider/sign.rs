@@ -32,7 +32,7 @@ pub struct KeyReader(pub Random);
 
 impl PrivateKey {
     pub fn parse(key: &PrivateKeyDer<'_>, random: Random) -> Option<Self> {
-        // The curves read both SEC 1 and PKCS #8.
+        // The elliptic curve parsers accept both SEC 1 and PKCS #8.
         let der = key.secret_der();
         if let Ok(key) = p256::SecretKey::from_der(der) {
             return Some(Self::P256(Arc::new(key.into())));

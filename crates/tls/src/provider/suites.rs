@@ -1,4 +1,4 @@
-//! The cipher suites, and how they protect a record (RFC 8446, 5.2).
+//! Cipher suites and record protection (RFC 8446, 5.2).
 
 use super::hash::{SHA256, SHA384};
 use aes_gcm::aead::consts::{U12, U16};
@@ -16,7 +16,7 @@ use rustls::{
 };
 
 const TAG_BYTES: usize = 16;
-/// After so many records, rustls replaces a key of AES-GCM (RFC 8446, 5.5).
+/// Number of records after which rustls replaces an AES-GCM key (RFC 8446, 5.5).
 const GCM_RECORDS_MAX: u64 = 1 << 24;
 
 macro_rules! suite {

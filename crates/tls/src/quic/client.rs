@@ -1,4 +1,6 @@
-//! The client's side of a handshake. It sends a share for each of its groups, so no server has to ask for another.
+//! The client's side of a handshake.
+//!
+//! Sends a key share for every supported group, so no HelloRetryRequest is needed.
 
 use super::message::*;
 use super::schedule::KeySchedule;
@@ -13,14 +15,14 @@ use rustls::time_provider::TimeProvider;
 
 const BAD_CERTIFICATE: u8 = 42;
 
-/// Each is named after the message that must come next.
+/// Each state is named after the next expected message.
 #[derive(Default)]
 pub enum State {
     Start,
-    /// With our hello.
+    /// Holds our ClientHello and key shares.
     Hello(Vec<u8>, Vec<Box<dyn ActiveKeyExchange>>),
     Extensions(KeySchedule),
-    /// In these three, the flag says that the server has asked for our certificate.
+    /// Here and in the next two states, the flag says whether the server requested our certificate.
     Certificate(KeySchedule, bool),
     Verify(KeySchedule, bool, CertificateDer<'static>),
     Finished(KeySchedule, bool),
@@ -166,7 +168,7 @@ fn on_hello(
     ))
 }
 
-/// Returns the server's own certificate.
+/// Verifies the chain and returns the end-entity certificate.
 fn check_chain(
     config: &Config,
     name: &str,
@@ -208,7 +210,7 @@ fn check_signature(
         .mapping
         .iter();
     let found = known.find(|(it, _)| u16::from(*it) == scheme && signs_handshakes(scheme));
-    // The first one has the curve that the scheme names.
+    // The first algorithm uses the curve that the scheme names.
     let algorithm = found
         .and_then(|(_, it)| it.first())
         .ok_or(Alert::ILLEGAL_PARAMETER)?;

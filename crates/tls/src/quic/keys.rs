@@ -1,4 +1,4 @@
-//! How packets and their headers are protected (RFC 9001, 5 and 6).
+//! Packet and header protection (RFC 9001, 5 and 6).
 
 use super::schedule::{Suite, derive, own_first};
 use crate::provider::suites;
@@ -26,7 +26,7 @@ pub struct KeyPair {
     pub remote: Keys,
 }
 
-/// Of one direction.
+/// The keys of one direction.
 pub struct Keys {
     pub header: HeaderKey,
     pub packet: PacketKey,
@@ -54,7 +54,7 @@ enum Cipher {
 }
 
 impl KeyPair {
-    /// Anybody can compute them from the connection id in the client's first packet.
+    /// Initial keys, which anyone can derive from the connection id in the client's first packet.
     pub fn initial(id: &[u8], is_client: bool) -> Self {
         let suite = &suites::AES_128;
         let secret = suite
@@ -87,7 +87,7 @@ impl Keys {
 }
 
 impl HeaderKey {
-    /// What hides the first byte and the packet number.
+    /// The mask for the first byte and the packet number.
     pub fn mask(&self, sample: &[u8; 16]) -> [u8; 5] {
         let mut block = (*sample).into();
         match &self.0 {
@@ -99,13 +99,14 @@ impl HeaderKey {
     }
 }
 
-/// The start of one block (RFC 8439, 2.3). The sample is its counter and nonce; stream ciphers refuse the last counter.
+/// The first 16 bytes of one block (RFC 8439, 2.3), with the sample as counter and nonce. Implemented here because
+/// stream cipher APIs reject the last counter value.
 fn chacha20(key: &[u8; 32], sample: &[u8; 16]) -> [u8; 16] {
     let parts = [&b"expand 32-byte k"[..], key, sample];
     let mut words = parts.into_iter().flat_map(|it| it.as_chunks().0);
     let start = [(); 16].map(|()| words.next().map_or(0, |it| u32::from_le_bytes(*it)));
     let mut state = start;
-    // Columns and diagonals take turns.
+    // Column and diagonal rounds alternate.
     for slant in [0, 1].into_iter().cycle().take(20) {
         for column in 0..4 {
             let [a, b, c, d] = [0, 1, 2, 3].map(|row| 4 * row + (column + slant * row) % 4);
@@ -182,7 +183,7 @@ impl PacketKey {
     }
 }
 
-/// The last bytes of a Retry packet, which answers a packet to `original_id` (5.8).
+/// The integrity tag of a Retry packet sent in response to `original_id` (RFC 9001, 5.8).
 pub fn retry_tag(original_id: &[u8], packet: &[u8]) -> [u8; TAG_BYTES] {
     let covered = [&[original_id.len() as u8], original_id, packet].concat();
     let cipher = Aes128Gcm::new(&RETRY_KEY.to_be_bytes().into());
@@ -205,7 +206,7 @@ impl Secret {
         core::array::from_fn(|index| tag[index])
     }
 
-    /// Compares in a time that does not depend on the content.
+    /// Compares in constant time.
     pub fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
         let pairs = one.iter().zip(other);
         let difference = pairs.fold(0, |sum, (one, other)| black_box(sum | (one ^ other)));

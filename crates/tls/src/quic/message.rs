@@ -28,7 +28,7 @@ const EXTENSIONS_MAX: usize = 64;
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The body of a whole message, which must be of that kind.
+    /// Reads the body of a complete message, which must be of type `kind`.
     pub fn body(message: &'a [u8], kind: u8) -> Result<Self, Alert> {
         match message {
             [found, _, _, _, body @ ..] if *found == kind => Ok(Self(body)),
@@ -45,13 +45,13 @@ impl<'a> Reader<'a> {
         Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
-    /// Bytes behind their length, which has `width` bytes.
+    /// Reads a vector with a length prefix of `width` bytes.
     pub fn vector(&mut self, width: usize) -> Result<&'a [u8], Alert> {
         let digits = self.take(width)?.iter();
         self.take(digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
     }
 
-    /// The same, at the end.
+    /// Like `vector`, but rejects trailing bytes.
     pub fn last_vector(mut self, width: usize) -> Result<&'a [u8], Alert> {
         let bytes = self.vector(width)?;
         self.0
@@ -88,7 +88,7 @@ pub fn numbers(list: &[u8]) -> impl Iterator<Item = u16> {
     list.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it))
 }
 
-/// The parts behind their length, which has `width` bytes.
+/// Concatenates `parts` after a length prefix of `width` bytes.
 pub fn vector(width: usize, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|it| it.len()).sum();
     [&(length as u32).to_be_bytes()[4 - width..], &parts.concat()].concat()
@@ -102,7 +102,7 @@ pub fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     [&[kind][..], &vector(3, parts)].concat()
 }
 
-/// The extension that names HTTP/3.
+/// The ALPN extension for HTTP/3.
 pub fn alpn_extension() -> Vec<u8> {
     extension(ALPN, &vector(2, &[&vector(1, &[super::HTTP3])]))
 }

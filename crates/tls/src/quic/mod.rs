@@ -1,7 +1,8 @@
-//! The TLS 1.3 handshake as QUIC carries it, and the keys that come of it (RFC 9001).
+//! The TLS 1.3 handshake and keys for QUIC (RFC 9001).
 //!
-//! rustls has this handshake only with `std`. So its messages and their order are ours; key exchange, signatures, the
-//! key derivation and the check of certificates are the same as with TCP. There is no resumption and no early data.
+//! rustls supports this handshake only with `std`, so the messages and state machine are implemented here. Key
+//! exchange, signatures, key derivation and certificate verification are shared with TLS over TCP. There is no
+//! resumption or early data.
 
 mod client;
 mod keys;
@@ -19,10 +20,10 @@ use alloc::vec::Vec;
 
 /// The only application protocol.
 const HTTP3: &[u8] = b"h3";
-/// A longer message is refused; only chains of certificates come near it.
+/// Longer messages are rejected; only certificate chains come close.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
-/// The keys under which a message travels.
+/// The encryption level of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
     Initial,
@@ -46,13 +47,13 @@ impl Alert {
     const NO_APPLICATION_PROTOCOL: Self = Self(120, TlsError::Incompatible);
 }
 
-/// What one step of a handshake has produced.
+/// The output of one handshake step.
 #[derive(Default)]
 pub struct Progress {
-    /// For the peer, at the first two levels.
+    /// Bytes to send at the Initial and Handshake levels.
     pub outgoing: [Vec<u8>; 2],
     pub handshake_keys: Option<KeyPair>,
-    /// A server must not read with them before the handshake is complete.
+    /// A server must not decrypt with these keys before the handshake is complete.
     pub application_keys: Option<KeyPair>,
     pub peer_parameters: Option<Vec<u8>>,
     pub is_complete: bool,
@@ -62,7 +63,7 @@ pub struct Handshake {
     side: Side,
     /// Our transport parameters.
     parameters: Vec<u8>,
-    /// The level that is read now, and the start of a message.
+    /// The level being read; `incoming` holds a partial message.
     level: Level,
     incoming: Vec<u8>,
 }
@@ -73,7 +74,8 @@ enum Side {
 }
 
 impl Handshake {
-    /// With a name, it is that of a client, and the server must have a certificate for the name.
+    /// Creates a client handshake if `server_name` is given, which the server's certificate must match; otherwise a
+    /// server handshake.
     pub fn new(server_name: Option<Box<str>>, parameters: Vec<u8>) -> Self {
         Self {
             side: match server_name {
@@ -90,8 +92,8 @@ impl Handshake {
         self.level
     }
 
-    /// Takes the peer's next bytes at `level()`; a client begins with none. It may take milliseconds. After an error or
-    /// the end, the handshake must be dropped.
+    /// Processes the peer's next bytes at `level()`; a client starts with an empty slice. May take milliseconds. Drop
+    /// the handshake after an error or completion.
     pub fn advance(&mut self, config: &Config, bytes: &[u8]) -> Result<Progress, Alert> {
         let mut progress = Progress::default();
         if let Side::Client(name, state @ client::State::Start) = &mut self.side {
@@ -125,7 +127,7 @@ impl Handshake {
                 false if progress.handshake_keys.is_some() => Level::Handshake,
                 false => self.level,
             };
-            // What follows a change of keys must come under the new ones (RFC 9001, 4.1.3).
+            // Data after a key change must arrive under the new keys (RFC 9001, 4.1.3).
             if core::mem::replace(&mut self.level, level) != level && !self.incoming.is_empty() {
                 return Err(Alert::UNEXPECTED_MESSAGE);
             }

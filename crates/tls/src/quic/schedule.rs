@@ -11,7 +11,7 @@ use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
 
 pub type Suite = &'static Tls13CipherSuite;
 
-/// From the server's hello on.
+/// The key schedule from the ServerHello onwards.
 pub struct KeySchedule {
     suite: Suite,
     is_client: bool,
@@ -49,7 +49,7 @@ impl KeySchedule {
         self.keys(self.secrets.clone())
     }
 
-    /// Right after the server's Finished.
+    /// Call right after adding the server's Finished.
     pub fn application_keys(&self) -> KeyPair {
         let labels = own_first(self.is_client, [b"c ap traffic", b"s ap traffic"]);
         let transcript_hash = self.transcript.fork_finish();
@@ -61,7 +61,7 @@ impl KeySchedule {
         KeyPair { local, remote }
     }
 
-    /// What the server signs (4.4.3).
+    /// The content signed in the server's CertificateVerify (RFC 8446, 4.4.3).
     pub fn signed_text(&self) -> Vec<u8> {
         let transcript_hash = self.transcript.fork_finish();
         let purpose = b"TLS 1.3, server CertificateVerify\0";
@@ -98,7 +98,7 @@ pub const fn own_first<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T
     }
 }
 
-/// A secret as long as the hash.
+/// Derives a secret of the hash's length.
 pub fn derive(from: &dyn HkdfExpander, label: &[u8], context: &[u8]) -> OkmBlock {
     let mut bytes = [0; OkmBlock::MAX_LEN];
     let bytes = &mut bytes[..from.hash_len()];

@@ -14,7 +14,7 @@ type Group = &'static dyn SupportedKxGroup;
 #[derive(Default)]
 pub enum State {
     Start,
-    /// The client was asked for another key share. With the transcript, and the suite that was chosen.
+    /// A HelloRetryRequest was sent. Holds the transcript and the chosen suite.
     SecondHello(Vec<u8>, Suite),
     Finished(KeySchedule),
     #[default]
@@ -104,7 +104,7 @@ impl<'a> ClientHello<'a> {
         Ok(Self { suite, extensions })
     }
 
-    /// The client's share for the group that we like best.
+    /// The client's key share for our most preferred group.
     fn share(&self, config: &Config) -> Result<Option<(Group, &'a [u8])>, Alert> {
         for group in &config.provider.crypto.kx_groups {
             let mut shares = Reader(self.extensions.get(KEY_SHARE)?.last_vector(2)?);
@@ -160,7 +160,7 @@ impl<'a> ClientHello<'a> {
         name.filter(|it| crate::is_server_name(it))
     }
 
-    /// All that the server says under the handshake's keys.
+    /// Builds the server's Handshake-level flight.
     fn authenticate(
         &self,
         config: &Config,

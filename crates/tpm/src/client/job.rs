@@ -1,4 +1,4 @@
-//! The jobs of the TPM client, their answers and errors.
+//! The jobs of the TPM client, their results and errors.
 
 use crate::codec::attest::{MESSAGE_BYTES_MAX, NONCE_BYTES_MAX, SIGNATURE_BYTES_MAX};
 use crate::codec::bank::{Bank, BankDigests};
@@ -15,7 +15,7 @@ use rayos_base::time::Duration;
 use rayos_base::token::Secret;
 use rayos_base::tpm::TpmFault;
 
-/// The most random bytes per job; every TPM can return this many at once.
+/// Maximum random bytes per job; every TPM can return this many at once.
 pub const RANDOM_BYTES_MAX: usize = 32;
 
 /// The number of a job; never reused.
@@ -76,7 +76,7 @@ pub enum TpmOutput {
     Random(Vec<u8, RANDOM_BYTES_MAX>),
     Quote(Box<QuoteReport>),
     NvStored {
-        /// Was the index created?
+        /// Whether the index was created.
         is_new: bool,
     },
     NvLoaded(Box<NvData>),
@@ -114,11 +114,10 @@ pub enum TpmError {
         command: CommandCode,
         code: ResponseCode,
     },
-    /// The HMAC of an answer is wrong: it does not come from the TPM, or was modified.
+    /// The HMAC of a response is wrong: it does not come from the TPM, or was modified.
     Forged,
     /// The PCRs changed during every attempt to read them.
     PcrsChanged,
-    /// The time limit was exceeded.
     TimedOut,
     NoDigestFor(Bank),
     NoSha256Bank,
@@ -134,7 +133,7 @@ pub enum TpmError {
 }
 
 impl TpmError {
-    /// Whether the TPM gave no usable answer, so that a later attempt may succeed.
+    /// Whether the TPM gave no usable response, so that a later attempt may succeed.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Fault(_) | Self::Malformed(_) | Self::TimedOut => true,

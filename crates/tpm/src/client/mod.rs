@@ -1,9 +1,9 @@
 //! The TPM client: a queue of jobs, which are carried out one at a time.
 //!
 //! Limits: `TPM_JOBS_MAX` queued jobs, one running job, one pending command.
-//! Invariants: every job gets exactly one answer in bounded time; keys and sessions of a
-//! job are flushed before the next job starts, even if it failed. Only a job that times out
-//! while the TPM is busy leaves them behind until the TPM restarts.
+//! Invariants: every job gets exactly one result in bounded time; keys and sessions of a job are flushed before the
+//! next job starts, even if it failed. Only a job that times out while the TPM is busy leaks them until the TPM
+//! restarts.
 
 pub mod job;
 mod nv_load;
@@ -36,7 +36,7 @@ use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 use start::Start;
 use verdict::{is_fatal, may_retry, parse_response, retry_delay};
 
-/// The most commands that are sent or completed in one step.
+/// Maximum number of commands sent or completed in one step.
 const EVENTS_PER_STEP: usize = 4;
 /// Attempts to start the TPM, and the pause between them.
 const STARTS_MAX: u32 = 3;
@@ -50,7 +50,7 @@ struct Running {
     id: Option<TpmJobId>,
     procedure: Procedure,
     deadline: Instant,
-    /// It has been asked to clean up, because its time is over.
+    /// The job has timed out and is cleaning up.
     is_timed_out: bool,
 }
 
@@ -58,7 +58,7 @@ struct Running {
 #[derive(Clone, Copy)]
 enum Exchange {
     None,
-    /// Waits until then before sending.
+    /// The command is to be sent at `at`.
     ToSend {
         pending: EncodedCommand,
         at: Instant,
@@ -69,7 +69,7 @@ enum Exchange {
         at: Instant,
         retries: u32,
     },
-    /// The job has ended, but the port is busy until the answer arrives.
+    /// The job has ended, but the port is busy until the response arrives.
     Abandoned {
         until: Instant,
     },
@@ -85,7 +85,7 @@ pub struct TpmClient {
     last_id: u64,
     running: Option<Running>,
     exchange: Exchange,
-    /// When to retry a failed start.
+    /// Start attempts so far; `start_at` is the time of the next.
     starts: u32,
     start_at: Instant,
     done: Option<(TpmJobId, Result<TpmOutput, TpmError>)>,
@@ -95,7 +95,7 @@ pub struct TpmClient {
     counters: Counters,
     /// When to poll the port next.
     port_deadline: Option<Instant>,
-    /// Has `step` been called? Before that it is unknown whether there is a TPM.
+    /// Whether `step` has been called; until then it is unknown whether there is a TPM.
     is_probed: bool,
 }
 
@@ -123,7 +123,7 @@ impl TpmClient {
         }
     }
 
-    /// Queues a job; `take_done` eventually returns its answer.
+    /// Queues a job; `take_done` eventually returns its result.
     pub fn request(&mut self, job: TpmJob) -> Result<TpmJobId, Full> {
         let id = TpmJobId(self.last_id + 1);
         self.queue.push((id, job))?;
@@ -131,7 +131,7 @@ impl TpmClient {
         Ok(id)
     }
 
-    /// Does everything that is due. Without a port there is no TPM.
+    /// Advances the startup or the jobs. `port` is `None` if there is no TPM.
     pub fn step(&mut self, now: Instant, port: Option<&mut dyn TpmPort>) {
         self.is_probed = true;
         let Some(port) = port else {
@@ -157,12 +157,12 @@ impl TpmClient {
         }
     }
 
-    /// Drops a job without an answer, unless it has already started.
+    /// Drops a job without a result, unless it has already started.
     pub fn cancel(&mut self, job: TpmJobId) {
         self.queue.retain(|(id, _)| *id != job);
     }
 
-    /// Takes a pause of the machine out of the timeouts of the running job.
+    /// Extends the timeouts of the running job by a pause of the machine.
     pub fn on_pause(&mut self, pause: Pause, port: &mut dyn TpmPort) {
         port.on_pause(pause);
         if let Some(running) = &mut self.running {
@@ -358,7 +358,7 @@ impl TpmClient {
             Ok(bytes) => bytes,
             Err(fault) => return self.on_fault(now, fault),
         };
-        // Taken out for a moment, because the next command is built from it.
+        // The buffer is moved out temporarily, because the next command is built from it.
         let response = core::mem::take(&mut self.response);
         let bytes = response.get(..bytes).unwrap_or_default();
         match parse_response(pending, bytes) {
@@ -382,7 +382,7 @@ impl TpmClient {
         self.response = response;
     }
 
-    /// Passes the answer to the procedure, and takes its next command.
+    /// Passes the response to the procedure, and takes its next command.
     fn feed(&mut self, now: Instant, received: LastResponse<'_>) {
         self.exchange = Exchange::None;
         let Some(running) = &mut self.running else {
@@ -446,7 +446,7 @@ impl TpmClient {
         self.done = Some((id, result));
     }
 
-    /// Ends a job that is late; true if something changed.
+    /// Ends a job that has timed out; returns whether anything changed.
     fn check_timeout(&mut self, now: Instant) -> bool {
         let Some(running) = &mut self.running else {
             return false;
@@ -455,7 +455,7 @@ impl TpmClient {
             return false;
         }
         match self.exchange {
-            // No command is pending, so it can clean up, once.
+            // No command is in flight, so the job gets one chance to clean up.
             Exchange::ToSend { .. } if !running.is_timed_out => {
                 running.is_timed_out = true;
                 running.deadline = now + GRACE;

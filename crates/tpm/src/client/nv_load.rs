@@ -13,7 +13,7 @@ use rayos_base::limits::TPM_NV_BYTES;
 
 pub struct NvLoad {
     index: u32,
-    /// Known once it has been read.
+    /// The public area of the index, once read.
     public: Option<NvPublic>,
 }
 
@@ -64,7 +64,7 @@ fn loaded(parts: &ResponseParts<'_>, public: &NvPublic) -> Result<TpmOutput, Tpm
     }
 }
 
-/// Parses the answer to `NvReadPublic`; `None` if the index does not exist.
+/// Parses the response to `NvReadPublic`; `None` if the index does not exist.
 pub fn parse_read_public(
     index: u32,
     response: Result<ResponseParts<'_>, TpmError>,

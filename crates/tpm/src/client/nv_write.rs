@@ -21,7 +21,7 @@ pub struct NvUpdate {
     /// The data to write; `None` to remove the index.
     data: Option<[u8; TPM_NV_BYTES]>,
     is_new: bool,
-    /// Set while the TPM has it loaded.
+    /// The session, while it is loaded in the TPM.
     session: Option<Session>,
     result: Result<(), TpmError>,
 }
@@ -202,7 +202,7 @@ impl NvUpdate {
         Ok(Stage::End)
     }
 
-    /// Verifies the HMAC of the answer.
+    /// Verifies the HMAC of the response.
     fn check(
         &mut self,
         code: CommandCode,

@@ -10,7 +10,7 @@ use rayos_base::limits::PCRS_SHOWN;
 
 /// PCRs 0 to 15.
 pub const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
-/// How often reading is restarted because a PCR has changed.
+/// Maximum read attempts; reading restarts when a PCR changes.
 const READS_MAX: u32 = 8;
 
 pub struct Extend {
@@ -44,7 +44,7 @@ pub struct PcrCollector {
 }
 
 impl PcrCollector {
-    /// The next PCRs to read; `None` if all are there.
+    /// The next PCRs to read; `None` once all have been read.
     pub fn missing(&self) -> Option<PcrRead> {
         let missing = SHOWN & !self.read_mask;
         (missing != 0).then_some(PcrRead {

@@ -1,4 +1,4 @@
-//! The interface of procedures: take an answer, return the next command.
+//! The interface of procedures: take a response, return the next command.
 
 use super::job::{TpmError, TpmJob, TpmOutput};
 use super::nv_load::NvLoad;
@@ -14,7 +14,7 @@ use crate::codec::session::Authorisation;
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, sha256};
 
-/// The answer to the last command; `None` at the start.
+/// The response to the last command; `None` at the start.
 pub type LastResponse<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
 
 /// An encoded command.
@@ -36,7 +36,7 @@ impl From<TpmError> for Next {
     }
 }
 
-/// What a procedure needs to write a command.
+/// Encodes the commands of a procedure.
 pub struct CommandWriter<'a> {
     pub buffer: &'a mut [u8],
     pub nonces: &'a mut Nonces,

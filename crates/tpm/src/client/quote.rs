@@ -100,7 +100,7 @@ impl Quote {
     fn on_response(&mut self, parts: &ResponseParts<'_>) -> Result<Stage, TpmError> {
         match self.stage {
             Stage::CreateKey => {
-                // The key must be flushed even if the rest of the answer is invalid.
+                // The key must be flushed even if the rest of the response is invalid.
                 self.key = parts.handle;
                 self.report.public = QuoteKey::parse(parts.handle, parts.parameters)?.public;
                 Ok(Stage::ReadBefore)
@@ -137,7 +137,7 @@ impl Quote {
         copied.map_err(|_| Malformed("quote").into())
     }
 
-    /// Do the values match the signed digest? If not, starts again.
+    /// Checks the PCR values against the signed digest; starts again if they changed meanwhile.
     fn verify(&mut self) -> Result<Stage, TpmError> {
         let attest = Attest::parse(&self.report.message)?;
         if attest.nonce != &self.report.nonce[..] {

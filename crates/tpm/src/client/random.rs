@@ -19,7 +19,7 @@ impl Random {
         }
     }
 
-    /// An answer may have fewer bytes than requested, but at least one.
+    /// A response may have fewer bytes than requested, but at least one.
     pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         if self.wanted > RANDOM_BYTES_MAX {
             return TpmError::TooManyBytes.into();

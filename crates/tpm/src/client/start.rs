@@ -39,7 +39,7 @@ impl Start {
                 count: IDENTITY_PROPERTIES,
             })),
             Ok(Stage::Banks) => out.without_auth(&GetCapability(CapabilityQuery::Pcrs)),
-            // The startup is not a job, so the answer is ignored.
+            // The startup is not a job, so the output is ignored.
             Ok(Stage::Begin | Stage::Startup) => Next::End(Ok(TpmOutput::Extended)),
             Err(error) => error.into(),
         }
@@ -52,7 +52,7 @@ impl Start {
     ) -> Result<Stage, TpmError> {
         self.stage = match self.stage {
             Stage::Begin | Stage::Startup => {
-                // The firmware may have started it already.
+                // The firmware may have started the TPM already.
                 tolerate(response, ResponseCode::INITIALIZE)?;
                 Stage::Test
             }

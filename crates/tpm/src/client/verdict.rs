@@ -1,4 +1,4 @@
-//! Classifies answers: continue, retry or give up.
+//! Classifies responses: continue, retry or fail.
 
 use super::job::TpmError;
 use super::procedure::EncodedCommand;
@@ -7,12 +7,11 @@ use crate::codec::packet::{ResponsePacket, ResponseParts};
 use crate::codec::response_code::ResponseCode;
 use rayos_base::time::Duration;
 
-/// How often a command is retried while the TPM is busy.
+/// Maximum retries of a command while the TPM is busy.
 pub const RETRIES_MAX: u32 = 16;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(1000);
 
-/// Parses an answer.
 pub fn parse_response(
     pending: EncodedCommand,
     bytes: &[u8],
@@ -38,7 +37,7 @@ pub fn retry_delay(retries: u32) -> Duration {
     Duration::from_nanos(nanos).min(RETRY_PAUSE_MAX)
 }
 
-/// Is the TPM unusable after this error?
+/// Whether the TPM is unusable after this error.
 pub fn is_fatal(error: &TpmError) -> bool {
     match error {
         TpmError::Refused { code, .. } => [

@@ -10,7 +10,7 @@ pub enum TpmClientState {
     Absent,
     Starting,
     Ready,
-    /// Refuses all jobs until `Client::restart`.
+    /// All jobs fail until `TpmClient::restart`.
     Failed(TpmError),
 }
 

@@ -57,7 +57,6 @@ impl TpmCommand<'_> for GetCapability {
     }
 }
 
-/// The identity of a TPM.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TpmIdentity {
     /// The TCG vendor ID, such as `IBM ` or `IFX `.
@@ -67,7 +66,7 @@ pub struct TpmIdentity {
 }
 
 impl TpmIdentity {
-    /// Parses the answer to `Asked::Properties`.
+    /// Parses the response to `CapabilityQuery::Properties`.
     pub fn parse(parameters: &[u8]) -> Result<Self, Malformed> {
         let (mut reader, count) = parse_header(parameters, CAPABILITY_PROPERTIES)?;
         let mut identity = Self::default();
@@ -91,7 +90,7 @@ impl TpmIdentity {
     }
 }
 
-/// Encodes the answer to `Asked::Properties`.
+/// Encodes the response to `CapabilityQuery::Properties`.
 pub fn emit_properties(rows: &[(u32, u32)], out: &mut Writer<'_>) {
     emit_header(CAPABILITY_PROPERTIES, rows.len(), out);
     for (property, value) in rows {
@@ -100,7 +99,7 @@ pub fn emit_properties(rows: &[(u32, u32)], out: &mut Writer<'_>) {
     }
 }
 
-/// Encodes the answer to `Asked::Pcrs`.
+/// Encodes the response to `CapabilityQuery::Pcrs`.
 pub fn emit_banks(selections: &[PcrSelection], out: &mut Writer<'_>) {
     emit_header(CAPABILITY_PCRS, selections.len(), out);
     selections.iter().for_each(|one| one.emit_one(out));
@@ -130,7 +129,7 @@ pub struct ActiveBanks {
 }
 
 impl ActiveBanks {
-    /// Parses the answer to `Asked::Pcrs`.
+    /// Parses the response to `CapabilityQuery::Pcrs`.
     pub fn parse(parameters: &[u8]) -> Result<Self, Malformed> {
         let (mut reader, count) = parse_header(parameters, CAPABILITY_PCRS)?;
         let mut banks = Self::default();

@@ -1,6 +1,5 @@
 //! Command codes, handles, tags and algorithm IDs.
 
-/// A command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommandCode {
     NvUndefineSpace,
@@ -23,7 +22,7 @@ pub enum CommandCode {
 
 use CommandCode::*;
 
-/// Each with its number and its name in the specification.
+/// Each command with its number and its name in the specification.
 const CODES: [(CommandCode, u32, &str); 16] = [
     (NvUndefineSpace, 0x122, "NV_UndefineSpace"),
     (NvDefineSpace, 0x12a, "NV_DefineSpace"),

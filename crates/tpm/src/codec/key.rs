@@ -122,7 +122,7 @@ pub struct QuoteKey {
 }
 
 impl QuoteKey {
-    /// Parses the answer to `CreatePrimary`.
+    /// Parses the response to `CreatePrimary`.
     pub fn parse(handle: Option<u32>, parameters: &[u8]) -> Result<Self, Malformed> {
         let handle = handle
             .filter(|handle| handle.to_be_bytes()[0] == handle::TRANSIENT)

@@ -1,8 +1,7 @@
-//! Encodes TPM 2.0 commands and answers (TPM 2.0 Library, parts 2 and 3).
+//! Encodes TPM 2.0 commands and responses (TPM 2.0 Library, parts 2 and 3).
 //!
-//! `new_checked` validates the frame of a packet, `parse` converts it to a plain structure,
-//! and `emit` encodes one. Both directions are implemented, because simulated TPMs parse
-//! commands and encode answers.
+//! `new_checked` validates the frame of a packet, `parse` converts it to a plain structure, and `emit` encodes one.
+//! Both directions are implemented, because simulated TPMs parse commands and encode responses.
 
 pub mod attest;
 pub mod bank;

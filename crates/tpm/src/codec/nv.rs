@@ -51,7 +51,7 @@ impl NvPublic {
         self.attributes & attribute::WRITTEN != 0
     }
 
-    /// Was it created like `owned`? Ignores whether it has been written.
+    /// Whether the index matches `owned`, ignoring the written flag.
     pub fn is_owned(&self) -> bool {
         let own = Self::owned(self.index, self.bytes);
         let attributes = self.attributes & !attribute::WRITTEN;
@@ -109,7 +109,7 @@ impl NvPublic {
     }
 }
 
-/// Part 3, 31.6. The answer is the public area and the name.
+/// Part 3, 31.6. The response is the public area and the name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvReadPublic {
     pub index: u32,
@@ -131,8 +131,7 @@ impl TpmCommand<'_> for NvReadPublic {
     }
 }
 
-/// Parses the answer to `NvReadPublic`. The name must match the public area, if this kernel
-/// supports its hash.
+/// Parses the response to `NvReadPublic`. The name must match the public area, if the index matches `NvPublic::owned`.
 pub fn parse_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
     let mut reader = Reader::new(parameters);
     let public = NvPublic::parse(reader.sized("NV description")?)?;
@@ -240,7 +239,7 @@ impl<'a> TpmCommand<'a> for NvWrite<'a> {
     }
 }
 
-/// Part 3, 31.13; the answer is one `TPM2B_MAX_NV_BUFFER`.
+/// Part 3, 31.13; the response is one `TPM2B_MAX_NV_BUFFER`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvRead {
     /// The authorising handle: the index itself.

@@ -1,4 +1,4 @@
-//! The frame of commands and answers (TPM 2.0 Library, part 1, 18).
+//! The frame of commands and responses (TPM 2.0 Library, part 1, 18).
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, tag};
@@ -6,17 +6,17 @@ use super::response_code::ResponseCode;
 use super::session::{AuthArea, Authorisation};
 
 pub const HEADER_BYTES: usize = 10;
-/// The most handles of any command here.
+/// Maximum number of handles of any supported command.
 pub const HANDLES_MAX: usize = 2;
 
 /// The handles and parameters of a command, for encoding and parsing.
 pub trait TpmCommand<'a>: Sized {
     const CODE: CommandCode;
-    /// The number of handles in the command and in its answer.
+    /// The number of handles in the command and in its response.
     const HANDLES: usize;
     const RESPONSE_HANDLES: usize = 0;
 
-    /// As many as `HANDLES`; the rest is ignored.
+    /// The command's handles; only the first `HANDLES` are used.
     fn handles(&self) -> [u32; HANDLES_MAX] {
         [0; HANDLES_MAX]
     }
@@ -112,7 +112,7 @@ impl<'a> CommandPacket<'a> {
     }
 }
 
-/// A received answer with a valid frame.
+/// A received response with a valid frame.
 #[derive(Clone, Debug)]
 pub struct ResponsePacket<'a> {
     pub code: ResponseCode,
@@ -120,10 +120,9 @@ pub struct ResponsePacket<'a> {
     body: Reader<'a>,
 }
 
-/// The parts of a successful answer.
+/// The parts of a successful response.
 #[derive(Clone, Debug)]
 pub struct ResponseParts<'a> {
-    /// The handle, if the answer has one.
     pub handle: Option<u32>,
     pub parameters: &'a [u8],
     pub authorisation: Option<AuthArea<'a>>,
@@ -134,7 +133,7 @@ impl<'a> ResponsePacket<'a> {
         let mut reader = Reader::new(bytes);
         let (tag, code) = frame(bytes, &mut reader)?;
         let code = ResponseCode(code);
-        // An error answer consists of its header only (part 1, 18.5).
+        // An error response consists of its header only (part 1, 18.5).
         let is_valid = code.is_success() || reader.rest().is_empty();
         if !is_valid || (!code.is_success() && tag == tag::SESSIONS) {
             return Err(Malformed("more than a response code in a refusal"));
@@ -171,11 +170,11 @@ impl<'a> ResponsePacket<'a> {
     }
 }
 
-/// Encodes an error answer.
+/// Encodes an error response.
 pub fn emit_error(code: ResponseCode, buffer: &mut [u8]) -> Option<usize> {
     let mut out = Writer::new(buffer);
     out.u16(match code {
-        // A TPM answers commands that are not TPM 2.0 in the format of TPM 1.2.
+        // A TPM rejects commands that are not TPM 2.0 with a response in the TPM 1.2 format.
         ResponseCode::BAD_TAG => 0x00c4,
         _ => tag::NO_SESSIONS,
     });

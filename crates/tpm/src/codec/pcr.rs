@@ -9,7 +9,7 @@ use rayos_base::fixed::Vec;
 
 /// Bytes of a bit map: the 24 PCRs of a PC.
 const SELECT_BYTES: u8 = 3;
-/// What an answer carries at most (`TPML_DIGEST`).
+/// Maximum number of digests in a response (`TPML_DIGEST`).
 pub const DIGESTS_PER_READ: usize = 8;
 
 /// A set of PCRs of one bank, one bit each.
@@ -86,8 +86,8 @@ impl TpmCommand<'_> for PcrRead {
 pub struct PcrValues {
     /// Incremented by every change of a PCR.
     pub update_counter: u32,
-    /// The PCRs that the values belong to, in ascending order; fewer than requested if they did
-    /// not fit into one answer.
+    /// The PCRs that the values belong to, in ascending order; fewer than requested if they did not fit into one
+    /// response.
     pub selection: PcrSelection,
     pub values: Vec<Digest, DIGESTS_PER_READ>,
 }

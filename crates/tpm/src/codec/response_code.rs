@@ -12,7 +12,7 @@ const FORMAT_ONE_MASK: u32 = 0xbf;
 const IS_PARAMETER: u32 = 1 << 6;
 const IS_SESSION: u32 = 1 << 11;
 
-/// What an error refers to.
+/// The part of a command that an error refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorLocation {
     Parameter(u32),
@@ -94,7 +94,7 @@ impl ResponseCode {
         Self(self.0 | IS_PARAMETER | number << 8)
     }
 
-    /// Can the command succeed if it is sent again a little later?
+    /// Whether the command may succeed if it is retried shortly.
     pub fn is_transient(self) -> bool {
         [Self::RETRY, Self::YIELDED, Self::TESTING, Self::NV_RATE].contains(&self)
     }
@@ -103,7 +103,7 @@ impl ResponseCode {
         [Self::AUTH_FAIL, Self::BAD_AUTH].contains(&self.kind())
     }
 
-    /// What it means, and what the user can do.
+    /// An explanation for the user, with advice.
     fn message(self) -> Option<&'static str> {
         Some(match self.kind() {
             Self::BAD_TAG => "the TPM is version 1.2; switch it to 2.0 in the firmware setup",

@@ -1,8 +1,7 @@
-//! HMAC sessions: prove knowledge of a secret, and authenticate answers.
+//! HMAC sessions: prove knowledge of a secret, and authenticate responses.
 //!
-//! SHA-256, unsalted and unbound (TPM 2.0 Library, part 1, 19.6). A listener on the bus
-//! does not learn the secret, and modified commands and answers are detected. But a
-//! listener can try to guess a weak secret offline, so it should be long.
+//! SHA-256, unsalted and unbound (TPM 2.0 Library, part 1, 19.6). An eavesdropper on the bus does not see the secret,
+//! and modified commands and responses are detected. A weak secret can be guessed offline, so it should be long.
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, handle};
@@ -14,7 +13,7 @@ use sha2::Sha256;
 const KIND_HMAC: u8 = 0;
 /// The session stays open after the command.
 const CONTINUE: u8 = 1;
-/// The shortest acceptable nonce in an answer.
+/// The shortest acceptable nonce in a response.
 const NONCE_BYTES_MIN: usize = 16;
 /// The block size of SHA-256.
 const HMAC_KEY_BYTES: usize = 64;
@@ -59,10 +58,10 @@ impl TpmCommand<'_> for StartAuthSession {
     }
 }
 
-/// The authorisation area of a session in a command or answer.
+/// The authorisation area of a session in a command or response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuthArea<'a> {
-    /// Not part of answers.
+    /// Absent from responses.
     pub handle: u32,
     pub nonce: &'a [u8],
     pub attributes: u8,
@@ -86,7 +85,6 @@ impl<'a> AuthArea<'a> {
         })
     }
 
-    /// As in an answer.
     pub fn emit_response(&self, out: &mut Writer<'_>) {
         out.sized(self.nonce);
         out.u8(self.attributes);
@@ -96,9 +94,7 @@ impl<'a> AuthArea<'a> {
 
 /// How a command is authorised.
 pub enum Authorisation<'a> {
-    /// No authorisation.
     None,
-    /// The empty password.
     EmptyPassword,
     Session {
         session: &'a mut Session,
@@ -108,7 +104,7 @@ pub enum Authorisation<'a> {
         index_name: &'a [u8],
         /// A fresh nonce.
         nonce: Digest,
-        /// Does the session stay open?
+        /// Whether the session stays open.
         is_continued: bool,
     },
 }
@@ -201,7 +197,7 @@ pub fn command_hash(
     sha256(&parts)
 }
 
-/// rpHash: the hash of a successful answer.
+/// rpHash: the hash of a successful response.
 pub fn response_hash(code: CommandCode, parameters: &[u8]) -> Digest {
     sha256(&[&[0; 4], &code.number().to_be_bytes(), parameters])
 }
@@ -216,7 +212,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Parses the answer to `StartAuthSession`.
+    /// Parses the response to `StartAuthSession`.
     pub fn parse(handle: Option<u32>, parameters: &[u8]) -> Result<Self, Malformed> {
         let handle = handle
             .filter(|handle| handle.to_be_bytes()[0] == handle::HMAC_SESSION)
@@ -258,7 +254,7 @@ impl Session {
             .into()
     }
 
-    /// Is the HMAC of a command valid? For simulated TPMs.
+    /// Verifies the HMAC of a command, for simulated TPMs.
     pub fn verify_command(&mut self, secret: &[u8], hash: &Digest, area: &AuthArea<'_>) -> bool {
         let Ok(nonce) = area.nonce.try_into() else {
             return false;
@@ -269,7 +265,7 @@ impl Session {
         expected.verify_slice(area.hmac).is_ok()
     }
 
-    /// The HMAC of an answer with this nonce, for simulated TPMs.
+    /// The HMAC of a response with this nonce, for simulated TPMs.
     pub fn response_hmac(
         &mut self,
         secret: &[u8],
@@ -285,7 +281,7 @@ impl Session {
             .into()
     }
 
-    /// Is the HMAC of an answer valid? Compares in constant time.
+    /// Verifies the HMAC of a response, in constant time.
     pub fn verify_response(
         &mut self,
         code: CommandCode,

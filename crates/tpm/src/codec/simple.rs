@@ -83,7 +83,7 @@ impl TpmCommand<'_> for SelfTest {
     }
 }
 
-/// Part 3, 16.1; the answer is one `TPM2B_DIGEST`.
+/// Part 3, 16.1; the response is one `TPM2B_DIGEST`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GetRandom {
     pub bytes: u16,
@@ -104,7 +104,7 @@ impl TpmCommand<'_> for GetRandom {
     }
 }
 
-/// Parses an answer that consists of one `TPM2B`.
+/// Parses a response that consists of one `TPM2B`.
 pub fn parse_one_sized<'a>(
     parameters: &'a [u8],
     name: &'static str,

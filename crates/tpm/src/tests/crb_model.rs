@@ -17,12 +17,12 @@ pub enum Defect {
     Vanishes(usize),
     NoLocality,
     NeverReady,
-    /// Says that it is broken.
+    /// Reports a fatal error.
     Broken,
     NeverResponds,
-    /// Does not answer, but gives up when told to.
+    /// Never responds, but honours a cancellation.
     HangsUntilCancelled,
-    /// Where the buffers are, and how long.
+    /// Reports this buffer address and size.
     Buffers(u64, u32),
     Declares(u32),
     NeverIdle,

@@ -12,19 +12,19 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 use std::vec::Vec;
 
-/// A device that is only registers, with a clock and a count of accesses.
+/// A register-level device model, with a clock and an access counter.
 pub trait Model {
     fn set_now(&self, now: Instant);
     fn take_accesses(&self) -> usize;
 }
 
-/// What a run of one command took.
+/// The result and duration of one command.
 pub struct Run {
     pub result: Result<Vec<u8>, TpmFault>,
     pub took: Duration,
 }
 
-/// Sends a command and polls as the kernel does, until there is an end.
+/// Sends a command and polls as the kernel does, until it completes or fails.
 pub fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[u8]) -> Run {
     const POLLS_MAX: usize = 20_000;
     let mut now = from;
@@ -52,18 +52,18 @@ pub fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[
     panic!("a command that never ends");
 }
 
-/// A command of some length, and what the models answer to it.
+/// Builds a command of the given length.
 pub fn command(bytes: usize) -> Vec<u8> {
     let mut command = std::vec![0x80, 0x01];
     command.extend((bytes as u32).to_be_bytes());
-    // GetRandom: a short one.
+    // GetRandom, which has a short timeout.
     command.extend(0x17bu32.to_be_bytes());
     let filling = (command.len()..bytes).map(|at| at as u8);
     command.extend(filling.collect::<Vec<u8>>());
     command
 }
 
-/// A valid answer that echoes the command, so that every byte is checked.
+/// A valid response that echoes the command, so that every byte is checked.
 pub fn echo(command: &[u8]) -> Vec<u8> {
     let mut response = std::vec![0x80, 0x01];
     response.extend((10 + command.len() as u32).to_be_bytes());

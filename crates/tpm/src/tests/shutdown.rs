@@ -14,7 +14,7 @@ use std::boxed::Box;
 const START: Instant = Instant::from_nanos(1_000_000_000);
 const PAUSE: Duration = Duration::from_micros(100);
 
-/// Whether it was heard, and how long that took.
+/// Returns whether the shutdown succeeded, and its duration.
 fn run_shutdown(port: &mut dyn TpmPort, model: &dyn Model) -> (bool, Duration) {
     let mut now = START;
     let mut later = || {

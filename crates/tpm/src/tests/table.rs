@@ -4,7 +4,7 @@ use crate::{REGISTERS_ADDRESS, open};
 use rayos_base::registers::Registers;
 use rayos_base::tpm::{TpmInterface, TpmTable, UnsupportedStartMethod};
 
-/// All registers are one, which each interface takes for a TPM of its own kind.
+/// Every register reads as 1, which both interfaces accept as a present TPM.
 struct Ones;
 
 impl Registers for Ones {

@@ -21,12 +21,12 @@ pub enum Defect {
     NeverExpects,
     AlwaysExpects,
     NeverResponds,
-    /// Forgets the command while it runs.
+    /// Drops the running command.
     Aborts,
-    /// Truncates this many answers.
+    /// Truncates this many responses.
     Short(u32),
     Declares(u32),
-    /// Has more when all was read.
+    /// Still signals data after the whole response was read.
     HasMore,
     NeverValid,
     /// One in this many reads returns a random value.
@@ -99,7 +99,7 @@ impl Model for TisModel {
 }
 
 impl State {
-    /// Counts an access; what it reads in place of the truth, if anything.
+    /// Counts an access; returns the faulty value to read instead, if any.
     fn count(&mut self) -> Option<u32> {
         self.accesses += 1;
         self.accesses_total += 1;

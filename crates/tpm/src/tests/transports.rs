@@ -251,7 +251,7 @@ fn an_idle_poll_accesses_no_register() {
         model.set_now(now);
     }
     model.take_accesses();
-    // It waits for the answer: asked too early, it does not ask the device.
+    // While waiting for the response, an early poll does not access the device.
     assert!(port.poll(now, &mut [0; 64]).is_none());
     assert!(model.take_accesses() <= 2);
     assert!(port.poll(now, &mut [0; 64]).is_none());

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-/// What a volume or a snapshot holds: block to tag.
+/// Contents of a volume or snapshot: a map from block to tag.
 pub type Contents = BTreeMap<u64, u64>;
 
-/// All of them, by name.
+/// Contents of all volumes and snapshots, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PoolContents {
     pub volumes: BTreeMap<String, Contents>,
@@ -23,7 +23,7 @@ struct Reader<'a> {
     bytes: &'a [u8],
     blocks: u32,
     counts: Vec<u16>,
-    /// Different pages of maps.
+    /// Distinct map pages.
     pages: u64,
 }
 
@@ -33,7 +33,7 @@ impl Reader<'_> {
         &self.bytes[at..at + BLOCK_BYTES]
     }
 
-    /// Counts what a pointer points to, and what is below when that is new.
+    /// Counts a reference, and recurses on the first one.
     fn count(&mut self, pointer: &BlockPointer, position: PagePosition, is_data: bool) {
         self.counts[pointer.block as usize] += 1;
         if is_data || self.counts[pointer.block as usize] > 1 {
@@ -49,7 +49,7 @@ impl Reader<'_> {
         }
     }
 
-    /// What a tree holds, how many data blocks and how many pages.
+    /// Reads a tree into `contents`. Returns the numbers of data blocks and pages.
     fn read(
         &self,
         pointer: &BlockPointer,
@@ -80,8 +80,8 @@ impl Reader<'_> {
     }
 }
 
-/// Reads everything from one member's disk; the volumes have to be at rest. Checks the
-/// accounting and that exactly what is reachable is in use.
+/// Reads everything from one member's disk; the volumes must be idle. Checks the accounting, and that exactly the
+/// reachable blocks are in use.
 pub fn audit(rig: &Rig, disk: usize) -> PoolContents {
     let volumes = &rig.volumes;
     assert!(

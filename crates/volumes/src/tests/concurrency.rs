@@ -1,4 +1,4 @@
-//! Many concurrent requests, and who waits for whom.
+//! Ordering and isolation of concurrent requests.
 
 use super::super::*;
 use super::audit::audit;
@@ -73,7 +73,7 @@ fn detach_waits_for_the_last_request() {
 #[test]
 fn a_read_racing_with_writes_returns_a_written_value() {
     for seed in 0..30 {
-        // So small that what is given up is soon used anew.
+        // Small enough that freed blocks are soon reused.
         let mut rig = Rig::new(seed, 256, 1);
         assert_eq!(rig.create("db", 200), Ok(()));
         let mut values: BTreeMap<u64, std::vec::Vec<u64>> = BTreeMap::new();
@@ -127,7 +127,7 @@ fn check(done: &VolumeDone, values: &BTreeMap<u64, std::vec::Vec<u64>>) {
     }
 }
 
-/// As `World::happen`, but whoever reads waits.
+/// Like `Rig::run_event`, but reads stay pending.
 fn run_event_except_reads(rig: &mut Rig) {
     let waiting = &rig.disks.waiting;
     let is_change = |request: &IoRequest| request.operation != DiskOperation::Read;
@@ -196,6 +196,6 @@ fn flush_makes_all_writes_durable_immediately() {
     while !rig.volumes.is_durable() {
         assert!(rig.run_event(), "nothing happens and it is not safe");
     }
-    // Without having waited until it would have been due.
+    // The commit did not wait for its timer.
     assert_eq!(rig.now, written_at);
 }

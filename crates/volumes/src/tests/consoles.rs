@@ -37,7 +37,7 @@ impl Consoles {
         answer
     }
 
-    /// The words of an answer, if there is one.
+    /// The text of a response, if it has arrived.
     fn poll(&mut self, pending: &PendingCommand) -> Option<String> {
         let served = pending.try_recv()?.expect("it was not cancelled");
         let mut report = Report::new();
@@ -133,7 +133,7 @@ fn a_scrub_command_reports_its_result() {
         consoles.start(VolumeCommand::Scrub),
         consoles.start(VolumeCommand::Scrub),
     );
-    // Who has gone leaves it running.
+    // The scrub continues when a caller goes away.
     drop(first);
     let shown = consoles.answer(second);
     assert!(shown.contains("state ended"), "{shown}");

@@ -12,9 +12,9 @@ const REQUESTS_MAX: usize = 24;
 
 #[derive(Clone, Default)]
 pub struct Image {
-    /// What is read.
+    /// The contents that reads return.
     pub bytes: Vec<u8>,
-    /// What stands on the medium where that is not sure yet: all versions since the flush.
+    /// All versions of each sector written since the last flush.
     unflushed: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
     pub bad_sectors: Vec<u64>,
     pub is_gone: bool,
@@ -26,7 +26,7 @@ pub struct Disks {
     pub waiting: VecDeque<IoRequest>,
     pub spare: Vec<Buffer>,
     pub transfer_bytes_max: usize,
-    /// Writes that were carried out.
+    /// Writes executed.
     pub writes: u64,
 }
 
@@ -60,8 +60,7 @@ impl Image {
         }
     }
 
-    /// What a disk has after the power came back: of every sector that was not flushed one
-    /// of its versions, each sector by itself.
+    /// Simulates a power cut: each unflushed sector independently keeps one of its versions.
     pub fn cut(&mut self, prng: &mut Prng) {
         for (sector, versions) in core::mem::take(&mut self.unflushed) {
             let version = &versions[prng.below(versions.len() as u64) as usize];
@@ -80,7 +79,7 @@ impl Disks {
         }
     }
 
-    /// What the disks would have if the power went now: a write on its way may be there.
+    /// The disk images after a power cut now. In-flight writes may have been applied.
     pub fn after_cut(&self, prng: &mut Prng) -> Vec<Image> {
         let mut images = self.images.clone();
         for request in &self.waiting {
@@ -93,7 +92,7 @@ impl Disks {
         images
     }
 
-    /// Carries out one of those that wait.
+    /// Executes the waiting request at `index`.
     pub fn execute(&mut self, index: usize) -> Option<IoDone> {
         let mut request = self.waiting.remove(index)?;
         let image = &mut self.images[request.disk];

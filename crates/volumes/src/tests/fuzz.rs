@@ -12,7 +12,7 @@ fn name(text: &str) -> VolumeName {
     VolumeName::truncated(text)
 }
 
-/// A world with volumes, snapshots and a clone, at rest.
+/// An idle rig with a volume, a snapshot and a clone.
 fn populated() -> Rig {
     let mut rig = Rig::new(1, 256, 1);
     rig.journal.checkpoint_every = 0;
@@ -77,7 +77,7 @@ fn ten_thousand_damaged_journals_give_errors_and_no_panic() {
     assert!(refused > 5_000, "{refused} were noticed");
 }
 
-/// The world after somebody forged a page of a map, with good checksums all the way up.
+/// Forges a map page, with valid checksums up to the root.
 struct Forger<'a> {
     bytes: &'a mut [u8],
     prng: &'a mut Prng,
@@ -120,7 +120,7 @@ impl Forger<'_> {
         let from = used.first().copied().unwrap_or(0);
         let entry = page::entry(page, from);
         match self.prng.below(7) {
-            // A circle, to itself or to the root.
+            // A cycle, to the page itself or to the root.
             0 => page::set_entry(page, at, &own),
             1 => page::set_entry(
                 page,
@@ -133,7 +133,7 @@ impl Forger<'_> {
             // The same block twice, or very often.
             2 => page::set_entry(page, at, &entry),
             3 => (0..page::ENTRIES).for_each(|index| page::set_entry(page, index, &entry)),
-            // Somewhere else.
+            // An arbitrary block.
             4 => {
                 let block = self.prng.below(300) as u32;
                 page::set_entry(page, at, &pointer::BlockPointer { block, ..entry });
@@ -147,11 +147,11 @@ impl Forger<'_> {
     }
 }
 
-/// Everything that a person could try with what is there.
+/// Reads, writes, discards and deletes everything.
 fn try_everything(rig: &mut Rig) {
     for volume in ["db", "copy"] {
         for block in [0, 250, 252, 63_999] {
-            // Whether it works does not matter here, only that it ends.
+            // Only termination matters here, not success.
             let _ = rig.execute(volume, VolumeOperation::Read, block, 3);
         }
         let _ = rig.write(volume, 251, &[9, 9], true);

@@ -208,7 +208,7 @@ fn a_partial_replay_is_discarded_when_the_disk_is_removed() {
     rig.volumes.force_unmount();
     rig.run_until_idle();
     assert!(!rig.volumes.is_mounted());
-    // It is there again, and gone again in the middle of its journal.
+    // The disk returns, then disappears again during the replay.
     for (_, record) in &rig.journal.records[..2] {
         assert_eq!(rig.volumes.replay(record), Ok(()));
     }

@@ -103,7 +103,7 @@ fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     );
     assert!(rig.keys().is_empty());
     rig.run_until_idle();
-    // Blocks of the directory stay, with their map: at most one a key, of 960.
+    // Directory blocks and their map remain: at most one of the 960 per key.
     assert!(rig.volumes.counts.used() - before < 12);
 }
 
@@ -166,7 +166,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
                 .start_object(0, volume, VolumeKey::truncated(&key), operation, Some(data));
         assert!(started.is_ok());
         rig.step();
-        // Cut in the middle of it, or let it end.
+        // Cut the power during or after the operation.
         let events = prng.below(60);
         let mut has_ended = false;
         for _ in 0..events {
@@ -200,7 +200,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
     assert!(rig.volumes.counts.underflows() == 0);
 }
 
-/// One whole block a key, until there is no room.
+/// Puts one-block values until a put fails.
 fn fill_up(rig: &mut Rig) -> (u64, VolumeError) {
     for number in 0.. {
         if let Err(error) = rig.put(&format!("key{number}"), &[1; BLOCK_BYTES]) {
@@ -216,7 +216,7 @@ fn a_full_volume_reuses_the_space_of_removed_keys() {
     let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::VolumeFull);
     for _ in 0..3 {
-        // What was refused has left nothing.
+        // A rejected put leaves no blocks allocated.
         let refused = rig.put("large", &[1; 30_000]);
         assert_eq!(refused, Err(VolumeError::VolumeFull));
     }
@@ -244,7 +244,7 @@ fn a_key_can_be_removed_from_a_full_pool() {
     let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::NoSpace);
     assert!(first > 20);
-    // And somebody else takes what room is left, to the last block.
+    // Another volume takes all remaining space.
     assert_eq!(rig.create("db", 1000), Ok(()));
     let mut taken = 0;
     while rig.write("db", taken, &[taken + 1], false).is_ok() {

@@ -21,7 +21,7 @@ fn limit(rig: &mut Rig, requests_per_s: Option<u64>, bytes_per_s: Option<u64>) {
     assert_eq!(rig.change(VolumeChange::Limit { volume, limits }), Ok(()));
 }
 
-/// Seconds until so many reads of one block each have ended.
+/// Seconds taken by `reads` single-block reads.
 fn seconds_for(rig: &mut Rig, volume: &str, reads: u64) -> f64 {
     let began = rig.now;
     for _ in 0..reads {
@@ -46,7 +46,7 @@ fn a_rate_limit_applies_only_to_its_volume() {
     assert!((0.99..1.05).contains(&took), "{took}");
     let counters = rig.volumes.live[0].as_ref().expect("it is there").counters;
     assert!(counters.throttled > 300, "{counters:?}");
-    // They are still in force after a power cut.
+    // The limits survive a power cut.
     let mut rig = rig.cut();
     let took = seconds_for(&mut rig, "db", 32 + 256);
     assert!((0.99..1.05).contains(&took), "{took}");

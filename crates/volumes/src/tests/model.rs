@@ -10,10 +10,10 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 const VOLUME_BLOCKS: u64 = 70_000;
-/// Where blocks are written: about edges of leaves, and of the pages above.
+/// Block numbers near the boundaries of leaves and interior pages.
 const BOUNDARIES: [u64; 5] = [0, 240, 500, 63_490, 69_960];
 
-/// Does random things to a world; says there what may be found after a power cut.
+/// Runs random operations on a rig, and records the states allowed after a power cut.
 pub struct Model {
     pub prng: Prng,
     tag: u64,
@@ -51,7 +51,7 @@ impl Model {
         BOUNDARIES[self.prng.below(BOUNDARIES.len() as u64) as usize] + self.prng.below(20)
     }
 
-    /// Does something; `true` when it was possible.
+    /// Runs one random operation.
     pub fn run_operation(&mut self, rig: &mut Rig) {
         match self.prng.below(24) {
             0 if rig.latest_state().volumes.len() < 4 => self.create(rig),
@@ -110,7 +110,7 @@ impl Model {
         let Some(volume) = self.volume(rig) else {
             return;
         };
-        // Within one leaf, for more than that is not one step.
+        // Stay within one leaf, because larger discards are not atomic.
         let first = self.pick_block();
         let end = (first / 252 + 1) * 252;
         let count = (1 + self.prng.below(40))

@@ -1,4 +1,4 @@
-//! Cuts the power at every moment of a random life.
+//! Cuts the power at every point of a random workload.
 
 use super::audit::audit;
 use super::model::Model;
@@ -9,7 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::{chosen_seed, seeds};
 use std::vec::Vec;
 
-/// Cuts the power of copies of a world.
+/// Simulates power cuts on copies of a rig.
 pub struct PowerCutter {
     spare: Vec<Buffer>,
     prng: Prng,
@@ -25,7 +25,7 @@ impl PowerCutter {
         }
     }
 
-    /// Sees what is found if the power goes now, and that nothing of it is wrong.
+    /// Checks the state that would be recovered after a power cut now.
     pub fn cut(&mut self, rig: &Rig) {
         let images = rig.disks.after_cut(&mut self.prng);
         let mut journal = rig.journal.clone();
@@ -57,7 +57,7 @@ fn a_power_cut_neither_loses_acknowledged_data_nor_invents_data_for_any_seed() {
     assert!(cuts > 500 || chosen_seed().is_some(), "only {cuts} moments");
 }
 
-/// Writes a block, and says what may be found from now on.
+/// Writes a block, and adds the result to the allowed states.
 fn write(rig: &mut Rig, block: u64, tag: u64) -> bool {
     rig.push_state(|all| {
         let contents = all.volumes.get_mut("db").expect("it is there");
@@ -87,7 +87,7 @@ fn replaced_blocks_are_not_reused_before_the_commit_is_durable() {
         contents.retain(|block, _| *block >= 8);
     });
     rig.mark_durable();
-    // Now there is only room in what is replaced.
+    // From here on, only replaced blocks provide free space.
     rig.cutter = Some(PowerCutter::new(2));
     for round in 1..120 {
         let block = 8 + round * 37 % (blocks - 8);

@@ -17,7 +17,7 @@ pub const FIRST: u64 = 24;
 /// Records in memory; some are not durable yet.
 #[derive(Clone, Default)]
 pub struct MemoryJournal {
-    /// With their numbers.
+    /// Each record with its LSN.
     pub records: Vec<(u64, Vec<u8>)>,
     pub durable: u64,
     pub next: u64,
@@ -32,7 +32,7 @@ pub struct Rig {
     pub now: Instant,
     pub data: Vec<Buffer>,
     pub number: u64,
-    /// What may be found after a power cut: any of these.
+    /// States that recovery may produce after a power cut.
     pub allowed_states: Vec<PoolContents>,
     pub cutter: Option<PowerCutter>,
 }
@@ -126,12 +126,12 @@ impl Rig {
         self.allowed_states.push(next);
     }
 
-    /// The last thing did not come about after all.
+    /// Removes the last allowed state, because its operation failed.
     pub fn pop_state(&mut self) {
         self.allowed_states.pop();
     }
 
-    /// All that was done up to now stays.
+    /// Leaves only the latest state allowed.
     pub fn mark_durable(&mut self) {
         self.allowed_states.drain(..self.allowed_states.len() - 1);
     }
@@ -173,7 +173,7 @@ impl Rig {
         assert_eq!(result, Ok(()));
     }
 
-    /// Tears everything down but what is on disks; gives the memory back.
+    /// Consumes the rig and returns its buffers.
     pub fn into_memory(mut self) -> Vec<Buffer> {
         let mut spare = core::mem::take(&mut self.disks.spare);
         let waiting = self.disks.waiting.drain(..);
@@ -188,14 +188,14 @@ impl Rig {
             .step(self.now, &mut self.disks, &mut self.journal);
     }
 
-    /// One thing happens outside: a disk answers, a record becomes durable, or time passes.
+    /// Runs one external event: a disk request completes, a record becomes durable, or time passes.
     pub fn run_event(&mut self) -> bool {
         let waiting = self.disks.waiting.len() as u64;
         let has_records = self.journal.durable < self.journal.next;
         if has_records && (waiting == 0 || self.prng.one_in(3)) {
             self.journal.durable += 1;
         } else if waiting > 0 {
-            // A flush lasts until what was asked for before it has ended.
+            // Requests complete in random order.
             let at = self.prng.below(waiting) as usize;
             if let Some(done) = self.disks.execute(at) {
                 self.volumes.on_done(done);
@@ -213,7 +213,6 @@ impl Rig {
         true
     }
 
-    /// Until nothing happens any more.
     pub fn run_until_idle(&mut self) {
         self.step();
         for _ in 0..200_000 {
@@ -259,7 +258,7 @@ impl Rig {
         }
     }
 
-    /// Runs until there is an answer.
+    /// Runs until a request completes.
     pub fn wait(&mut self) -> VolumeDone {
         self.step();
         for _ in 0..100_000 {
@@ -289,7 +288,7 @@ impl Rig {
         done.result
     }
 
-    /// What the blocks were filled with.
+    /// Returns the tags of the blocks.
     pub fn read(&mut self, volume: &str, block: u64, blocks: u64) -> Result<Vec<u64>, VolumeError> {
         let mut data = self.buffer();
         data.bytes_mut().fill(0xee);
@@ -349,7 +348,7 @@ impl Rig {
         })
     }
 
-    /// The power goes and comes back.
+    /// Cuts the power and remounts.
     pub fn cut(mut self) -> Self {
         let mut prng = self.prng.clone();
         let images = self.disks.after_cut(&mut prng);
@@ -366,7 +365,7 @@ impl Rig {
     }
 }
 
-/// A block that says which one it is from the first to the last byte; 0 is one of zeroes.
+/// Fills a block with a pattern derived from `tag`; tag 0 gives zeroes.
 pub fn fill(bytes: &mut [u8], tag: u64) {
     for (at, word) in bytes.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         *word = match tag {

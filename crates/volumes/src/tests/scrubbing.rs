@@ -27,7 +27,7 @@ fn populated(members: usize) -> Rig {
     rig
 }
 
-/// Where a block of a volume lies.
+/// The pool block that holds a volume block.
 fn pool_block_of(rig: &mut Rig, block: u64) -> u32 {
     let live = rig.volumes.live[0].as_ref().expect("it is there");
     let (root, levels) = (live.tree.root, live.levels);
@@ -76,13 +76,13 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
         (242, sector, DamageKind::Data)
     );
     assert_eq!(state(&rig), VolumeState::Degraded);
-    // The log says so once, and `status` as long as it is so.
+    // The loss is logged once, and shown by `status` while it lasts.
     for expected in [1, 0] {
         let mut logged = 0;
         rig.volumes.log_events(&mut |_, _| logged += 1);
         assert_eq!(logged, expected);
     }
-    // What is whole is still served.
+    // Intact blocks are still served.
     assert_eq!(rig.read("db", 243, 2), Ok([4, 5].into()));
     rig.run_until_idle();
     let mut rig = rig.cut();
@@ -93,7 +93,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     rig.volumes
         .visit_damages(&mut |damage| found.push((damage.name.clone(), damage.damage.sector)));
     assert_eq!(found, [(name("db"), sector)]);
-    // Written anew, it is whole again.
+    // Overwriting the block repairs the volume.
     assert_eq!(rig.write("db", 242, &[7], true), Ok(()));
     assert_eq!(scrub(&mut rig).lost, 0);
     assert_eq!(state(&rig), VolumeState::Available);
@@ -169,7 +169,7 @@ fn a_failed_member_is_excluded_and_resynced_when_it_returns() {
     assert_eq!(member(&rig), Some(MemberState::Stale));
     assert_eq!(rig.volumes.view().state, "degraded");
     assert_eq!(rig.write("db", 600, &[4], true), Ok(()));
-    // It comes back at the next mount, is known to be behind, and is filled.
+    // The member returns at the next mount, is recognised as stale, and is resynced.
     rig.disks.images[1].is_gone = false;
     let mut rig = rig.cut();
     rig.run_until_idle();

@@ -15,13 +15,13 @@ pub struct Bench {
     pub rig: Rig,
     pub log: Log,
     pub now: Instant,
-    /// What came out of recovery.
+    /// Records delivered by recovery.
     pub recovered: Vec<(u64, Vec<u8>)>,
-    /// What was still to be read behind a damage.
+    /// Readable records after the damage.
     pub lost: Vec<(u64, Vec<u8>)>,
 }
 
-/// Superblocks and one copy have so many sectors together; behind them lies the second copy.
+/// `sectors` covers the superblocks and the first copy; the second copy follows.
 pub fn setup(sectors: u64) -> LogSetup {
     LogSetup {
         id: LogId(1),
@@ -53,7 +53,7 @@ impl Bench {
         bench
     }
 
-    /// Opens what is on the disk; not settled yet.
+    /// Opens the log on the disk, without running recovery yet.
     pub fn on(mut rig: Rig, sectors: u64) -> Self {
         let log = Log::open(&setup(sectors), &mut rig).expect("there is memory");
         Self {
@@ -65,7 +65,7 @@ impl Bench {
         }
     }
 
-    /// Opens the same sectors anew, as after a restart; what was on its way is lost.
+    /// Reopens the log as after a restart; in-flight requests are lost.
     pub fn reopened(self) -> Self {
         let sectors = 16 + (self.log.view().region.sectors - 16) / 2;
         let disks = self.rig.disks;
@@ -93,7 +93,7 @@ impl Bench {
         });
     }
 
-    /// Lets the disk do everything, and the log what follows; time stands nearly still.
+    /// Runs the disk and the log until both are idle. Almost no time passes.
     pub fn run_until_idle(&mut self) {
         for _ in 0..1_000_000 {
             self.step();
@@ -106,7 +106,7 @@ impl Bench {
         panic!("the log never comes to rest: {:?}", self.log.view());
     }
 
-    /// Lets so much time pass that a seal is written.
+    /// Advances time until a seal is written.
     pub fn wait_for_seal(&mut self) {
         self.run_until_idle();
         self.now = self.now + Duration::from_millis(200);
@@ -157,19 +157,19 @@ impl Bench {
         change(self.sector_mut(sector + second));
     }
 
-    /// The sector of the log's area, counted from its first; those of the first copy first.
+    /// A sector relative to the start of the first copy.
     pub fn sector_mut(&mut self, sector: u64) -> &mut [u8] {
         let at = (FIRST + 16 + sector) as usize * SECTOR_BYTES;
         &mut self.rig.disks[0][at..at + SECTOR_BYTES]
     }
 }
 
-/// A record whose bytes tell its number.
+/// A record that contains its own LSN.
 pub fn record(number: u64) -> Vec<u8> {
     std::format!("record {number}").into_bytes()
 }
 
-/// Those of a range, as recovery gives them.
+/// The records in a range, as recovery delivers them.
 pub fn records(numbers: core::ops::RangeInclusive<u64>) -> Vec<(u64, Vec<u8>)> {
     numbers.map(|number| (number, record(number))).collect()
 }

@@ -19,7 +19,7 @@ fn the_rest_of_a_torn_batch_is_dropped() {
     let long = std::vec![9; 1500];
     bench.append(&long);
     bench.step();
-    // The write was carried out in part, and the power went before a flush.
+    // The write was torn by a power cut before the flush.
     let write = bench.rig.waiting.pop_front().expect("a write");
     let data = write.data.expect("it has bytes");
     bench
@@ -43,7 +43,7 @@ fn batches_after_a_missing_one_are_dropped() {
         bench.append(&record(number));
         bench.step();
     }
-    // Of three that were on their way, the last two arrived.
+    // Only the last two of three in-flight batches reached the disk.
     bench.rig.waiting.pop_front();
     for _ in 0..2 {
         let request = bench.rig.waiting.pop_front().expect("a write");
@@ -79,7 +79,7 @@ fn damage_to_acknowledged_records_is_reported() {
     assert_eq!((found.through, &bench.lost), (Lsn(9), &records(6..=9)));
     assert_eq!(bench.log.append(b"x"), Err(LogError::Damaged));
     assert_eq!(bench.log.durable().through(), Lsn(0));
-    // It stays damaged until somebody accepts it.
+    // The log stays damaged until the loss is accepted.
     bench = bench.reopened();
     assert_eq!(damage(&bench), found);
     bench.log.accept_loss().expect("there is a loss");
@@ -114,7 +114,7 @@ fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
 
 #[test]
 fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
-    // The window that docs/storage-log.md names.
+    // This window is documented in docs/storage-log.md.
     let mut bench = Bench::new(200);
     bench.append_each(3);
     bench.damage(2, |bytes| bytes.fill(0));
@@ -165,13 +165,13 @@ fn a_lost_write_over_a_truncated_batch_is_detected() {
         bench.run_until_idle();
     }
     bench.wait_for_seal();
-    // The disk said that it wrote the first of these, and did not.
+    // The disk acknowledged the first new batch without writing it.
     bench.damage(3, |bytes| bytes.copy_from_slice(&old));
     let bench = bench.reopened();
     let found = damage(&bench);
     assert_eq!(found.lsn, Lsn(4));
     assert_eq!(bench.recovered, records(1..=3));
-    // The next opening's epoch, too, takes it for what it is.
+    // The next recovery finds the same damage.
     let bench = bench.reopened();
     assert_eq!(damage(&bench), found);
 }

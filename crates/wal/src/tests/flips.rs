@@ -7,13 +7,13 @@ use rayos_block::rig::Rig;
 use std::vec::Vec;
 
 const SECTORS: u64 = 16 + 8 * BATCH;
-/// Records that are needed. Some before them may still be there.
+/// Records that must survive. Some earlier ones may remain too.
 const RETAINED: core::ops::RangeInclusive<u64> = 36..=60;
 /// Bytes from one flipped bit to the next: no field of a header is left out.
 const STRIDE: usize = 4;
 
-/// The sectors of a log that went round, was truncated and opened again. The last records
-/// were acknowledged just now, and no superblock says so.
+/// The image of a log that has wrapped, been truncated and been reopened. Its last records are acknowledged but not
+/// sealed.
 fn aged_log() -> Vec<u8> {
     let mut bench = Bench::new(SECTORS);
     for number in 1..=55u64 {
@@ -76,7 +76,7 @@ fn no_single_bad_sector_loses_anything_or_stops_the_log() {
         assert_intact(&bench, format_args!("sector {sector}"));
         let (read, _) = bench.read_all(*RETAINED.start(), *RETAINED.end());
         assert_eq!(read, records(RETAINED), "sector {sector}");
-        // Once round, over the bad sector, too.
+        // Wrap around once, across the bad sector.
         for number in 61..=100 {
             bench.append_each(1);
             bench.log.checkpoint(Lsn(number - 5)).expect("it is there");

@@ -148,7 +148,7 @@ fn truncated_records_never_reappear() {
     expected.push((13, b"another 13".to_vec()));
     let mut bench = bench.reopened();
     assert_eq!(bench.recovered, expected);
-    // Batches of the same length lie where the old ones did, and still lead to nothing old.
+    // New batches of the same length overwrite the old ones, but do not link to their successors.
     bench.log.truncate(Lsn(5)).expect("it is in the log");
     bench.run_until_idle();
     let mut bench = bench.reopened();
@@ -249,7 +249,7 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
     let superblocks = super::bench::FIRST..super::bench::FIRST + 16;
     let mut bench = Bench::new(40_000);
     let long = std::vec![7; bench.log.record_bytes_max()];
-    // The disk does not come to write the superblocks.
+    // Hold back the superblock writes.
     let mut held = std::vec![];
     let mut refused = 0;
     while refused < 20 {
@@ -369,7 +369,7 @@ fn close_releases_all_buffers_in_any_state() {
     let mut filling = Bench::new(200);
     filling.append(b"not sent");
     assert_eq!(closed(filling), all);
-    // In the middle of recovery, of reading and of a truncation, between two answers.
+    // Close between two completions during recovery, a read and a truncation.
     for steps in 0..12 {
         let mut full = Bench::new(200);
         full.append_each(30);

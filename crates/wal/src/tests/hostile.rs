@@ -11,7 +11,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 16 + 8 * BATCH + 1;
 
-/// A log with a life, and everything that was ever appended to it.
+/// The image of a log after a random workload, and every record ever appended.
 fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::new(SECTORS);
@@ -32,7 +32,7 @@ fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
         if prng.one_in(12) {
             let keep = bench.log.next_lsn().0 - 1;
             let keep = keep.saturating_sub(prng.below(3));
-            // What was given up by a checkpoint is refused.
+            // Fails if a checkpoint has released that record.
             let _ = bench.log.truncate(Lsn(keep));
         }
         if prng.one_in(15) {
@@ -44,8 +44,7 @@ fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
     (core::mem::take(&mut bench.rig.disks[0]), known)
 }
 
-/// Changes bytes, moves sectors, and sometimes makes the checksums right again. Are both
-/// copies changed alike?
+/// Changes bytes, moves sectors, and sometimes fixes up the checksums. Returns whether both copies were changed alike.
 fn mutate(prng: &mut Prng, disk: &mut [u8]) -> bool {
     let first = FIRST as usize * SECTOR_BYTES;
     let end = first + region_sectors(SECTORS) as usize * SECTOR_BYTES;
@@ -80,7 +79,7 @@ fn mutate(prng: &mut Prng, disk: &mut [u8]) -> bool {
     is_alike
 }
 
-/// A field of a header is another, and its checksum fits.
+/// Changes a header field and recomputes the checksum.
 fn reseal(prng: &mut Prng, sector: &mut [u8]) {
     let checked = match &sector[..8] {
         b"rayosbat" => 72,
@@ -138,7 +137,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
     assert!(states[..3].iter().all(|count| *count > 50), "{states:?}");
 }
 
-/// Whatever it was, it can be used afterwards without a panic.
+/// Checks that the log can still be used without a panic.
 fn check_usable(seed: u64, mut bench: Bench, is_alike: bool) {
     let _ = bench.log.accept_loss();
     bench.run_until_idle();
@@ -155,7 +154,7 @@ fn check_usable(seed: u64, mut bench: Bench, is_alike: bool) {
     }
     if !appended.is_empty() && bench.state() == LogStateView::Open {
         let bench = bench.reopened();
-        // A forged batch that only one copy has may come to light at the second opening.
+        // A batch forged in only one copy may be detected by the second recovery.
         let is_found = !is_alike && bench.log.damage().is_some();
         assert!(
             is_found || bench.recovered.ends_with(&appended),

@@ -10,7 +10,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 200;
 
-/// Five safe records, and a sixth that the disk would not write.
+/// A log with five durable records, which failed to write a sixth.
 fn failed() -> Bench {
     let mut bench = Bench::new(SECTORS);
     bench.append_each(5);
@@ -32,7 +32,7 @@ fn reopening_recovers_durable_records_and_resumes() {
     let mut bench = failed();
     assert_eq!(bench.log.durable().through(), Lsn(5));
     for round in 1..=20 {
-        // As long as the disk is bad it fails again, and loses no memory.
+        // While the disk is bad, reopening fails without leaking buffers.
         reopen(&mut bench, true);
         assert!(bench.log.may_reopen(), "round {round}");
     }
@@ -57,7 +57,7 @@ fn a_missing_durable_record_is_a_loss_even_without_a_seal() {
         panic!("it is {:?}", bench.state());
     };
     assert_eq!((damage.part, damage.lsn), (DamagedPart::Header, Lsn(5)));
-    // Nobody asks for it any more once it was accepted.
+    // Once the loss is accepted, the record is no longer expected.
     bench.log.accept_loss().expect("it is damaged");
     bench.run_until_idle();
     assert_eq!(bench.append(&record(5)), 5);
@@ -156,7 +156,7 @@ fn the_head_never_moves_past_a_truncation() {
         for number in 11..=20 {
             assert_eq!(bench.append(&record(number)), number);
         }
-        // Record 20 is in no batch yet; what has its number on the disk is void.
+        // Record 20 has not been written yet; the one on disk with that LSN is stale.
         bench.log.checkpoint(Lsn(20)).expect("it was appended");
         bench.wait_for_seal();
         bench.append_each(5);
@@ -178,6 +178,6 @@ fn a_read_error_during_truncation_fails_the_log() {
     bench.rig.bad_sectors.clear();
     bench.recovered.clear();
     reopen(&mut bench, true);
-    // The cut was never on the disk.
+    // The truncation never reached the disk.
     assert_eq!(bench.recovered, records(1..=10));
 }

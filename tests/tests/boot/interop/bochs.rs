@@ -23,7 +23,7 @@ use super::pvh_disk::{self, MEMORY_MIB};
 
 const WITHIN: Duration = Duration::from_secs(300);
 
-/// A triple fault is a panic of Bochs, which ends it and closes the serial line.
+/// A triple fault makes Bochs panic and exit, which closes the serial line.
 fn configuration(model: &str, serial: &TcpListener) -> Result<String> {
     let address = serial.local_addr()?;
     Ok(format!(
@@ -96,7 +96,7 @@ impl Bochs {
         Ok(session)
     }
 
-    /// Why Bochs gave up, if it did, and the end of its log.
+    /// The reason why Bochs aborted, if it did, and the tail of its log.
     fn diagnosis(&self) -> String {
         let log = fs::read(self.scratch.path().join("log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);

@@ -1,6 +1,6 @@
 //! The disk images boot as they would from a stick: screen and keyboard, serial line, and an edited `rayos.cfg`.
 //!
-//! A usual run takes one image of each kind through its hardest corners; with `RAYOS_LONG` every combination.
+//! The short form tests the corner cases of each image; `RAYOS_LONG` tests every combination.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use xtask::session::{Line, PROMPT, Session, Terminal};
 use xtask::workspace::Scratch;
 use xtask::{image, suite};
 
-/// A firmware and a kernel under emulation, beside other machines of the same test run.
+/// Allows for emulating firmware and kernel while other tests run.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
 const SCREEN_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
@@ -178,7 +178,7 @@ fn the_uefi_image_boots_from_a_disk_in_every_combination() {
     every_combination(Boot::Uefi, Medium::Ide);
 }
 
-/// An image of one's own to change, and the machine that boots it.
+/// A private, modified copy of a boot image.
 struct EditedImage {
     firmware: Firmware,
     image: PathBuf,
@@ -186,7 +186,7 @@ struct EditedImage {
 }
 
 impl EditedImage {
-    /// A fresh image with these settings, and then the change.
+    /// Builds an image with these settings, then applies `change`.
     fn new(
         firmware: Firmware,
         settings: &str,
@@ -215,7 +215,7 @@ impl EditedImage {
         Line::to_machine(machine)
     }
 
-    /// Whether the kernel got the configuration that makes the shell framed.
+    /// Checks that `shell=framed` took effect.
     fn has_framed_shell(&self) -> anyhow::Result<()> {
         let mut session = Session::over(self.boot()?);
         session.wait_until_ready(BOOT_WITHIN)?;
@@ -223,7 +223,7 @@ impl EditedImage {
         Ok(())
     }
 
-    /// Whether the kernel runs with its defaults and says that it found no configuration.
+    /// Checks that the kernel reports the missing configuration and uses its defaults.
     fn reports_missing_config(&self) -> anyhow::Result<()> {
         let mut terminal = Terminal::over(self.boot()?);
         terminal.expect(PROMPT, BOOT_WITHIN)?;

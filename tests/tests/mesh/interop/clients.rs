@@ -13,14 +13,14 @@ use rayos_tests::{form, poll};
 use xtask::qemu::devices::{Device, Role};
 
 const PROGRAMS: &str = "mesh";
-/// The one for which the system's packages are installed.
+/// The interpreter that has the distribution's packages.
 const PYTHON: &str = "/usr/bin/python3";
 const WITHIN: Duration = Duration::from_secs(60);
-/// Larger than any window on the way.
+/// Larger than any flow control window on the path.
 const FILE_BYTES: u32 = 600_000;
 const TOKEN: &str = "correct(horse)";
 const HTTP2: &str = "--http2-prior-knowledge";
-/// Their names, the ports of their servers, and their options.
+/// Service name, server port and options.
 const SERVICES: [(&str, u16, &str); 7] = [
     ("nginx", 9001, ""),
     ("nginx2", 9002, "--protocol http2 --check / --expect HTTP/2"),
@@ -61,7 +61,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
         ensure!(report.number("http2", counter)? == 0, "{counter} is not 0");
     }
     check_conformance(&lab)?;
-    // Its checks would keep a connection open.
+    // Health checks would keep a connection open.
     guest.ask("mesh set nginx2")?;
     check_browser(&lab)?;
     poll::until("all memory of HTTP/2 to be free", WITHIN, || {
@@ -88,7 +88,7 @@ fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 3]> {
     ])
 }
 
-/// No two of its lines are the same.
+/// Text in which every line is unique.
 fn large_text() -> String {
     (0..FILE_BYTES / 8)
         .map(|line| format!("{line:07}\n"))
@@ -228,7 +228,7 @@ fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
         &["-h", &GUEST.to_string(), "-p", "8000", "--strict"],
     )?;
     println!("{}", output.stdout);
-    // The port also serves HTTP/1.1, so what does not start like the preface gets 400 before the connection closes.
+    // The port also serves HTTP/1.1, so an invalid preface gets a 400 response before the connection closes.
     let is_known = output
         .stdout
         .contains("× 2: Sends invalid connection preface");

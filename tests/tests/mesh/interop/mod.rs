@@ -1,4 +1,4 @@
-//! The mesh between other clients and servers.
+//! The mesh between third-party clients and servers.
 
 mod clients;
 mod tls;

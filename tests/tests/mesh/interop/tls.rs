@@ -11,7 +11,7 @@ use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 const WITHIN: Duration = Duration::from_secs(180);
 
 pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    // Long before its use: it is valid from now, and the node's clock may be a second behind.
+    // Create the certificate early: it is valid from now, and the node's clock may be a second slow.
     shell(
         lab,
         "openssl req -x509 -noenc -subj /CN=secure -newkey ed25519 -keyout secure.key -out roots.pem \

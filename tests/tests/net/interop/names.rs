@@ -103,7 +103,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
     guest.check_health()
 }
 
-/// It listens only for TLS.
+/// Starts Unbound, listening for TLS only.
 fn unbound(lab: &Lab, files: &str) -> anyhow::Result<Server> {
     let path = format!("{files}/unbound.conf");
     let settings = format!(

@@ -99,7 +99,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     guest.check_health()
 }
 
-/// A host that is blocked as a threat cannot go on over UDP.
+/// A host that is blocked as a threat is also blocked on UDP.
 fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     const ATTACKER: &str = "10.77.0.66";
     let namespace = lab.namespace();
@@ -155,7 +155,7 @@ fn check_alt_svc(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Chromium follows `Alt-Svc` only with a public authority, so it is told to use QUIC.
+/// Chromium follows `Alt-Svc` only with a public CA, so QUIC is forced.
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     shell(
         lab,

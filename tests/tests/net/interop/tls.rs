@@ -16,7 +16,8 @@ use xtask::qemu::devices::{Device, Role};
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
 const SCAN_WITHIN: Duration = Duration::from_secs(600);
-/// Names, how OpenSSL makes such a key (in SEC 1, PKCS #8 and PKCS #1), and the port of a server that has it.
+/// Key name, the OpenSSL command that generates it (as SEC 1, PKCS #8 or PKCS #1), and the port of a server that uses
+/// it.
 const KEYS: [(&str, &str, u16); 4] = [
     ("p256", "ecparam -genkey -name prime256v1", 9010),
     ("p384", "genpkey -algorithm ec -pkeyopt group:P-384", 9011),
@@ -43,7 +44,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
     check_algorithms(&lab)?;
-    // So small a node speaks HTTP/3, too.
+    // Even a node this small serves HTTP/3.
     let client = format!(
         "gtlsclient --handshake-timeout=60s --exit-on-all-streams-close {GUEST} 443 https://rayos/"
     );

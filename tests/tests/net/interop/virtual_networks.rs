@@ -61,7 +61,7 @@ impl Side {
                 Backend::Tap(tap),
                 &format!("52:54:00:00:0{name}:0{card}"),
             );
-            // So the node has to cut segments and compute checksums, and the host checks them.
+            // Without offloads, the node has to segment and compute checksums itself, and the host verifies them.
             if (name, card) == ('b', 3) {
                 device = device.feature("csum", false).feature("guest_csum", false);
             }
@@ -110,7 +110,7 @@ impl Side {
             ),
         )?;
         ensure!(fetched == page(), "{address} sends another page");
-        // Its server listens anew after each client.
+        // The iperf3 server reopens its listening socket after each client.
         poll::until(&format!("iperf3 with {address}"), WITHIN, || {
             Ok(
                 run(&self.host, &format!("iperf3 -c {address} -n 1M --bidir"))
@@ -203,7 +203,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     b.reach("10.77.0.2")
 }
 
-/// Many hosts' kernels have no VLAN devices, so a guest has one.
+/// Many host kernels lack VLAN support, so a Linux guest provides the VLAN device.
 fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     let commands = format!(
         "{}; ip link add link eth0 name ten type vlan id 10; ip addr add 10.3.0.9/24 dev ten; ip link set ten up
@@ -261,7 +261,7 @@ fn spanning_tree(lab: &Lab, sides: &mut [Side; 2]) -> anyhow::Result<()> {
         side.join("--stp --uplink eth1 --uplink eth2", address, 1500)?;
     }
     expect_one_blocked_port(sides)?;
-    // The node keeps its carrier, so only its timers tell it.
+    // The link stays up, so the node detects the cut only by timeout.
     run(lab, "ip link set a1 nomaster")?;
     let cut = Instant::now();
     sides[0].ping("10.4.0.2")?;

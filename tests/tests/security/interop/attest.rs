@@ -1,7 +1,7 @@
-//! Does a machine with a TPM tell what it was booted from so that programs which nobody here wrote believe it?
+//! Third-party tools accept the boot attestation of a machine with a TPM.
 //!
-//! A usual run takes both interfaces by the quick way in and one of them through UEFI; with `RAYOS_LONG` every
-//! combination of interface, boot path and board.
+//! The short form tests both TPM interfaces with PVH and one with UEFI; `RAYOS_LONG` tests every combination of
+//! interface, boot path and board.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use xtask::workspace::Scratch;
 
 const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
-/// Options as they are typed, with a TPM and a directory of their own.
+/// Parses command-line options, adding a private TPM state and output directory.
 fn options(arguments: &str, scratch: &Scratch) -> Options {
     let command = Options::augment_args(clap::Command::new("attest"));
     let (state, out) = (scratch.path().join("state"), scratch.path().join("out"));
@@ -52,7 +52,7 @@ fn cases() -> Vec<String> {
     })
 }
 
-/// Everything that independent readers can say about one machine.
+/// Attests a machine and cross-checks its event log with tpm2-tools and swtpm's command log.
 fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
     let scratch = Scratch::new()?;
     let command_log = scratch.path().join("diary");
@@ -116,12 +116,12 @@ fn a_quote_is_rejected_for_another_nonce() {
     assert!(!output.success, "{output:?}");
 }
 
-/// Attests a machine that was booted with something else, and returns the one thing that is named.
+/// Attests a machine booted with a modified input; returns the name and verdict of the only item that differs.
 fn difference(options: &Options) -> anyhow::Result<(String, String)> {
     let attestation = attest::attest(options)?;
     let judgement = &attestation.judgement;
     for check in &judgement.checks {
-        // It tells the truth about what it runs.
+        // The evidence itself must still be valid.
         ensure!(check.problem.is_none(), "{check:?}");
     }
     let items = judgement.items.iter();

@@ -1,4 +1,4 @@
-//! Is the host's verifier right, before it judges a kernel? The evidence here is that of swtpm and tpm2-tools.
+//! Tests the host's verifier with evidence from swtpm and tpm2-tools, without a kernel.
 
 use rayos_tests::form;
 use rayos_tests::tpm::{diary, stand_in, tampering};
@@ -54,10 +54,10 @@ fn four_readers_agree_on_the_registers_of_every_bank() {
     }
 }
 
-/// Is this byte of the stand-in's log one that no verifier may pass over?
+/// Whether a verifier must detect a change to this byte of the stand-in's log.
 ///
-/// Of the header, its own digest, the platform's class and the versions say nothing about a register. The kind of an
-/// event of the firmware is in no digest; that is the format's weakness, and nothing is concluded from it.
+/// The header's digest, platform class and versions affect no PCR. The type of a firmware event is covered by no
+/// digest; this is a weakness of the format, so the verifier does not rely on it.
 fn matters(at: usize) -> bool {
     const HEADER: usize = 77;
     const SEPARATOR: usize = 192;

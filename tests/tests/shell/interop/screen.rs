@@ -1,6 +1,6 @@
-//! Are the two consoles of a PC two shells that know nothing of each other, and do both show a panic?
+//! A PC's screen and serial line run independent shells, and both show a panic.
 //!
-//! What was seen stays under `target/xtask/screens`.
+//! Screenshots are saved in `target/xtask/screens`.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const BOOT_WITHIN: Duration = Duration::from_secs(180);
 const SCREEN_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// A machine with a person at each of its consoles.
+/// A machine driven through both of its consoles.
 struct Rig {
     terminal: Terminal,
     name: String,
@@ -56,7 +56,7 @@ impl Rig {
         Ok(self.terminal.send(keys.as_bytes(), ANSWER_WITHIN)?)
     }
 
-    /// What the serial line says up to its next prompt.
+    /// Reads the serial line up to the next prompt.
     fn read_serial(&mut self) -> anyhow::Result<String> {
         let prompt = format!("\n{PROMPT}");
         Ok(self.terminal.expect(&prompt, ANSWER_WITHIN)?)
@@ -87,7 +87,7 @@ fn consoles_are_independent(boot: Boot) -> anyhow::Result<()> {
         "the half line became {received:?}"
     );
 
-    // Each remembers its own lines only.
+    // Each console has its own history.
     rig.type_on_serial_line("history\r")?;
     let received = rig.read_serial()?;
     ensure!(received.contains("echo half a line"), "{received:?}");
@@ -104,7 +104,7 @@ fn consoles_are_independent(boot: Boot) -> anyhow::Result<()> {
     let again = format!("  history\n{PROMPT}echo seen on the screen\nseen on the screen\n");
     rig.expect_on_screen(&[&again], "screen-recall")?;
 
-    // The pager takes the key that ends it, and leaves the next line alone.
+    // The pager consumes its quit key, which does not reach the next line.
     rig.type_on_keyboard("limits")?;
     rig.expect_on_screen(&["THREADS_MAX"], "screen-pager")?;
     rig.press("q")?;

@@ -16,7 +16,7 @@ const PANIC_WITHIN: Duration = Duration::from_secs(60);
 const PROMPT: &str = "rayos> ";
 const RUN: &str = "$ cargo xtask run";
 
-/// A command of a session with what the page shows as its answer.
+/// A command and its documented output.
 struct Exchange {
     line: String,
     shown: Vec<String>,
@@ -75,7 +75,7 @@ fn repeat(block: &Block) -> anyhow::Result<()> {
 
 /// The kernel's answer, and the report of the panic when the page shows one.
 fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> {
-    // A page shows a person's session; this is a program's.
+    // The documentation shows an interactive session, but this one is framed.
     let mut text = session
         .run(&exchange.line)?
         .output
@@ -94,7 +94,7 @@ fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> 
     Ok(text)
 }
 
-/// What an interactive shell says before its first prompt.
+/// Checks the output of an interactive shell before its first prompt.
 fn check_greeting(options: &str, greeting: &[String]) -> anyhow::Result<()> {
     let words = words(options);
     let arguments: Vec<&str> = ["run"]
@@ -122,7 +122,7 @@ fn parse_options(options: &str) -> anyhow::Result<ShapeOptions> {
     Ok(ShapeOptions::from_arg_matches(&matches)?)
 }
 
-/// Words apart by blanks, except between single quotes.
+/// Splits at whitespace, except within single quotes.
 fn words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (index, part) in text.split('\'').enumerate() {

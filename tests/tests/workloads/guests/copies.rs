@@ -35,7 +35,7 @@ impl Client {
             .parse()?)
     }
 
-    /// Asks without a pause while the machine moves; no request is lost or counted twice.
+    /// Sends requests continuously while the VM migrates; none may be lost or counted twice.
     pub fn request_during(&mut self, from: &mut Node, command: &str) -> Result<()> {
         let (mut count, mut longest) = (self.get()?, Duration::ZERO);
         std::thread::scope(|scope| {
@@ -54,12 +54,12 @@ impl Client {
     }
 }
 
-/// Their first ports are at the laboratory's bridge, the second ones at a bridge of their own.
+/// Boots `N` nodes, each with its first NIC on the lab's bridge and its second on a private bridge.
 pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [Node; N])> {
     let lab = Lab::new()?;
     lab.namespace()
         .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
-    // Its usual address is that of the first node.
+    // The host's default address clashes with that of the first node.
     lab.namespace()
         .ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
     lab.namespace()
@@ -107,7 +107,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     let mut client = Client::connect(&lab, 9)?;
     assert_eq!(client.get()?, 1);
     first.expect_error("storage delete web", "stop it first")?;
-    // It leaves neither its name nor its volume in the way of the next.
+    // A failed clone leaves no name or volume that would block the next one.
     first.expect_error("vm clone web copy net=absent", "has that name")?;
     first.run_all(&["compress level fast", "compress run"])?;
     for host in 10..13 {
@@ -148,7 +148,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     client.request_during(&mut second, "vm migrate web 1")?;
     assert_eq!(first.run_in_guest("web", "read")?, "1");
 
-    // It fills its disk while it moves.
+    // The VM fills its disk while it migrates.
     first.run_all(&[
         "scalability rule add web limit block-writes 100",
         "vm type web fill",

@@ -1,4 +1,4 @@
-//! Every device with the drivers of `virtio-drivers`, and with one that lies.
+//! Tests every VM device with the drivers of `virtio-drivers` and with a malicious driver.
 
 use rayos_tests::{form, screen};
 
@@ -24,7 +24,7 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     import_an_image(&mut node)
 }
 
-/// The image has the number of each chunk in all its words, and ends within a block.
+/// Every word of the image identifies its chunk, and the image ends in the middle of a block.
 fn import_an_image(node: &mut Node) -> Result<()> {
     let words = (0..17_000u64).map(|word| 100 + word / (8 << 10));
     let (port, _) = xtask::serve_once::serve_once(words.flat_map(u64::to_le_bytes).collect())?;

@@ -75,7 +75,7 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
     node.expect_log("one", "by telnet 42").map(drop)
 }
 
-/// All that follows in the test runs on pages that were moved or compressed.
+/// Compresses and moves the guest's pages, on which the rest of the test then runs.
 fn compress(node: &mut Node) -> Result<()> {
     let level = std::env::var("RAYOS_LEVEL").unwrap_or("fast".into());
     node.ask("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
@@ -97,7 +97,7 @@ fn compress(node: &mut Node) -> Result<()> {
     node.expect_log("one", "intact 0").map(drop)
 }
 
-/// The guest has an address of its own in the network that the node is in.
+/// Checks that the guest has its own address on the node's network.
 fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
     let (port, _) = serve_once(b"a page for a guest".to_vec())?;
     node.ask(&format!(

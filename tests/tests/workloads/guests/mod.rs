@@ -90,7 +90,7 @@ impl Node {
         ])
     }
 
-    /// Repeats a command until its answer has the text; returns what follows that.
+    /// Repeats a command until its output contains `text`; returns the output after it.
     fn expect(&mut self, command: &str, text: &str) -> Result<String> {
         let mut output = String::new();
         let found = poll::until(&format!("{text:?} in {command}"), WITHIN, || {
@@ -104,9 +104,9 @@ impl Node {
         self.expect(&format!("vm logs {name} 100"), text)
     }
 
-    /// What the guest program answers to a command.
+    /// Sends a command to the guest program and returns its response.
     fn run_in_guest(&mut self, name: &str, line: &str) -> Result<String> {
-        // So that an earlier answer is not taken for this one.
+        // Send a marker first, so that an earlier response is not mistaken for this one.
         self.ask(&format!("vm type {name} mark"))?;
         self.expect(&format!("vm logs {name} 1"), "unknown command.")?;
         self.ask(&format!("vm type {name} {line}"))?;
@@ -136,7 +136,7 @@ impl Node {
             .map(drop)
     }
 
-    /// No machine holds memory or a place at the network.
+    /// Checks that no VM still holds memory, a network interface or device resources.
     fn expect_nothing_left(&mut self) -> Result<()> {
         self.expect("mem", "\"programs_bytes\":0,\"compressed_bytes\":0,")?;
         let held = [
@@ -166,7 +166,7 @@ impl Node {
         self.monitor()?.screendump(path, Deadline::after(WITHIN))
     }
 
-    /// Waits until the number of pixels of that colour on the display is right.
+    /// Waits until the number of pixels of `colour` on the display satisfies `is_right`.
     fn expect_pixels(&mut self, colour: [u8; 3], is_right: fn(usize) -> bool) -> Result<()> {
         let path = self.scratch.path().join("screen.ppm");
         poll::until("the picture", WITHIN, || {

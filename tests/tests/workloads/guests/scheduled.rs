@@ -57,7 +57,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     lab.namespace().ip(&format!(
         "neigh replace 10.78.0.9 lladdr 02:00:00:00:00:09 nud permanent dev {BRIDGE}"
     ))?;
-    // A node that stands still is dead to the others, and must not run the machine when it goes on.
+    // The others declare a paused node dead, so it must not run the VM when it resumes.
     let third = hosting_node(&mut nodes[0])?;
     nodes[third].monitor()?.pause(Deadline::after(WITHIN))?;
     let (begun, last) = (Instant::now(), 3 - second - third);

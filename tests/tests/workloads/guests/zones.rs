@@ -1,4 +1,4 @@
-//! Many machines under inherited rules, and one that wants more than its share.
+//! Many VMs under inherited zone rules, and one that exceeds its quotas.
 
 use std::time::Instant;
 

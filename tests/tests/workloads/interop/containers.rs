@@ -1,4 +1,4 @@
-//! Compiled programs on a real machine: they run, and what they do wrong ends them and nobody else.
+//! Compiled programs on a real machine: a fault terminates only the program that caused it.
 
 use std::fs::{self, File};
 use std::time::Duration;
@@ -24,7 +24,7 @@ const ENDS: [(&str, &str); 3] = [
     ("deep", "wasm trap: call stack exhausted"),
 ];
 
-/// What `containers` says of one of them.
+/// A cell of the container's row in `containers`.
 fn column(guest: &mut Guest, name: &str, column: &str) -> anyhow::Result<String> {
     let report = guest.ask("containers")?;
     let names = report.column("containers", "name")?;
@@ -60,7 +60,7 @@ fn run() -> anyhow::Result<()> {
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;
     }
-    // One that never ends beside all others.
+    // An endless program runs alongside the others.
     guest.ask("containers run spin.native")?;
     for (name, end) in ENDS {
         guest.ask(&format!("containers run {name}.native"))?;
@@ -73,7 +73,7 @@ fn run() -> anyhow::Result<()> {
     }
     ensure!(column(&mut guest, "spin", "state")? == "running");
     guest.ask("containers stop spin")?;
-    // Code that nobody vouches for.
+    // Code whose digest is not trusted.
     fetch(
         &mut guest,
         "other.native",
@@ -99,7 +99,7 @@ const ENDLESS: [(&str, &str); 6] = [
     ("float-1", COUNTING),
     ("float-2", COUNTING),
 ];
-/// It is mostly in prologues and epilogues.
+/// Spends most of its time in function prologues and epilogues.
 const TREE: &str = "(call $tree (i32.const 60))) (func $tree (param i32) (if (local.get 0) (then
     (call $tree (local.tee 0 (i32.sub (local.get 0) (i32.const 1))))
     (return_call $tree (local.get 0))))";

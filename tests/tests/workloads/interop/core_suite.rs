@@ -23,9 +23,9 @@ use xtask::compile::Compiled;
 use xtask::workspace::Scratch;
 
 const PORT: u16 = 8081;
-/// Functions that `FRAME` imports; the module's own move up.
+/// Number of functions that `FRAME` imports; the module's function indices shift by this much.
 const IMPORTS: u32 = 2;
-/// An assertion that fails exits with its line.
+/// A failed assertion exits with its line number instead.
 const PASSED: &str = "exit code 1000000";
 const FRAME: &str = r#"
   (import "wasi_snapshot_preview1" "proc_exit" (func $.exit (param i32)))
@@ -43,16 +43,16 @@ const FRAME: &str = r#"
     (call $.steps)
     (call $.exit (i32.const 1000000)))"#;
 
-/// What a module's entry does.
+/// The body of a module's entry point.
 #[derive(Default)]
 struct Script {
     steps: String,
     results: usize,
-    /// Lines and messages.
+    /// Line number and message of each expected trap.
     traps: Vec<(u32, String)>,
 }
 
-/// Assertions by what became of them.
+/// Assertion counts by outcome.
 type Tally = BTreeMap<&'static str, usize>;
 
 fn shift(index: &mut Index<'_>) {
@@ -139,7 +139,7 @@ fn vector(lanes: &[u64]) -> String {
     )
 }
 
-/// The bits that matter, and their values.
+/// The mask and the expected bits of a float pattern.
 fn float<T>(pattern: &NanPattern<T>, bits: fn(&T) -> u64, nan: u64) -> (u64, u64) {
     match pattern {
         NanPattern::Value(it) => (!0, bits(it)),
@@ -148,7 +148,7 @@ fn float<T>(pattern: &NanPattern<T>, bits: fn(&T) -> u64, nan: u64) -> (u64, u64
     }
 }
 
-/// Instructions that replace a result on the stack by whether it is the wanted one.
+/// Instructions that pop a result and push whether it equals `wanted`.
 fn comparison(wanted: &WastRet<'_>) -> Option<String> {
     let single = |it: &NanPattern<F32>| float(it, |it| it.bits.into(), 0x7fc << 20);
     let double = |it: &NanPattern<F64>| float(it, |it| it.bits, 0x7ff8 << 48);
@@ -182,7 +182,7 @@ fn comparison(wanted: &WastRet<'_>) -> Option<String> {
 }
 
 impl Script {
-    /// `None` if a container cannot do that.
+    /// Adds a directive; `None` if it cannot run in a container.
     fn add(
         &mut self,
         fields: &[ModuleField<'_>],
@@ -248,7 +248,7 @@ impl Script {
     }
 }
 
-/// None for a module that is given as bytes, or imports from another one.
+/// The fields of a module; empty if it is binary or has imports.
 fn fields_of(directive: WastDirective<'_>) -> anyhow::Result<Vec<ModuleField<'_>>> {
     if let WastDirective::Module(QuoteWat::Wat(Wat::Module(mut module))) = directive {
         module.resolve()?;
@@ -306,7 +306,7 @@ fn run(node: &mut Node, name: &str, script: &Script) -> anyhow::Result<()> {
         "containers run {name} --name test --port {PORT} --handler cgi --memory 64M"
     ))?;
     let cases = [&script.traps[..], &[(0, PASSED.into())]].concat();
-    // The log of a container has room for so many reasons.
+    // Batches of 100, so that all exit reasons fit in the container's log.
     for cases in cases.chunks(100) {
         node.lab.within(|| {
             for (line, _) in cases {

@@ -28,7 +28,7 @@ fn boot_with(program: &Path) -> anyhow::Result<Demo> {
     Ok(demo)
 }
 
-/// Waits until exactly so many containers are there and ready, none on the node `but`. Gives the first one's node.
+/// Waits until exactly `count` containers exist and are ready, none on node `excluded`. Returns the first one's node.
 fn wait_until_ready(demo: &mut Demo, count: usize, excluded: u8) -> anyhow::Result<u8> {
     let mut node = None;
     demo.until("the containers are ready", |demo| {
@@ -42,7 +42,7 @@ fn wait_until_ready(demo: &mut Demo, count: usize, excluded: u8) -> anyhow::Resu
     Ok(node.unwrap_or(0) as u8)
 }
 
-/// The beats of `programs/witness.wat` in the order in which they were answered: the connection, and the count.
+/// Heartbeats of `programs/witness.wat` as (connection, count), in the order in which they were answered.
 #[derive(Clone, Default)]
 struct History(Arc<Mutex<Vec<(usize, u32)>>>);
 
@@ -63,7 +63,7 @@ impl History {
         }
     }
 
-    /// Waits for the next ten beats.
+    /// Waits for the next ten heartbeats.
     fn wait_for_heartbeats(&self, demo: &mut Demo) -> anyhow::Result<()> {
         let length = || self.0.lock().unwrap().len();
         let wanted = length() + 10;
@@ -71,12 +71,13 @@ impl History {
             .map(drop)
     }
 
-    /// How often the program has begun to count anew.
+    /// Number of times the program has started counting from 1.
     fn starts(&self) -> usize {
         self.0.lock().unwrap().iter().filter(|it| it.1 == 1).count()
     }
 
-    /// One beat may be on its way when a newer instance begins. A second one answers what the host has said after that.
+    /// Whether two instances ran at once. One heartbeat of the old instance may be in flight when a new one starts; a
+    /// second proves that it was still running.
     fn shows_two_at_once(&self) -> bool {
         let (mut newest, mut late) = (0, std::collections::BTreeSet::new());
         self.0.lock().unwrap().iter().any(|&(connection, _)| {
@@ -101,7 +102,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
     let demo = &mut boot_with(&source)?;
     let run = |engine| format!("schedule run {engine} --name one --connect 10.0.2.2:{port}");
     for engine in ENGINES {
-        // Without a lease to lose, a busy host cannot be the cause of a new start.
+        // Not exclusive, so a busy host cannot cause a restart through a lost lease.
         demo.ask(&run(engine))?;
         let node = wait_until_ready(demo, 1, 0)?;
         history.wait_for_heartbeats(demo)?;
@@ -165,8 +166,8 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks `examples/counter.c` until told to stop, and gives the longest wait. Its two counts stay the same only while
-/// the connection between the mesh and the container does.
+/// Sends requests to `examples/counter.c` until `is_over`, and returns the highest latency. Its two counts stay equal
+/// only as long as the connection between the mesh and the container survives.
 fn run_client(
     stream: &TcpStream,
     count: &mut u32,

@@ -41,7 +41,7 @@ fn put(lab: &Lab, url: &str, header: &str, bytes: &[u8]) -> anyhow::Result<Strin
     curl(lab, &["-T", &file, "-H", header, url])
 }
 
-/// Pushes a blob, or a manifest if there is a tag; gives its descriptor.
+/// Pushes a blob, or a manifest if there is a tag; returns its descriptor.
 fn push(lab: &Lab, tag: Option<&str>, kind: &str, bytes: &[u8]) -> anyhow::Result<Value> {
     let base = format!("http://{HOST}:5000/v2/team/dial");
     match tag {
@@ -79,7 +79,7 @@ fn push_image(lab: &Lab, tag: &str, kind: &str, bytes: &[u8]) -> anyhow::Result<
     push(lab, Some(tag), MANIFEST, manifest.to_string().as_bytes())
 }
 
-/// Changes a blob behind the registry's back.
+/// Modifies a blob directly in the registry's storage.
 fn tamper(lab: &Lab, digest: &str, change: fn(&mut Vec<u8>)) -> anyhow::Result<()> {
     let hex = digest.trim_start_matches("sha256:");
     let file = path(
@@ -197,7 +197,7 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
     ))
 }
 
-/// A second registry with the same images wants tokens, and their server wants a password.
+/// Pulls from a second registry with the same images; it requires a token, and the token server a password.
 fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     push_image(lab, "private", "application/wasm", module)?;
     let ((token, issuer), config) = (sign_token(lab)?, path(lab, "private.yml"));
@@ -260,7 +260,7 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     let _servers = start_servers(&lab)?;
     let mut module = programs::compile("dial").map_err(anyhow::Error::msg)?;
-    // A custom section of 256 KiB makes it larger than the buffers on its way.
+    // A 256 KiB custom section makes the module larger than any buffer on the path.
     module.extend([0, 0x80, 0x80, 0x10]);
     module.extend((0..1 << 18).map(|index| (index % 251) as u8));
     let disk = path(&lab, "disk.img");

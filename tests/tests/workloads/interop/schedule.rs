@@ -1,4 +1,4 @@
-//! The demo on three real nodes, and what Redis clients can do to its services.
+//! Runs the demo on three real nodes, and checks that Redis clients cannot delete its services.
 
 use anyhow::{Context, anyhow, ensure};
 

@@ -46,7 +46,7 @@ fn stripped(module: &[u8]) -> Vec<u8> {
 /// Copies a test's files to a volume, and returns the option that mounts it.
 fn volume(node: &mut Node, root: &Path, name: &str) -> anyhow::Result<String> {
     let mut paths = walk(root)?;
-    // Such as `.keep`, which only git needs.
+    // Skip hidden files such as `.keep`, which only git needs.
     paths.retain(|it| {
         !it.file_name()
             .is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))

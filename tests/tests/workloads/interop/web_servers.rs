@@ -21,7 +21,7 @@ const LANGUAGES: [(&str, &str); 4] = [
 const POLICIES: [&str; 3] = ["always", "on-failure", "never"];
 const GREEDY_PORT: u16 = 8200;
 const LIMITS: &str = "--cpu 5% --memory 1M --volume large:/data --disk 1M --bandwidth 64K";
-/// Short times with and without the offender take turns, so that a busy host affects both alike.
+/// Short windows with and without the offender alternate, so that a busy host affects both alike.
 const WINDOW: Duration = Duration::from_millis(150);
 const WINDOWS: usize = 61;
 
@@ -54,7 +54,7 @@ fn request(port: u16) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Requests a second of all servers, each of which always has one to answer.
+/// Total requests per second, with one request always outstanding on each server.
 fn rate(lab: &Lab) -> anyhow::Result<f64> {
     lab.within(|| {
         let (begun, mut answered) = (Instant::now(), 0.0);
@@ -75,7 +75,7 @@ fn rate(lab: &Lab) -> anyhow::Result<f64> {
     })
 }
 
-/// The part of their rate that the servers keep, and for how many seconds the offender ran.
+/// The servers' relative throughput while the offender runs, and its run time in seconds.
 fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
     let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
     for (with, without) in &mut pairs {
@@ -95,7 +95,7 @@ fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)
     Ok((with / without, ran))
 }
 
-/// Checks that a program that wants all of `what` is held; returns the part of their rate that the servers keep.
+/// Checks that a program that hogs `resource` is held to its limit; returns the servers' relative throughput.
 fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
     let begun = Instant::now();
     node.run(
@@ -116,7 +116,7 @@ fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
         .as_f64()
         .context("no time")?
         / 1e9;
-    // Waiting for the next slice goes on during a pause, so the share is a little more than the limit.
+    // The wait for the next slice continues during a pause, so the share slightly exceeds the limit.
     let (got, allowed, unit) = match resource {
         "memory" | "disk" => (node.logs(resource)?.parse()?, 512.0..=1024.0, "KiB"),
         "network" => (

@@ -1,4 +1,4 @@
-//! Are logs read as the specification says, and broken or hostile ones refused?
+//! Tests of event log parsing, including malformed and hostile logs.
 
 use super::*;
 
@@ -119,7 +119,7 @@ fn malformed_logs_are_rejected_with_the_offset() {
 fn corrupt_logs_never_cause_a_panic() {
     let log = sample();
     for length in 0..log.len() {
-        // Whole events may end anywhere; half ones may not.
+        // A truncated log parses only if it ends on an event boundary.
         if let Ok(read) = EventLog::parse(&log[..length]) {
             assert!(read.events.len() < 2);
         }

@@ -1,4 +1,4 @@
-//! Is each change named, and nothing that is as it must be?
+//! Tests that every difference is reported, and nothing else.
 
 use super::*;
 
@@ -40,7 +40,7 @@ impl Log {
         items(&log, &golden())
     }
 
-    /// The only item that is not as it must be.
+    /// The single item that differs from the build.
     fn difference(&self) -> String {
         let items = self.items();
         let different: Vec<_> = items

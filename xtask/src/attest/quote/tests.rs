@@ -1,9 +1,9 @@
-//! Is what swtpm signed and tpm2-tools wrote read and written alike here? The bytes were made by them.
+//! Tests against vectors produced by swtpm and tpm2-tools.
 
 use super::*;
 use crate::attest::bank::{hex, parse_hex};
 
-/// Of registers 0 to 15 that were all zero, by `tpm2_quote`.
+/// Output of `tpm2_quote` for PCRs 0 to 15, all zero.
 const MESSAGE: &str = "ff54434780180022000b9e5cb59fec335c450957594bfab2ed7ce4ad6184493989679a2e4c284f452146001000112233445566778899aabbccddeeff00000000000024c9b6fd1667a0f782ca017dfffca38ec8eb1b00000001000b03ffff000020076a27c79e5ace2a3d47f9dd2e83e4ff6ea8872b3c2218f66c92b89b55f36560";
 const NONCE: &str = "00112233445566778899aabbccddeeff";
 /// By `tpm2_createprimary` and `tpm2_readpublic`.
@@ -79,7 +79,7 @@ fn a_key_that_would_sign_anything_is_named() {
 
 #[test]
 fn the_registers_are_written_as_by_the_tools() {
-    // Of the file that `tpm2_quote -o` wrote beside the quote.
+    // Hash of the file written by `tpm2_quote -o`.
     let known = "bc7ceebab5e3d2ae5d4333323330009b13426e8ff18b74a91eff77ad923bb7";
     let file = registers_file(&registers());
     assert_eq!(file.len(), 1200);

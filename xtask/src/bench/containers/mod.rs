@@ -21,7 +21,7 @@ use node::{Node, Runtime};
 
 const FIRST_PORT: u16 = 20_000;
 const MANY: u16 = 128;
-/// A run's cold start is the median of so many.
+/// Cold starts per run; the median is reported.
 const STARTS: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
@@ -31,7 +31,7 @@ struct System {
     name: &'static str,
     runtime: Runtime,
     instance: Rc<RefCell<(Node, Namespace)>>,
-    /// What each of the many servers took when they were started last.
+    /// Memory per server, from the last `start_many`.
     bytes_each: Cell<Option<f64>>,
 }
 
@@ -130,7 +130,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-/// Without a `measure` of its own, it shows the `latest` value of another one.
+/// Without `measure`, reports the `latest` value measured by another contender.
 fn contender(
     system: Rc<System>,
     measure: Option<Measure>,
@@ -198,7 +198,7 @@ fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Res
     Ok((answered - begun).as_secs_f64())
 }
 
-/// Says when the page had come.
+/// Returns the time at which the page was received.
 fn first_answer(port: u16) -> anyhow::Result<Instant> {
     let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;

@@ -22,10 +22,10 @@ pub const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
 /// The seeds of a performance run, and its iterations.
 const COREMARK_ARGUMENTS: &str = "0 0 0x66 6000";
-/// What CoreMark computes from those seeds.
+/// CoreMark's expected checksums for those seeds.
 const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
 
-/// Linux compiles the modules for its own processor, and then does what it is told.
+/// Compiles the modules for the guest's processor, then runs commands from the console.
 const SHELL: &str = r#"/bin/busybox --install -s /bin
 stty -echo
 mkfifo /ready
@@ -33,7 +33,6 @@ for module in /*.wasm; do wasmtime compile $module $module.code; done
 echo 'services run'
 while read -r line; do eval "$line"; echo '<done>'; done"#;
 
-/// What runs a program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Runtime {
     RayOs,
@@ -43,7 +42,7 @@ pub enum Runtime {
 
 pub struct Node {
     pub guest: Guest,
-    /// Of the servers that run.
+    /// Ports of the running servers.
     ports: Vec<u16>,
     _image: Option<Image>,
 }
@@ -61,7 +60,7 @@ impl Node {
         for (_, module) in modules {
             codes.push(compile::program(module, &module.with_extension("native"))?);
         }
-        // Only uploads need it, and it would close the store.
+        // Only uploads need a token, and setting one would restrict access to the store.
         let token = modules
             .first()
             .map_or(String::new(), |_| format!("token={TOKEN}"));
@@ -146,10 +145,10 @@ impl Node {
         Ok(())
     }
 
-    /// Of the whole machine.
+    /// Free memory of the whole machine.
     pub fn free_bytes(&mut self) -> anyhow::Result<f64> {
         if !self.guest.is_rayos() {
-            // Pages that wait in the lists of a core are free, but not a part of `MemFree`.
+            // Pages in per-CPU lists are free, but not counted in `MemFree`.
             let sum =
                 "awk '/pages free|count:/ { n += $NF } END { print \"free\", n }' /proc/zoneinfo";
             return Ok(number_after(&self.execute(sum)?, "free")? * 4096.0);

@@ -6,11 +6,11 @@ use std::process::Command;
 use crate::examples::{self, run_checked};
 use crate::{linux, workspace};
 
-/// Of the same major version as the kernel's engine.
+/// Same major version as the kernel's engine.
 pub const WASMTIME: &str = "wasmtime==48.0.0";
 const COREMARK: &str = "-I. -Iposix -DFLAGS_STR=\"-O2\" core_list_join.c core_main.c core_matrix.c core_state.c core_util.c posix/core_portme.c";
 
-/// The folder with CoreMark's sources, if somebody has named one.
+/// The CoreMark source directory, if configured.
 pub fn coremark() -> Option<PathBuf> {
     std::env::var_os("RAYOS_COREMARK").map(PathBuf::from)
 }

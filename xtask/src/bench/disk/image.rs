@@ -38,7 +38,7 @@ fn write(directory: &Path, path: &Path, mebibytes: usize) -> std::io::Result<()>
 
 impl Drop for Image {
     fn drop(&mut self) {
-        // Left behind it only takes room below the target directory.
+        // A leftover file only wastes space in the target directory.
         let _ = fs::remove_file(&self.0);
     }
 }

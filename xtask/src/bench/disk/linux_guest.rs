@@ -9,11 +9,11 @@ use crate::workspace::Scratch;
 
 pub const FIO: &str = "/usr/bin/fio";
 
-/// What the guest says when it takes lines, and behind each answer.
+/// Printed by the guest when it is ready, and after each result.
 pub const MARKER: &str = "disk is there";
 pub const END: &str = "load is over";
 
-/// The first process: the drivers, then fio for each line that comes, with what the line says.
+/// Init script: loads the drivers, then runs fio with each input line as arguments.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /dev /sys /tmp
 /bin/busybox mount -t proc none /proc

@@ -10,15 +10,15 @@ use crate::bench::guest::{Guest, table};
 
 /// How long each load runs, each time.
 pub const SECONDS: u64 = 2;
-/// Until it is over; a loaded host takes its time.
+/// Generous, because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DEPTHS: [u64; 2] = [1, 32];
 
 pub struct Load {
-    /// What RayOS calls it.
+    /// The load's name in RayOS.
     name: &'static str,
     depth: u64,
-    /// What fio calls it.
+    /// The load's name in fio.
     kind: &'static str,
     block: &'static str,
     is_synced: bool,
@@ -87,7 +87,7 @@ pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Resul
     rate_of(&document, name, depth).with_context(|| format!("no figure of {name} in {document}"))
 }
 
-/// In RayOS's answer, the requests a second of this load.
+/// Extracts a load's requests per second from RayOS's response.
 fn rate_of(document: &Value, name: &str, depth: u64) -> Option<f64> {
     let table = table(document, "loads")?;
     let columns = table["columns"].as_array()?;
@@ -112,9 +112,9 @@ fn rate_in_terse(output: &str) -> Option<f64> {
     Some(rate(READS)? + rate(WRITES)?).filter(|rate| *rate > 0.0)
 }
 
-/// Its image is fresh, so another content means that something is wrong.
+/// Checks that RayOS sees the fresh image as blank.
 pub fn check_rayos(guest: &mut Guest) -> anyhow::Result<()> {
-    // Without a code it only shows what is on the disk, as soon as that is known.
+    // Without a confirmation code, this only shows the disk's contents once they are known.
     guest.run_rayos("storage format disk0", TIMEOUT)?;
     let document = guest.run_rayos("storage status", TIMEOUT)?;
     let is_blank = document.to_string().contains("\"blank\"");

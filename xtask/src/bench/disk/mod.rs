@@ -18,9 +18,9 @@ use crate::workspace;
 use image::Image;
 use load::{LOADS, Load, SECONDS};
 
-/// fio brings libraries of 80 MB along.
+/// fio needs 80 MB of libraries.
 const MEMORY_MIB: u32 = 512;
-/// 256 MiB that are used, and both ends.
+/// 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
 const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 

@@ -17,7 +17,7 @@ use crate::{linux, process};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
-/// Frames arrive complete, as from a wire: XDP would forward an open checksum as a wrong one.
+/// Disabled offloads, so that frames arrive as from a wire; XDP would forward a partial checksum as a wrong one.
 const DISABLED_OFFLOADS: [&str; 5] = [
     "guest_csum",
     "guest_tso4",

@@ -13,7 +13,7 @@ use super::quantity::{RatioTarget, Unit};
 use forwarder::{Forwarder, ForwardingMode, TIMEOUT};
 use traffic::{Load, Traffic};
 
-/// Bytes of a frame, and flows.
+/// Frame size in bytes, and number of flows.
 const LOADS: [(usize, u64); 6] = [
     (64, 1),
     (64, 100),
@@ -30,7 +30,7 @@ const LATENCY_LOAD: Load = Load {
 const FLOOD_PER_SECOND: f64 = 3300.0;
 const PROBES_PER_SECOND: f64 = 2000.0;
 
-/// All guests, and what they did with the latest load.
+/// All guests, and their rates under the latest load.
 struct Testbed {
     forwarders: Vec<Forwarder>,
     rates: Option<[f64; ForwardingMode::ALL.len()]>,
@@ -78,7 +78,7 @@ impl Testbed {
 
     fn target(&self) -> anyhow::Result<f64> {
         let linux = self.rate(self.best_linux()?)?;
-        // What Linux has reached is not beyond the limit.
+        // The limit is at least the rate that Linux reached.
         Ok(f64::min(
             2.0 * linux,
             0.8 * self.rate(ForwardingMode::Limit)?.max(linux),
@@ -133,7 +133,7 @@ fn contender(
     }
 }
 
-/// The first comparison of a load measures all guests; the others look at that.
+/// The first comparison of a load measures all guests; the others reuse its results.
 fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
     let conditions = format!("{} bytes, {} flows", load.frame_bytes, load.flows);
     let rate = |way: ForwardingMode| contender(testbed, (way.name(), way), move |it| it.rate(way));

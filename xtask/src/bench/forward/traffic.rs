@@ -1,4 +1,4 @@
-//! UDP through a forwarder: as much as it takes, or at a given rate.
+//! Sends UDP through a forwarder, at its maximum rate or a given one.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
@@ -13,7 +13,7 @@ use crate::bench::statistics::Samples;
 
 const DURATION: Duration = Duration::from_millis(400);
 const HEADERS_BYTES: usize = 42;
-/// Frames that the guest has taken, and that it has sent: the side, and the column of its `net/dev`.
+/// Side and `net/dev` column that count the frames received and sent by the guest.
 const TAKEN: (usize, usize) = (0, 9);
 const ARRIVED: (usize, usize) = (1, 1);
 /// Frames that wait in the tap: twice a device's ring, so that the guest never waits for the sender.
@@ -50,7 +50,7 @@ fn bind(address: Ipv4Addr, port: u16) -> anyhow::Result<UdpSocket> {
 }
 
 impl<'a> Traffic<'a> {
-    /// Each flow is answered once, which a flowtable waits for, and from which a switch learns.
+    /// Sends one reply per flow, which a flowtable needs and from which a switch learns addresses.
     pub fn open(forwarder: &'a Forwarder, load: Load) -> anyhow::Result<Self> {
         let sender = forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT))??;
         let receiver = forwarder.sides[1].within(|| {
@@ -111,7 +111,7 @@ impl<'a> Traffic<'a> {
         Ok(rate)
     }
 
-    /// The P99 of the time from sender to receiver, in the highest class, beside full frames of the lowest.
+    /// P99 one-way latency of the highest class during a flood of full-size frames in the lowest.
     pub fn latency(&self, per_second: f64, flood_per_second: f64) -> anyhow::Result<f64> {
         let flooder = self.forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, 0))??;
         let _sink = self.forwarder.sides[1].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT + 1))??;
@@ -149,7 +149,7 @@ impl<'a> Traffic<'a> {
             }
             let mut times = times.join().ok().context("the receiver broke")?;
             ensure!(!times.is_empty(), "nothing is forwarded");
-            // What was lost counts as having taken the whole time.
+            // Lost packets count as taking the whole run.
             times.resize(sent as usize, now());
             Ok(Samples::new(times)
                 .context("nothing was sent")?

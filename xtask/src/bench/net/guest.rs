@@ -41,7 +41,7 @@ impl Guest {
         })
     }
 
-    /// A RayOS that gives each buffer back to the card unread; it answers nothing.
+    /// Boots a RayOS that recycles receive buffers unread and never replies.
     pub fn boot_limit() -> anyhow::Result<Guest> {
         let namespace = network()?;
         let mut inner = guest::Guest::boot_rayos(shape(&namespace).setting("ip=off"))?;
@@ -78,7 +78,7 @@ impl Guest {
         self.inner.command_line()
     }
 
-    /// Lets the guest run for as long as this takes.
+    /// Resumes the guest for the duration of `work`.
     pub fn while_running<T>(
         &mut self,
         work: impl FnOnce(&mut Guest) -> anyhow::Result<T>,
@@ -93,7 +93,7 @@ impl Guest {
         self.inner.pause()
     }
 
-    /// Does this work on the guest's network.
+    /// Runs `work` in the guest's network namespace.
     pub fn within<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,

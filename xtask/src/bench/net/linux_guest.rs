@@ -15,11 +15,11 @@ use crate::workspace::{self, Scratch};
 pub const NGINX: &str = "/usr/sbin/nginx";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What the guest says when everything runs.
+/// Printed by the guest once all services run.
 pub const MARKER: &str = "services run";
 
-/// The first process: the drivers in the order in which they need each other, the address, the servers.
-/// The address comes on the kernel's command line.
+/// Init script: loads the drivers in dependency order, sets the address from the kernel command line, and starts the
+/// servers.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /dev /tmp /var/log/nginx /var/lib/nginx /run
 /bin/busybox mount -t proc none /proc
@@ -37,7 +37,7 @@ const SERVERS: &str = r"/bin/busybox head -c $page_bytes /dev/zero | /bin/busybo
 /usr/sbin/nginx -c /nginx.conf
 exec /services";
 
-/// One worker, no log, connections that stay: as fast as nginx is with a file.
+/// nginx's fastest setup for a static file: one worker, no log, keep-alive.
 const NGINX_CONF: &str = "user root;
 worker_processes 1;
 error_log /dev/null crit;
@@ -90,7 +90,7 @@ pub fn with_servers(
     })
 }
 
-/// Compiles the guest's program without libraries to carry along.
+/// Compiles the guest's program, statically linked.
 fn compile_services(program: &Path) -> anyhow::Result<()> {
     let source = workspace::root().join("xtask/src/bench/net/guest_program.rs");
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));

@@ -23,10 +23,10 @@ pub const ROUND_TRIPS: usize = 2000;
 /// Round trips before the measured ones: the first ones find neighbours and fill caches.
 pub const WARM_UP: usize = 100;
 
-/// Small datagrams, of which the guest's cost a packet is measured and not its cost a byte.
+/// Small, to measure the cost per packet rather than per byte.
 const DATAGRAM_BYTES: usize = 64;
 const FLOOD_FOR: Duration = Duration::from_secs(2);
-/// Requests on their way at the same time.
+/// Requests in flight.
 const WINDOW: usize = 64;
 const LOST_AFTER: Duration = Duration::from_millis(200);
 
@@ -89,13 +89,13 @@ pub fn round_trips(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
     Ok(times)
 }
 
-/// The round trip that half of them, or all but one in a hundred, are faster than.
+/// The given percentile of the round-trip time.
 pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
     let times = Samples::new(round_trips(address)?).context("no round trip was made")?;
     Ok(times.quantile(percent, 100))
 }
 
-/// Datagrams a second that reach a program in the guest while more come than it can take.
+/// Datagrams per second that reach a guest program under overload.
 pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
     let before = guest.discarded_datagrams()?;
     let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
@@ -121,14 +121,14 @@ fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
     Ok((sent, started.elapsed()))
 }
 
-/// What the Linux guest's program says that it has discarded.
+/// Queries the number of datagrams that the Linux guest has discarded.
 pub fn query_discard_count(address: Ipv4Addr) -> anyhow::Result<u64> {
     let mut text = String::new();
     connect(address, services::COUNT)?.read_to_string(&mut text)?;
     Ok(text.parse()?)
 }
 
-/// Answers a second, each a datagram of the guest to a datagram of ours, with several on their way.
+/// UDP responses per second, with several requests in flight.
 pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, port))?;
@@ -148,7 +148,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
             socket.send(&request)?;
             continue;
         }
-        // All that were on their way are lost: the window is filled anew.
+        // All requests in flight were lost; refill the window.
         lost_in_a_row += 1;
         if lost_in_a_row > 5 {
             bail!("the guest does not answer datagrams to port {port}");
@@ -164,12 +164,12 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
     Ok(answers as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Requests a second over connections that stay.
+/// Requests per second over keep-alive connections.
 pub fn http(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
     Ok(measure_http(namespace, address, 80)?.per_second)
 }
 
-/// What `wrk` says of requests over connections that stay.
+/// Runs `wrk` with keep-alive connections.
 pub fn measure_http(namespace: &Namespace, address: Ipv4Addr, port: u16) -> anyhow::Result<Report> {
     measure_url(namespace, &format!("http://{address}:{port}/"))
 }
@@ -235,7 +235,7 @@ fn report(text: &str) -> Option<Report> {
     })
 }
 
-/// What stands behind these words.
+/// The rest of the line that starts with `key`.
 fn value_after<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     let mut lines = text.lines();
     let line = lines.find_map(|line| line.trim().strip_prefix(key))?;

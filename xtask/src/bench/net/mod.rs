@@ -13,7 +13,7 @@ use super::quantity::{RatioTarget, Unit};
 use crate::qemu::model::Model;
 use guest::{GUEST, Guest};
 
-/// What is measured of a guest.
+/// One measurement of a guest.
 struct Task {
     conditions: &'static str,
     unit: Unit,
@@ -24,7 +24,7 @@ struct Task {
 const FASTER: RatioTarget = RatioTarget::AtLeast(2.0);
 const SOONER: RatioTarget = RatioTarget::AtMost(1.0);
 
-/// The one load that needs no answers, and so the one that the limit can take.
+/// The only load that needs no replies, and so the only one that the limit guest supports.
 const FLOOD: Task = Task {
     conditions: "UDP into the guest, flooded",
     unit: Unit::PerSecond("packets"),

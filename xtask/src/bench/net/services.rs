@@ -11,7 +11,7 @@ use std::thread;
 pub const ECHO: u16 = 7;
 pub const DISCARD: u16 = 9;
 pub const CHARGEN: u16 = 19;
-/// Says how many datagrams were discarded, as decimal digits, and closes.
+/// Sends the number of discarded datagrams in decimal, then closes.
 pub const COUNT: u16 = 1009;
 
 /// Payload of an answer of the datagram character generator.
@@ -24,7 +24,7 @@ type DatagramService = fn(&UdpSocket) -> io::Result<()>;
 
 static DISCARDED_DATAGRAMS: AtomicU64 = AtomicU64::new(0);
 
-/// Offers everything, each in a thread of its own, and returns when all ports are open.
+/// Starts each service in its own thread and returns once all ports are open.
 #[allow(dead_code, reason = "only the guest's program serves")]
 pub fn serve() -> io::Result<()> {
     let tcp: [(u16, StreamService); 4] = [
@@ -37,7 +37,7 @@ pub fn serve() -> io::Result<()> {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                // A client that goes away ends its own service and no other's.
+                // A disconnect ends only this client's thread.
                 thread::spawn(move || service(stream));
             }
         });

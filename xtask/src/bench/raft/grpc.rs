@@ -1,6 +1,6 @@
-//! As much of gRPC (HTTP/2, RFC 9113) as it takes to put keys into etcd, one request at a time.
+//! A minimal gRPC client (HTTP/2, RFC 9113) that puts keys into etcd, one request at a time.
 //!
-//! It costs etcd less than its JSON gateway, which would ask it in this way.
+//! This is cheaper for etcd than its JSON gateway, which itself uses gRPC.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ const END_HEADERS: u8 = 4;
 
 pub struct Client {
     stream: TcpStream,
-    /// The stream of the next request; a client's have odd numbers.
+    /// Next stream ID; client streams are odd.
     next: u32,
 }
 
@@ -111,7 +111,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// The request's headers without compression (RFC 7541): numbers are places in the static table.
+/// Uncompressed request headers (RFC 7541); the numbers are static table indices.
 fn headers(path: &[u8]) -> Vec<u8> {
     let text = |text: &[u8]| [&[text.len() as u8], text].concat();
     [

@@ -13,7 +13,7 @@ use crate::workspace::Scratch;
 
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the guest says just before its server starts.
+/// Printed by the guest just before its server starts.
 pub const MARKER: &str = "server starts";
 
 /// The first process. Addresses and other settings come on the kernel's command line, as variables.
@@ -43,7 +43,7 @@ pub fn prepare(name: &str, program: &Path, command: &str) -> anyhow::Result<linu
     prepare_with(name, program, command, &|_| Ok(()))
 }
 
-/// Does something with a directory or a file.
+/// A callback that prepares a directory or file.
 pub type Step<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
 
 /// `add` puts more files below the guest's root.

@@ -33,7 +33,7 @@ const WARM_UP_FOR: Duration = Duration::from_secs(15);
 const WARM_UP_CLIENTS: Clients = 8;
 const QMP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So many clients write at the same time.
+/// Number of concurrent writers.
 type Clients = usize;
 const LOADS: &[Clients] = &[1, 64];
 
@@ -65,14 +65,14 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     Ok(comparisons.collect())
 }
 
-/// Guests that agree, and the ports of this host that lead to them.
+/// The guests of a cluster, and the host ports forwarded to them.
 pub struct Members {
-    // The machines end before what they are connected to.
+    // Dropped before the switch and the disks.
     guests: Guests,
     dialect: Dialect,
     ports: Vec<SocketAddr>,
     shards: usize,
-    /// Of the first one.
+    /// Command line of the first guest.
     command_line: String,
     _switch: Option<Switch>,
     _disks: Disks,
@@ -138,7 +138,7 @@ pub struct Disks {
     directory: Scratch,
 }
 
-/// Machines of the same shape for everybody, with disks that were prepared in this way.
+/// Plans identical machines for every system, calling `prepare` on each disk.
 pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     let mut images = Vec::new();
@@ -176,7 +176,7 @@ fn plan_with(nodes: u8, settings: &str, directory: Scratch, images: Vec<Image>) 
 }
 
 impl Members {
-    /// Waits until each of them takes writes, and lets them stand still.
+    /// Waits until every member accepts writes, then pauses them.
     fn start(
         guests: Guests,
         dialect: Dialect,
@@ -248,7 +248,7 @@ impl Members {
         shards: usize,
     ) -> anyhow::Result<Report> {
         self.each(|machine| machine.qmp().resume(Deadline::after(QMP_TIMEOUT)))?;
-        // They may have to elect a leader first, since they stood still one after the other.
+        // The members were paused one by one, so they may need to elect a leader first.
         let ready = self.wait().and_then(|()| self.resize(shards));
         let report = ready.and_then(|()| writers::write(dialect, &self.ports, clients, span));
         self.each(|machine| machine.qmp().pause(Deadline::after(QMP_TIMEOUT)))?;

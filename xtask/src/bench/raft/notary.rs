@@ -17,12 +17,12 @@ use crate::cluster::Cluster;
 const NOTE: &str = "Four guests on a switch in this program run both at the same time, and only one of them is asked. Clients are spread over the nodes; each has a connection and sends commands by HTTP, one after the other: `bft append` and `kv set`, both with 256 bytes.";
 
 const MEMBERS: u8 = 4;
-/// Of the nodes' API.
+/// The nodes' API token.
 pub const TOKEN: &str = "token-of-a-benchmark";
 const WRITES_FOR: Duration = Duration::from_secs(10);
 const HTTP_PORT: u16 = 80;
 
-/// So many clients write at the same time; a node carries out four commands at once.
+/// Number of concurrent writers; a node runs four commands at once.
 type Clients = usize;
 const LOADS: &[Clients] = &[1, 16];
 
@@ -48,13 +48,13 @@ const VALUES: &[Metric] = &[
 ];
 
 struct Nodes {
-    // The machines end before their disks.
+    // Dropped before the disks.
     cluster: Cluster,
     ports: Vec<SocketAddr>,
     _disks: Disks,
 }
 
-/// One of the things that the nodes agree on.
+/// One of the replicated services on the nodes.
 struct ReplicatedService {
     nodes: Rc<RefCell<Nodes>>,
     dialect: Dialect,

@@ -1,4 +1,4 @@
-//! PostgreSQL in a Linux guest, and as much of its protocol as a write takes.
+//! PostgreSQL in a Linux guest, and a minimal client for writes.
 
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
@@ -15,12 +15,12 @@ use crate::workspace::Scratch;
 use crate::{linux, process};
 
 pub const PORT: u16 = 5432;
-/// It refuses to run as root.
+/// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
 const START: &str = "b=/bin/busybox; $b mkdir -p /etc /dev/shm; $b chmod 777 / /dev/shm; echo nobody:x:65534:65534::/:/ >/etc/passwd; $b mv /database /data; $b chown -R 65534 /data; $b chmod 700 /data/database; $b sync; $b start-stop-daemon -S -c nobody -x SERVER -- -D /data/database -h 0.0.0.0 -k /data -c jit=off";
 const SETUP: &str = "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v text); PREPARE put AS INSERT INTO kv VALUES ($1, $3), ($2, $3) ON CONFLICT (k) DO UPDATE SET v = $3";
 
-/// Where Debian installs it.
+/// PostgreSQL's installation directory on Debian.
 pub fn home() -> Option<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
     versions

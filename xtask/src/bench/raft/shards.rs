@@ -26,7 +26,7 @@ const fn rate(promise: RatioTarget) -> Metric {
 const SHOWN: &[Metric] = &[rate(RatioTarget::Nothing)];
 const AHEAD: &[Metric] = &[rate(RatioTarget::AtLeast(1.0))];
 
-/// Machines, and what their clients do. The load is the number of shards.
+/// A cluster and its clients' protocol. The load parameter is the number of shards.
 struct Workload(Rc<RefCell<Members>>, Dialect);
 
 fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: Dialect) -> NamedSystem<usize> {

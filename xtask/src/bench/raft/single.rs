@@ -1,4 +1,4 @@
-//! One node of the replicated store beside one Redis that flushes its log, both asked by `redis-benchmark`.
+//! Compares one node of the replicated store with a Redis that syncs its log, using `redis-benchmark`.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -84,7 +84,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     Ok(comparisons.collect())
 }
 
-/// Boots a guest, and lets it stand still as soon as it stores something.
+/// Boots a guest and pauses it once it accepts writes.
 fn boot(
     name: &str,
     start: impl FnOnce(Shape, &Path) -> anyhow::Result<Guest>,
@@ -116,7 +116,7 @@ impl SystemUnderTest<Load> for Server {
     }
 }
 
-/// What `redis-benchmark` says of so many requests.
+/// Runs `redis-benchmark` for the given number of requests.
 pub fn redis_benchmark(
     namespace: &Namespace,
     name: &str,
@@ -137,7 +137,7 @@ pub fn redis_benchmark(
         .with_context(|| format!("redis-benchmark measured nothing: {}", output.stdout.trim()))
 }
 
-/// A line is `"SET","12345.67"`, then milliseconds: mean, least, P50, P95, P99 and most.
+/// A line is `"SET","12345.67"`, then milliseconds: mean, min, P50, P95, P99 and max.
 fn parse(text: &str, command: &str) -> Option<Report> {
     let line = text
         .lines()

@@ -54,7 +54,7 @@ impl Client {
             Dialect::Command(command) => Client::Command(BufReader::new(stream), command),
             Dialect::Etcd => Client::Etcd(grpc::Client::over(stream)?),
         };
-        // QEMU's user network takes few connections at once, and an answer shows that it has this one.
+        // QEMU's user network accepts few connections at once; a reply confirms this one.
         client.put("first")?;
         Ok(client)
     }
@@ -134,7 +134,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
     Ok(())
 }
 
-/// Until a write is acknowledged there.
+/// Waits until `address` acknowledges a write.
 pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Result<()> {
     let deadline = Deadline::after(READY_TIMEOUT);
     loop {
@@ -149,7 +149,7 @@ pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Resul
     }
 }
 
-/// So many clients, spread over these addresses, write for so long.
+/// Runs `clients` writers, spread over `addresses`, for `span`.
 pub fn write(
     dialect: Dialect,
     addresses: &[SocketAddr],
@@ -188,7 +188,7 @@ pub fn write(
     })
 }
 
-/// How long each write took, until the end.
+/// Writes until `end` and returns the latency of each write.
 fn write_until(mut client: Client, number: usize, end: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     for key in (0..KEYS_PER_CLIENT).cycle() {

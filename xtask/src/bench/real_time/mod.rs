@@ -70,7 +70,7 @@ struct RealTimeGuest {
     guest: Guest,
     namespace: Namespace,
     _image: Image,
-    /// Of the last run, in seconds.
+    /// Average latency of the last run, in seconds.
     average: Option<f64>,
 }
 

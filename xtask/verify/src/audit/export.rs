@@ -16,12 +16,12 @@ use serde_json::Value;
 pub struct Export {
     pub base: ChainLink,
     pub head: ChainLink,
-    /// Where the trail goes on, as its last line says.
+    /// The entry at which the next page starts, from the last line.
     pub next: Option<u64>,
     entries: Vec<SealedEntry>,
-    /// The hash before each entry, as its line says.
+    /// The previous hash recorded in each entry.
     previous: Vec<Digest>,
-    /// Between two pages: so many entries lie before it.
+    /// Page boundaries, each with the number of entries before it.
     boundaries: Vec<(usize, PageBoundary)>,
 }
 
@@ -31,10 +31,10 @@ struct PageBoundary {
     begin: ChainLink,
 }
 
-/// Why it is no export.
+/// An error in the format of an export.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParseExportError {
-    /// From 1.
+    /// Counted from 1.
     pub line: usize,
     pub reason: &'static str,
 }
@@ -70,7 +70,7 @@ impl Export {
         })
     }
 
-    /// Do the pages follow each other?
+    /// Checks that the pages are consecutive.
     pub fn verify_boundaries(&self) -> Result<(), String> {
         for (index, boundary) in &self.boundaries {
             let point = self.point(*index);
@@ -86,7 +86,7 @@ impl Export {
         Ok(())
     }
 
-    /// How many entries of the trail lie before the point with that hash.
+    /// The number of entries up to the link with this hash.
     pub fn entries_at(&self, hash: &Digest) -> Option<u64> {
         let points = (0..=self.entries.len()).map(|index| self.point(index));
         let mut fitting = points.filter(|point| point.hash == *hash);
@@ -129,7 +129,7 @@ impl ChainSource for Export {
 #[derive(Default)]
 struct Reader {
     base: Option<ChainLink>,
-    /// Of the page that ended last, as long as no other has begun.
+    /// Head of the last page, until another page begins.
     head: Option<(ChainLink, Option<u64>)>,
     entries: Vec<SealedEntry>,
     previous: Vec<Digest>,
@@ -144,7 +144,7 @@ impl Reader {
         let value: Value = serde_json::from_str(text).map_err(|_| "not JSON")?;
         match value.get("report") {
             Some(report) => {
-                // An answer of the kernel in JSON: the lines are in there.
+                // A JSON response from the kernel, which wraps the lines.
                 let mut lines = lines_of(report).peekable();
                 lines.peek().ok_or("not an answer of audit export")?;
                 lines.try_for_each(|line| self.take(parse_line(line)?))
@@ -199,7 +199,7 @@ fn parse_line(text: &str) -> Result<Line, &'static str> {
     parse_value(text, &value)
 }
 
-/// Nothing but the kernel's own way to write it is taken: what no hash covers cannot differ.
+/// Accepts only the kernel's exact formatting, so that bytes not covered by a hash cannot vary.
 fn parse_value(text: &str, value: &Value) -> Result<Line, &'static str> {
     const ODD: &str = "not written the way the kernel writes it";
     let line = decode(value).ok_or("neither a base, an entry, nor a head")?;
@@ -229,7 +229,7 @@ fn decode(value: &Value) -> Option<Line> {
     let number = |key| value.get(key)?.as_u64();
     let text = |key| value.get(key)?.as_str();
     let entry = AuditEntry {
-        // The point behind it must be a number, too.
+        // The following link's count must not overflow.
         number: number("number").filter(|number| *number < u64::MAX)?,
         at: Instant::from_nanos(number("at_ns")?),
         times: u32::try_from(number("times")?).ok()?,

@@ -47,7 +47,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// What is to be said about an export that holds, or what is wrong with it.
+/// Verifies an export; returns a summary, or the defect found.
 pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, String> {
     let count = verify(export).map_err(|finding| finding.to_string())?;
     export.verify_boundaries()?;

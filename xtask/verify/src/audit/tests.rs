@@ -1,4 +1,4 @@
-//! An export that was made is read and holds; one that was touched never passes, and never panics.
+//! Tests that genuine exports verify, and that tampered ones fail without a panic.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use rayos_kernel::security::audit::{AuditTrail, Kind, Level, Outcome, TrailEvent
 
 use super::{Export, verify_export};
 
-/// Exports that were spoiled at random.
+/// Number of randomly corrupted exports.
 const ROUNDS: u64 = 10_000;
 
 const ODD: [&str; 14] = [
@@ -60,7 +60,7 @@ fn page(trail: &AuditTrail, from: u64, bytes_max: usize) -> String {
     text
 }
 
-/// All pages, one behind the other.
+/// All pages, in order.
 fn pages(trail: &AuditTrail, from: u64, bytes_max: usize) -> Vec<String> {
     let mut pages = Vec::new();
     let mut next = Some(from);
@@ -184,7 +184,7 @@ fn no_byte_of_an_export_can_be_changed() {
             let Ok(changed) = String::from_utf8(bytes) else {
                 continue;
             };
-            // A blank at the edge of a line says nothing.
+            // Whitespace around a line is insignificant.
             if changed.lines().map(str::trim).eq(text.lines()) {
                 continue;
             }
@@ -209,7 +209,7 @@ fn corrupt_exports_are_rejected_without_a_panic() {
         if verdict(&corrupted).is_ok() {
             let lines = corrupted.lines().map(str::trim);
             let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
-            // What still holds says nothing that the trail did not say.
+            // An export that still verifies contains only genuine lines.
             let odd = lines.iter().find(|line| !good.contains(line));
             assert_eq!(odd, None);
             passed += 1;

@@ -1,4 +1,4 @@
-//! What the machine of rights promises, promise by promise.
+//! Tests of the guarantees of `Grants`.
 
 use super::super::constraint::{Constraints, PortRange};
 use super::super::{
@@ -97,7 +97,7 @@ fn revoking_a_right_ends_exactly_its_delegation_tree() {
     grants.revoke(at(1), BY, second.unwrap()).unwrap();
     assert!(grants.allows(tenant(1), NET) && !grants.allows(tenant(2), NET));
     assert!(!grants.allows(tenant(3), NET));
-    // Held by another way still.
+    // Tenant 4 still holds NET through the other chain.
     assert!(grants.allows(tenant(4), NET));
     grants.revoke(at(1), BY, other).unwrap();
     assert!(!grants.allows(tenant(4), NET) && grants.find(aside.unwrap()).is_none());
@@ -141,7 +141,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
             ..Constraints::NONE
         },
     ];
-    // The constraints of the grandfather bind the grandchild.
+    // The constraints of the root grant also bind indirect delegations.
     for constraints in looser {
         let result = grants.delegate(at(0), tenant(2), second, &with(constraints));
         assert_eq!(result, Err(GrantError::LooserConstraint));
@@ -196,7 +196,7 @@ fn a_delegation_is_charged_against_its_source() {
     let permit = grants.check(at(1), &request(2)).unwrap();
     assert_eq!(permit.basis, Some(AccessBasis::Right(delegation)));
     assert_eq!(check(&mut grants, 1, 1), Err(CapabilityDenial::Concurrency));
-    // The place comes back to the source also when the heir has lost his right meanwhile.
+    // The source gets its slot back even if the delegation was revoked in the meantime.
     grants.revoke(at(1), BY, delegation).unwrap();
     assert_eq!(check(&mut grants, 1, 1), Err(CapabilityDenial::Concurrency));
     grants.release(permit.ticket.unwrap());
@@ -265,7 +265,7 @@ fn the_last_administrator_cannot_be_removed() {
     let set = grants.set_standing(at(0), *last, *last, without);
     assert_eq!(set, Err(GrantError::LastAdministrator));
     assert_eq!(grants.standing(*last), CapabilitySet::ALL);
-    // What a person has for a time only is no reason to let go.
+    // A temporary ADMIN grant does not count as another administrator.
     let admin = GrantRequest {
         to: others[0],
         capabilities: Capability::Administer.into(),
@@ -314,7 +314,7 @@ fn full_tables_report_distinct_errors_and_leak_nothing() {
     assert_eq!(usages, expected);
     grants.revoke(at(0), BY, 200).unwrap();
     grants.grant(at(0), BY, &grant_to(1, 100)).unwrap();
-    // All of it ends at once, and every place is free again.
+    // All rights expire together, which frees every slot.
     grants.on_time(at(100));
     assert_eq!(grants.rights().count(), 0);
     assert!(grants.grant(at(100), BY, &limited).is_ok());
@@ -336,7 +336,7 @@ fn a_flood_of_checks_does_not_evict_other_events() {
     );
     assert!(events[1..10].iter().all(|event| event.count == 1_000));
     assert_eq!(grants.count(CapabilityEventKind::CheckFail), 9_500);
-    // What the cache lets pass is counted and no event.
+    // Checks that pass in the cache are counted, but record no event.
     for _ in 0..500 {
         assert_eq!(check(&mut grants, 10, 2), Ok(None));
     }
@@ -347,7 +347,7 @@ fn a_flood_of_checks_does_not_evict_other_events() {
     }
     assert_eq!(grants.events().len(), CAPABILITY_EVENTS_MAX);
     assert_eq!(grants.events_dropped(), 11);
-    // Its place in the ring has moved; it is still found.
+    // The latest event is still found for merging after the ring has wrapped.
     let newest = grants.events().last().copied().unwrap();
     let _ = check(&mut grants, 19 + CAPABILITY_EVENTS_MAX as u64, 3);
     assert_eq!(grants.events().last().unwrap().count, newest.count + 1);

@@ -1,4 +1,4 @@
-//! What capabilities promise.
+//! Tests of capabilities.
 
 mod guarantees;
 mod model;

@@ -12,7 +12,7 @@ use crate::time::{Duration, Instant};
 use std::vec::Vec;
 
 const NANOS: u128 = 1_000_000_000;
-/// Takes that are kept one by one.
+/// Number of charges recorded individually before they are compacted.
 const CHARGES_MAX: usize = 32;
 
 pub struct ModelRight {
@@ -27,10 +27,10 @@ pub struct ModelRight {
     in_flight: u32,
 }
 
-/// A right and what it hangs on: a grant and three delegations at most.
+/// A right and its sources: a grant and at most three delegations.
 type Chain<'a> = FixedVec<&'a ModelRight, 4>;
 
-/// What was taken of a bandwidth, when; and how much there was before.
+/// Timestamped bandwidth charges, and the bucket level before them.
 #[derive(Default)]
 struct BandwidthHistory {
     before: Option<(Instant, u128)>,
@@ -52,7 +52,7 @@ impl BandwidthHistory {
     fn charge(&mut self, rate: u64, now: Instant, amount: u64) {
         self.charges.push((now, amount));
         if self.charges.len() == CHARGES_MAX {
-            // The last one can still be taken back.
+            // The last charge can still be refunded.
             self.charges.pop();
             let last = self.charges.last().map_or(now, |(at, _)| *at);
             self.before = Some((last, self.level(rate, last)));
@@ -114,7 +114,7 @@ impl Model {
         Some(&mut self.rights[index.ok()?])
     }
 
-    /// The right and its sources; `None` when one of them is gone or over.
+    /// The right and its sources; `None` if any is revoked or expired.
     fn chain(&self, number: u64, now: Instant) -> Option<Chain<'_>> {
         let mut chain = Chain::new();
         let mut next = Some(number);
@@ -135,7 +135,7 @@ impl Model {
         self.chain(number, now).is_some()
     }
 
-    /// Strikes out what is over or hangs on nothing, and counts the former.
+    /// Removes expired and orphaned rights, and counts the expired ones.
     pub fn on_time(&mut self, now: Instant) {
         if self.rights.iter().all(|right| now < right.expires_at) {
             return;
@@ -267,7 +267,7 @@ impl Model {
         Ok(())
     }
 
-    /// Strikes one out; says whose rights ended.
+    /// Revokes a right; returns all rights that ended, with their holders.
     pub fn revoke(
         &mut self,
         now: Instant,
@@ -324,7 +324,7 @@ impl Model {
         self.mandatory[subject.index()] = allowed;
     }
 
-    /// Does any constraint in the chain say something about that capability?
+    /// Whether any constraint in the chain applies to the capability.
     fn is_limited(chain: &[&ModelRight], capability: Capability) -> bool {
         chain.iter().any(|right| {
             let own = right.constraints;
@@ -388,7 +388,7 @@ impl Model {
         Ok(())
     }
 
-    /// What the cache should say of one: free, and under constraints only.
+    /// The expected cache word of a subject: its unconstrained and its constrained capabilities.
     pub fn words_of(&self, subject: Subject, now: Instant) -> (CapabilitySet, CapabilitySet) {
         let (mut free, mut limited) = (self.standing[subject.index()], CapabilitySet::NONE);
         for right in self.rights.iter().filter(|right| right.to == subject) {
@@ -408,7 +408,7 @@ impl Model {
         (free, limited.intersection(cached).without(free))
     }
 
-    /// The same of everybody.
+    /// The expected cache words of all subjects.
     pub fn words(&self, now: Instant) -> [(CapabilitySet, CapabilitySet); SUBJECTS_MAX] {
         let mut words = [(CapabilitySet::NONE, CapabilitySet::NONE); SUBJECTS_MAX];
         for subject in subjects() {
@@ -417,7 +417,7 @@ impl Model {
         words
     }
 
-    /// Uses what `explain` has found; the rights whose places are taken.
+    /// Charges the right found by `explain`; returns the rights in which a slot was taken.
     pub fn charge(&mut self, now: Instant, number: u64, request: &CapabilityRequest) -> Slots {
         let numbers = self.chain_numbers(number, now);
         let mut slots = Vec::new();
@@ -434,7 +434,7 @@ impl Model {
         slots
     }
 
-    /// As if the last `take` had not been.
+    /// Undoes the last `charge`.
     pub fn refund(&mut self, now: Instant, number: u64, slots: &Slots) {
         let numbers = self.chain_numbers(number, now);
         for number in numbers {
@@ -460,7 +460,7 @@ impl Model {
     }
 }
 
-/// Bandwidth before numbers before ports before nothing; of bandwidths the earliest.
+/// Picks the denial closest to success: bandwidth (earliest first), concurrency, port, not held.
 fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
     let bandwidths = denials.iter().filter_map(|denial| match denial {
         CapabilityDenial::Bandwidth { ready_at } => Some(*ready_at),
@@ -476,7 +476,7 @@ fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
     found.unwrap_or(CapabilityDenial::NotHeld)
 }
 
-/// Few, so that they meet: the kernel, the last tenants, and all that are not tenants.
+/// A small set, so that operations collide: the kernel, the last tenants and all non-tenants.
 pub fn subjects() -> impl Iterator<Item = Subject> {
     let last = Subject::all().skip(crate::limits::TENANTS_MAX - 7);
     core::iter::once(Subject::KERNEL).chain(last)

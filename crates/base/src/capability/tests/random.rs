@@ -1,4 +1,4 @@
-//! Random operations, each with the result that a naive model gives.
+//! Random operations, compared with a naive model.
 
 use super::super::constraint::{Constraints, PortRange};
 use super::super::{
@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-/// In the long form; the short form makes an eighth of them.
+/// Operations in a long test run; a short run does an eighth of them.
 const OPERATIONS: u64 = 1_050_000;
 /// The number of operations after which the pattern changes: many long-lived rights, or few
 /// short-lived ones.
 const PHASE_OPERATIONS: u64 = 10_000;
-/// Operations that run at the same time at most.
+/// Maximum number of concurrent operations.
 const TICKETS_MAX: usize = 200;
 
 struct Rig {
@@ -29,7 +29,7 @@ struct Rig {
     grants: Grants,
     model: Model,
     tickets: Vec<(ConcurrencyTicket, Slots)>,
-    /// Many rights that last, or few that end soon.
+    /// True for many long-lived rights, false for few short-lived ones.
     is_long_lived: bool,
     /// One in this many rights has a constraint of each kind.
     constraint_odds: u64,
@@ -123,7 +123,7 @@ impl Rig {
         }
     }
 
-    /// The number of some right; now and then of none.
+    /// The number of a random right; occasionally an invalid one.
     fn number(&mut self) -> u64 {
         match self.model.rights.len() as u64 {
             count if count > 0 && !self.one_in(20) => {
@@ -162,7 +162,7 @@ impl Rig {
         self.assert_same("grant", &actual, &model);
     }
 
-    /// Mostly something that the source could give.
+    /// Attempts a delegation, usually one that the source permits.
     fn delegate(&mut self) {
         let (source, mut grant_request) = (self.number(), self.grant_request());
         let by = self.holder(source);
@@ -204,7 +204,7 @@ impl Rig {
         for (subject, capabilities, number) in ended {
             self.revoked.insert(number);
             assert!(self.grants.find(number).is_none());
-            // Whom nothing else lets in is not let in, by whichever way he asks.
+            // Without another right, the subject is denied by every kind of check.
             for capability in capabilities.iter() {
                 let request = CapabilityRequest::of(subject, capability);
                 let held = self.model.held(subject, self.now);
@@ -222,7 +222,7 @@ impl Rig {
 
     fn request(&mut self) -> CapabilityRequest {
         let mut request = CapabilityRequest::of(self.subject(), self.capability());
-        // Mostly something that a subject holds.
+        // Usually pick a capability that the subject holds.
         let count = self.model.rights.len() as u64;
         if count > 0 && !self.one_in(4) {
             let right = &self.model.rights[self.prng.below(count) as usize];
@@ -341,7 +341,7 @@ impl Rig {
             (false, _) => self.prng.below(2_000_000_000),
         };
         self.now = self.now + Duration::from_nanos(nanos);
-        // Now and then something is due exactly now.
+        // Occasionally jump exactly to the next expiry.
         if self.one_in(8)
             && let Some(due) = self.grants.next_deadline()
         {
@@ -359,7 +359,7 @@ impl Rig {
         }
     }
 
-    /// Every word of the cache is what the rights say.
+    /// Checks every cache word against the model.
     fn compare_words(&self) {
         for (index, (free, limited)) in self.model.words(self.now).iter().enumerate() {
             let word = u64::from(free.bits()) | u64::from(limited.bits()) << 16;

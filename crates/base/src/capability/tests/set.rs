@@ -1,4 +1,4 @@
-//! What sets of capabilities promise.
+//! Tests of capability sets.
 
 use super::super::*;
 use std::format;

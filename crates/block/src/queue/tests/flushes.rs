@@ -23,7 +23,7 @@ fn a_flush_fails_if_a_reset_may_have_lost_its_writes() {
         .submit(at(0), request(DiskOperation::Write, 1, 8, 8))
         .unwrap();
     complete_all(&mut queue, &mut disk, at(0));
-    // The write was answered; then the device is reset under a read, and is well again.
+    // The write has completed; now the device is reset during a read, and recovers.
     queue
         .submit(at(1), request(DiskOperation::Read, 2, 8, 8))
         .unwrap();
@@ -62,7 +62,7 @@ fn flush_of(owner: IoOwner, number: u64) -> IoRequest {
     pending
 }
 
-/// What came of this one alone.
+/// Runs a single request and returns its result.
 fn result_of(
     queue: &mut BlockQueue,
     disk: &mut FakeDisk,
@@ -74,7 +74,7 @@ fn result_of(
     ended[0].result
 }
 
-/// Its answer comes, and says this.
+/// Completes the oldest request with `result`.
 fn complete(queue: &mut BlockQueue, disk: &mut FakeDisk, result: Result<(), DiskError>) {
     disk.complete(0);
     let done = disk.completed().unwrap();

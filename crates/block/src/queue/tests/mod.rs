@@ -15,7 +15,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 4096;
 
-/// A disk that answers when it is told to, and fails where it is told to.
+/// A disk whose completions and failures the test controls.
 struct FakeDisk {
     sectors: Vec<u8>,
     waiting: VecDeque<DiskRequest>,
@@ -23,13 +23,13 @@ struct FakeDisk {
     requests_max: usize,
     /// Every request that touches one of these fails.
     bad: Vec<u64>,
-    /// Answers nothing more than `Gone`.
+    /// Completes every request with `Gone`.
     is_reset: bool,
-    /// Takes nothing, and says so.
+    /// Rejects every request with this error.
     refuses: Option<DiskError>,
     has_write_cache: bool,
     starts: u32,
-    /// Requests by operation, first sector and sectors, as they came.
+    /// Operation, first sector and length of each request, in arrival order.
     seen: Vec<(DiskOperation, u64, u64)>,
 }
 
@@ -161,7 +161,7 @@ fn flush(owner: IoOwner) -> IoRequest {
     flush
 }
 
-/// Lets the disk answer everything, in order, and takes the answers.
+/// Completes all requests in order and returns the results.
 fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Vec<IoDone> {
     let mut ended = Vec::new();
     for _ in 0..10_000 {
@@ -291,7 +291,7 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     assert_eq!(complete_all(&mut queue, &mut disk, at(502)).len(), 5);
 }
 
-/// Picks the youngest as long as there is one: the worst for whoever waits.
+/// Always picks the newest request: the worst case for starvation.
 #[derive(Default)]
 struct LastCome(FirstCome);
 

@@ -1,4 +1,4 @@
-//! No request is forgotten while a disk is idle, no wake-up is for nothing.
+//! No request stalls while a disk is idle, and no wake-up is spurious.
 
 use super::*;
 use crate::schedulers::{FinishedIo, WaitingIo};
@@ -9,7 +9,7 @@ fn a_rejected_request_completes_at_once() {
     let beyond = request(DiskOperation::Read, 1, SECTORS, 1);
     queue.submit(at(0), beyond).unwrap();
     queue.step(at(0), Some(&mut disk));
-    // No answer of the disk will cause a tick.
+    // No disk completion will cause a tick.
     assert_eq!(queue.next_deadline(at(0)), Some(at(0)));
     let done = queue.take_done().unwrap();
     let error = DiskError::OutOfRange { sector: SECTORS };
@@ -93,7 +93,7 @@ fn adjacent_reads_and_writes_are_not_merged() {
     assert_eq!(disk.seen, expected);
 }
 
-/// Its bandwidth is what it waits for, not the disk: it has no claim to go first then.
+/// Time spent throttled is not time spent waiting for the disk.
 #[test]
 fn throttling_does_not_make_a_request_overdue() {
     let mut queue = BlockQueue::new(IoPolicy::MqDeadline.scheduler());
@@ -145,7 +145,7 @@ fn a_tenant_is_not_charged_when_the_queue_is_full() {
     assert_eq!(queue.view().throttled, 0);
 }
 
-/// Notes what it was told of the requests that a disk answered.
+/// Records the completions that it is notified of.
 #[derive(Default)]
 struct Recorder(FirstCome, Vec<FinishedIo>);
 
@@ -172,7 +172,7 @@ impl IoScheduler for Recorder {
         self.1.push(*finished);
     }
 
-    /// It would always like to be asked.
+    /// Always due.
     fn next_deadline(&self) -> Option<Instant> {
         Some(Instant::ZERO)
     }
@@ -201,7 +201,7 @@ fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
     assert_eq!(queue.in_flight_by_kind, [0; IoKind::COUNT]);
 }
 
-/// Neighbours that go as one are one to the disk, so they use up one place.
+/// Merged requests count once against the queue depth.
 #[test]
 fn merged_writes_count_once_against_the_depth() {
     for policy in [IoPolicy::MqDeadline, IoPolicy::Kyber] {
@@ -237,7 +237,7 @@ fn classes_that_wait_are_counted() {
     );
 }
 
-/// What fails next is its own sector, so a neighbour that comes later does not join it.
+/// The retry must fail or succeed on its own, so a later neighbour is not merged with it.
 #[test]
 fn a_failed_request_is_not_merged() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());

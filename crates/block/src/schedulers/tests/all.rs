@@ -5,7 +5,7 @@ use crate::schedulers::IoPolicy;
 use rayos_base::limits::{IO_REQUESTS_MAX, TENANTS_MAX};
 use std::collections::BTreeMap;
 
-/// Requests of all kinds at random, and a disk that answers them at random.
+/// Random requests of all kinds, and a disk that completes them in random order.
 struct Simulation {
     prng: Prng,
     now: Instant,
@@ -72,7 +72,7 @@ impl Simulation {
         }
     }
 
-    /// Was it one that waits? From now on it does not.
+    /// Asserts that the request was waiting, and removes it.
     fn remove(&mut self, left: WaitingIo) {
         let known = self.waiting.remove(&left.slot.0);
         assert_eq!(known, Some(left), "lost, doubled or changed");
@@ -168,8 +168,7 @@ fn requests_are_drained_in_arrival_order() {
     }
 }
 
-/// The disk takes a request each millisecond and is always full; who comes is served
-/// within a bound that is far below the run's length.
+/// The disk serves one request per millisecond under constant load. Every wait must be far shorter than the run.
 #[test]
 fn only_sstf_can_starve_a_request() {
     for policy in IoPolicy::ALL {

@@ -1,4 +1,4 @@
-//! Tests of the schedulers, and what they have in common.
+//! Shared helpers for the scheduler tests.
 
 mod all;
 mod shares;
@@ -43,7 +43,7 @@ pub fn write(slot: u16, sector: u64) -> WaitingIo {
     }
 }
 
-/// What a tenant asks for again and again.
+/// The template of a tenant's repeated reads.
 pub fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
     let tenant = Tenant::new(usize::from(tenant)).expect("there is such a tenant");
     WaitingIo {
@@ -65,19 +65,18 @@ pub fn done(of: &WaitingIo) -> FinishedIo {
     }
 }
 
-/// The disk has one more of these.
+/// Counts a request as in flight.
 pub fn sent(disk: &mut DispatchState, picked: &WaitingIo) {
     disk.in_flight += 1;
     disk.in_flight_by_kind[IoKind::of(picked.operation) as usize] += 1;
 }
 
-/// The sectors of all that wait, in the order in which they go.
+/// The sectors of all waiting requests, in dispatch order.
 pub fn order(scheduler: &mut dyn IoScheduler, disk: DispatchState) -> Vec<u64> {
     core::iter::from_fn(|| Some(scheduler.next(at(20), disk)?.sector)).collect()
 }
 
-/// Askers each of whom has 16 requests at random places, always; how many sectors each
-/// got, and how much of the disk's time.
+/// Runs flows that each keep 16 random requests queued; returns the sectors and the disk time that each received.
 pub fn served(
     scheduler: &mut dyn IoScheduler,
     readers: &[WaitingIo],

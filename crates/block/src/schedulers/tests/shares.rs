@@ -1,12 +1,12 @@
-//! Tests of CFQ and BFQ: who gets which share.
+//! Fairness tests of CFQ and BFQ.
 
 use super::*;
 use crate::schedulers::IoPolicy;
 
 const SHARING: [IoPolicy; 2] = [IoPolicy::Bfq, IoPolicy::Cfq];
 
-/// Goes through the disk in steps of 4 KiB, thinks so long after each answer, and has
-/// nothing under way at the end, while somebody else waits far away.
+/// Runs a sequential flow in 4 KiB steps with the given think time. At the end it has nothing in flight, and another
+/// flow waits at a distant sector.
 fn after_a_run(
     policy: IoPolicy,
     step: WaitingIo,
@@ -76,7 +76,7 @@ fn starved_requests_get_one_pick_in_eight() {
     }
 }
 
-/// How many of each asker's requests went in a row at most.
+/// The longest run of consecutive requests served for each flow.
 fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride: u64) -> Vec<u64> {
     let mut scheduler = policy.scheduler();
     let mut now = Instant::ZERO;
@@ -115,7 +115,7 @@ fn bfq_keeps_a_heavy_flow_within_its_share() {
     let mut readers = vec![reader(1, IoPriority::best_effort(0), 8)];
     readers.extend((2..6).map(|tenant| reader(tenant, IoPriority::best_effort(7), 8)));
     let takes = Duration::from_micros(200);
-    // A budget is 64 of these; eight to one among four is two turns to one at most.
+    // A budget is 64 requests. Weight 8 against four flows of weight 1 gives at most two turns to one.
     let longest = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
     assert!(longest[0] <= 3 * 64, "{longest:?}");
 }
@@ -135,7 +135,7 @@ fn bfq_ends_the_turn_of_a_slow_flow() {
     let readers = [1, 2].map(|tenant| reader(tenant, IoPriority::DEFAULT, 8));
     let takes = Duration::from_millis(10);
     let longest = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
-    // 125 ms, though its budget is 64.
+    // The turn ends after 125 ms, although the budget is 64 requests.
     assert!(longest.iter().all(|run| *run <= 26), "{longest:?}");
 }
 
@@ -149,7 +149,7 @@ fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
         };
         cfq.add(at(0), one);
     }
-    // The first takes 160 ms of its 100; the second keeps to its own.
+    // The first flow uses 160 ms of its 100 ms slice; the second stays within its own.
     let mut dispatched = Vec::new();
     let mut millis = 0;
     while millis < 400 {

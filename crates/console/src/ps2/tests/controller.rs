@@ -1,4 +1,4 @@
-//! A simulated i8042 with its keyboard, whole and broken in every way.
+//! A simulated i8042 with its keyboard, with injectable faults.
 
 use crate::ps2::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports, ScancodeSet};
 use rayos_base::limits::PS2_STATUS_READS_MAX;
@@ -21,9 +21,9 @@ enum Fault {
     PortTest,
     CannotTranslate,
     NoKeyboard,
-    /// The keyboard answers nothing but its reset at first.
+    /// The keyboard responds only after a reset.
     KeyboardAsleep,
-    /// Each byte is asked for again, always.
+    /// The keyboard requests a resend of every byte.
     AlwaysResend,
     /// A key is pressed while the controller starts.
     KeyPressed,

@@ -6,7 +6,7 @@ use rayos_base::prng::Prng;
 use std::string::String;
 use std::vec::Vec;
 
-/// What the codes type; scrolling shows as a word.
+/// The text that the codes type; scrolling shows as a word.
 fn typed(set: ScancodeSet, keymap: Keymap, codes: &[u8]) -> String {
     let mut keyboard = Keyboard::new(set, keymap);
     let mut bytes = Vec::new();
@@ -136,7 +136,7 @@ fn a_dead_key_waits_for_its_letter() {
     assert_eq!(de(&[circumflex, circumflex]), "^");
     assert_eq!(de(&[circumflex, backspace, e]), "e");
     assert_eq!(de(&[circumflex, enter, e]), "\re");
-    // An arrow forgets the accent.
+    // An arrow key cancels the accent.
     assert_eq!(de(&[circumflex, 0xe0, 0x48, e]), "\x1b[Ae");
     assert_eq!(typed_1(Keymap::Fr, &[LEFT_SHIFT, 0x1a, 0xaa, 0x16]), "ü");
 }
@@ -149,7 +149,7 @@ fn control_and_alt_make_what_a_terminal_sends() {
     assert_eq!(us(&[CONTROL, 0x1a, 0x39, 0x2b]), "\x1b\0\x1c");
     assert_eq!(us(&[ALT, 0x30]), "\x1bb");
     assert_eq!(us(&[0xe0, ALT, 0x30]), "\x1bb");
-    // Control follows the letter that is printed on the key, not its place.
+    // Control applies to the key's letter, not its position.
     assert_eq!(typed_1(Keymap::Fr, &[CONTROL, 0x10, 0x1e]), "\x01\x11");
     // Control with an accent key is not an accent.
     assert_eq!(typed_1(Keymap::De, &[CONTROL, 0x29]), "\x1e");
@@ -259,7 +259,7 @@ fn no_stream_of_bytes_breaks_the_keyboard() {
                 keyboard.take_command();
             }
             assert!(keys > 10_000);
-            // Let go of everything, forget the accent and unlock: it types again.
+            // After releasing all modifiers and cancelling the accent, typing works again.
             keyboard.feed(0xff);
             let backspace = if set == ScancodeSet::One { 0x0e } else { 0x66 };
             keyboard.feed(backspace);

@@ -1,4 +1,4 @@
-//! A keyboard as it is typed on, and a controller with every fault.
+//! Tests of keyboard input and of controller faults.
 
 mod controller;
 mod keyboard;

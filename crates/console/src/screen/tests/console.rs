@@ -131,7 +131,7 @@ fn a_panic_is_shown_at_once_in_any_terminal_state() {
     drop(writer);
     assert_eq!(console.screen_view().cells_waiting, 0);
     assert_eq!(text(&console), "panic: the reason\nthe end");
-    // The reason can be seen as pixels that are neither ground nor margin.
+    // The reason is visible as pixels brighter than the background.
     let is_lit = |y: usize| (0..50).any(|x| pixel(&console, 7 + x, 7 + y)[0] > 0x80);
     assert!((0..16).any(is_lit));
 }
@@ -176,7 +176,7 @@ fn every_display_gets_a_console_that_fits_it() {
             assert_eq!(console.draw(usize::MAX), 0);
             let corner = console.painter.framebuffer().memory()[0];
             assert_ne!(corner, 0xa5, "{width} x {height}");
-            // Behind each line lies padding, which is not ours.
+            // The padding after each line must be untouched.
             let padding = width * bytes_per_pixel;
             assert_eq!(console.painter.framebuffer().memory()[padding], 0xa5);
         }

@@ -1,4 +1,4 @@
-//! The screen as a person sees it: text, pixels, and hostile bytes.
+//! Screen tests: text, pixels, and hostile input.
 
 mod console;
 mod picture;
@@ -30,7 +30,7 @@ const fn geometry(
     }
 }
 
-/// A console on a display whose memory is full of what the firmware left there.
+/// A console on a display whose memory holds garbage left by the firmware.
 fn console_on(display: Geometry) -> TestConsole {
     let memory = vec![0xa5; display.stride * display.height * display.bytes_per_pixel];
     ScreenConsole::new(Framebuffer::new(display, memory).unwrap(), Keymap::Us)

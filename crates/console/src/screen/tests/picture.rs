@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::{format, fs};
 
-/// What a person might have on the screen.
+/// A typical screen of output.
 const SESSION: &str = "\x1b[1mRayOS 0.1.0\x1b[0m  x86_64, 4 cores, 256 MiB\n\
     \n\
     rayos> cpu\n\
@@ -39,7 +39,7 @@ fn session_on(display: Geometry) -> TestConsole {
     console
 }
 
-/// The hash of FNV-1a over the red, green and blue of every pixel of the picture.
+/// The FNV-1a hash of the red, green and blue of every pixel.
 fn hash(console: &TestConsole) -> u64 {
     let display = *console.painter.framebuffer().geometry();
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
@@ -51,7 +51,7 @@ fn hash(console: &TestConsole) -> u64 {
     hash
 }
 
-/// Writes the picture where a person can look at it, as a portable pixmap.
+/// Saves the picture as a portable pixmap, for inspection.
 fn save_picture(name: &str, console: &TestConsole) {
     let display = *console.painter.framebuffer().geometry();
     let folder = Path::new("../../target/screen");
@@ -64,7 +64,7 @@ fn save_picture(name: &str, console: &TestConsole) {
     file.write_all(&picture).unwrap();
 }
 
-/// The pictures were looked at when these were written down; `target/screen` has them.
+/// The hashes are of manually reviewed pictures; see `target/screen`.
 #[test]
 fn a_session_matches_the_approved_pictures() {
     let approved: [u64; 3] = [

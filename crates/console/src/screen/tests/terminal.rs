@@ -1,4 +1,4 @@
-//! Scripts for the terminal and what then stands on the screen.
+//! Terminal input, and the resulting screen contents.
 
 use super::super::cell::Style;
 use super::super::terminal::Terminal;
@@ -6,7 +6,7 @@ use rayos_base::prng::Prng;
 use std::string::String;
 use std::vec::Vec;
 
-/// The screen of 10 x 4 after the bytes; `_` is where the cursor stands.
+/// The 10 x 4 screen after writing `bytes`; `_` marks the cursor.
 fn screen(bytes: &[u8]) -> String {
     let mut terminal = Terminal::new(10, 4);
     terminal.write(bytes);
@@ -68,7 +68,7 @@ fn erase_sequences_clear_the_specified_range() {
 fn a_wide_character_keeps_its_two_columns() {
     assert_eq!(screen("日a".as_bytes()), "日日a_");
     assert_eq!(screen("012345678日".as_bytes()), "012345678|日日_");
-    // A mark that belongs to the letter before takes none.
+    // A combining mark takes no column.
     assert_eq!(screen("e\u{301}x".as_bytes()), "ex_");
 }
 
@@ -116,7 +116,7 @@ fn styles_are_those_of_every_terminal() {
 #[test]
 fn no_bytes_move_the_cursor_out_of_the_grid() {
     let mut prng = Prng::new(3);
-    // What sequences are made of comes often, so that they are reached.
+    // Favour the bytes of escape sequences, so that those are exercised.
     let likely = b"\x1b\x1b\x1b[[[[0123456789;;?ABCDEFGHJKmdsuhl78cDE\r\n\t\x08\x18]P";
     for (columns, rows) in [(20, 4), (1, 1), (80, 25)] {
         let mut terminal = Terminal::new(columns, rows);
@@ -142,7 +142,7 @@ fn no_bytes_move_the_cursor_out_of_the_grid() {
                 assert_eq!(terminal.grid().visible_row(row).len(), columns);
             }
         }
-        // Whatever happened, a reset and a line are readable.
+        // The terminal recovers from any state after a reset.
         terminal.grid_mut().view_to_bottom();
         terminal.write(b"\x18\x1bcK");
         assert_eq!(terminal.grid().visible_row(0)[0].character(), 'K');

@@ -1,4 +1,4 @@
-//! What connects a register model to its driver, and falsifies what it says.
+//! Connects a register model to its driver, and injects faults.
 
 use crate::devices::platform::{Platform, Signal, Signals};
 use crate::pci::config::SharedRegisters;
@@ -16,24 +16,24 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub const BASE: u64 = 0xfe00_0000;
 pub const SECTORS: u64 = 64;
 
-/// An honest device.
+/// A model of a correct device.
 pub trait Model: Send {
     fn reset(&mut self, bus: &mut Bus);
-    /// Returns what the register reads as from now on.
+    /// Handles a register write; returns the value for later reads.
     fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32;
-    /// Does its work in memory.
+    /// Processes pending work by DMA.
     fn step(&mut self, bus: &mut Bus);
 }
 
 pub struct Bus {
     pub registers: BTreeMap<usize, u32>,
     pub prng: Prng,
-    /// One in so many register reads and memory writes is false.
+    /// On average, one in this many register reads and memory writes is corrupted.
     pub fault_rate: Option<u64>,
     pub faults: u64,
     /// Memory that the device may write to.
     pub writable: Vec<Range<u64>>,
-    /// Accesses to other memory.
+    /// Number of accesses outside the permitted memory.
     pub stray_accesses: u64,
     pub is_interrupting: bool,
     pub is_unplugged: bool,
@@ -76,7 +76,7 @@ impl Bus {
         bytes
     }
 
-    /// A little-endian number of so many bytes.
+    /// Reads a little-endian number of `count` bytes.
     pub fn number(&mut self, address: u64, count: usize) -> u64 {
         self.read(address, count)
             .iter()
@@ -107,7 +107,7 @@ impl Bus {
         self.is_interrupting = true;
     }
 
-    /// Moves sectors, which are never false: no driver could tell. Says whether they are good.
+    /// Transfers sectors and returns whether that succeeded. The data is never corrupted, as no driver could detect it.
     pub fn transfer(&mut self, mut sector: u64, segments: &[(u64, u64)], is_write: bool) -> bool {
         segments.iter().all(|&(address, bytes)| {
             let sectors = sector..sector.saturating_add(bytes / 512);

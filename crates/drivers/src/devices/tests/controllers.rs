@@ -1,4 +1,4 @@
-//! The drivers of controllers with devices that work, lie, fail and vanish.
+//! Controller drivers against working, faulty and disappearing devices.
 
 use super::bus::{BASE, Board, Model};
 use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};
@@ -22,7 +22,7 @@ struct Pc {
     config: FakeConfig,
     devices: Devices,
     now: Instant,
-    /// Those that no disk has, and where all of them are.
+    /// Buffers that are not in flight.
     buffers: Vec<Buffer>,
     ranges: Vec<Range<u64>>,
     results: Vec<Result<(), DiskError>>,
@@ -177,7 +177,7 @@ impl Pc {
         );
     }
 
-    /// A request with pieces of so many sectors, if there are a disk and buffers.
+    /// Submits a request with segments of `sizes` sectors, if a disk and buffers are available.
     fn submit(&mut self, operation: DiskOperation, sector: u64, sizes: &[usize]) {
         let index = (0..DISKS_MAX).find(|it| self.devices.disk(*it).is_some());
         let Some(index) = index.filter(|_| self.buffers.len() >= sizes.len()) else {
@@ -247,7 +247,7 @@ impl Pc {
         );
     }
 
-    /// After each series of lies, all requests come back and a reset or a new card mends it.
+    /// After each series of faults, all requests complete, and a reset or a new card restores service.
     fn survives_faults(mut self, names: &[&str]) {
         let (mut round, mut counted) = (0, 0);
         while self.board.lock().0.faults < FAULTS {

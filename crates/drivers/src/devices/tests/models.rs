@@ -1,4 +1,4 @@
-//! Register models of disk controllers and cards; the cards return each frame.
+//! Register models of disk controllers and loopback NICs.
 
 use super::bus::{Bus, Model, SECTORS};
 
@@ -147,7 +147,7 @@ impl Model for Ahci {
     }
 }
 
-/// Carries out a SCSI command from that sector of its data on; says whether it was good.
+/// Executes a SCSI command, skipping `done` sectors of its data. Returns whether it succeeded.
 pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bool {
     let response: &[u8] = match cdb[0] {
         0x28 | 0x2a => return bus.transfer(u64::from(cdb[5]) + done, segments, cdb[0] == 0x2a),
@@ -163,7 +163,7 @@ pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bo
     true
 }
 
-/// The registers show the queue that was set up last, which is that for requests.
+/// The registers hold the last queue that was set up, which is the request queue.
 #[derive(Default)]
 pub struct VirtioScsi(u16);
 
@@ -210,7 +210,7 @@ impl Model for VirtioScsi {
 }
 
 #[derive(Default)]
-/// With whether it is an igb.
+/// The field is true for an igb.
 pub struct E1000(pub bool);
 
 impl Model for E1000 {
@@ -244,7 +244,7 @@ impl Model for E1000 {
     }
 }
 
-/// With the position in both rings.
+/// Holds the positions in the transmit and receive rings.
 #[derive(Default)]
 pub struct Realtek([u64; 2]);
 
@@ -274,7 +274,7 @@ impl Model for Realtek {
             };
             Some((at, first & 0x3fff))
         };
-        // A falsified descriptor may stay the card's.
+        // Bounded, because a corrupted descriptor may remain owned by the card.
         for _ in 0..1024 {
             let Some((sent, bytes)) = next(bus, 0) else {
                 return;

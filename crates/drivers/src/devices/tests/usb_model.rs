@@ -1,30 +1,30 @@
 //! A register model of an xHCI controller with a hub on its one port.
 //!
-//! It has what QEMU's lacks: contexts of 64 bytes, scratchpad pages, a firmware that owns it, and
-//! a high-speed hub, which needs to be named as the translator of its full-speed devices.
+//! Covers features that QEMU's lacks: 64-byte contexts, scratchpad pages, firmware ownership, and a high-speed hub,
+//! which must be set as the transaction translator of its full-speed devices.
 
 use super::bus::{Bus, Model};
 use super::models::scsi;
 use std::collections::BTreeMap;
 
-/// The descriptors behind that of a configuration.
+/// The descriptors that follow the configuration descriptor.
 pub const DISK: &[u8] = &[
     9, 4, 0, 0, 2, 8, 6, 0x50, 0, 7, 5, 0x81, 2, 64, 0, 0, 7, 5, 2, 2, 64, 0, 0,
 ];
 pub const KEYBOARD: &[u8] = &[9, 4, 0, 0, 1, 3, 1, 1, 0, 7, 5, 0x81, 3, 8, 0, 10];
 pub const HUB: &[u8] = &[9, 4, 0, 0, 1, 9, 0, 0, 0, 7, 5, 0x81, 3, 2, 0, 12];
-/// A register by which a test types: the first half of the keyboard's next report.
+/// Test-only register that injects keys: the first half of the keyboard's next report.
 pub const TYPED: usize = 0x3000;
 const SUCCESS: u32 = 1;
 const STALL: u32 = 6;
 
 #[derive(Default)]
 pub struct Usb {
-    /// On the hub's ports. A further hub has one port, with yet another hub.
+    /// Descriptors of the devices on the hub's ports. A nested hub has one port, with yet another hub.
     devices: Vec<Vec<u8>>,
     /// The route of each enabled slot.
     slots: BTreeMap<u64, u64>,
-    /// By slot and endpoint: the next block, with its cycle bit. A halted ring is not here.
+    /// Dequeue pointer and cycle bit, by slot and endpoint. Halted rings are absent.
     rings: BTreeMap<(u64, u64), u64>,
     setups: BTreeMap<u64, [u8; 8]>,
     events: u64,
@@ -230,7 +230,7 @@ impl Model for Usb {
             .filter(|_| bus.get(0x44) == 0)
             .collect();
         for key in keys {
-            // A link and a control transfer.
+            // Enough for a link TRB and a control transfer.
             (0..4).try_for_each(|_| self.advance(bus, key));
         }
     }

@@ -37,7 +37,7 @@ pub struct Config {
     /// Sectors per block of the device.
     block_sectors: u64,
     transfer_sectors_max: u64,
-    /// Bytes per segment, and segments per request.
+    /// Maximum bytes per segment.
     segment_bytes_max: u64,
     segments_max: usize,
     discard_sectors_max: u64,
@@ -116,7 +116,7 @@ impl Config {
         self.features & feature != 0
     }
 
-    /// Does it have a write cache that can be flushed?
+    /// Whether the disk has a write cache that can be flushed.
     pub const fn has_flush(&self) -> bool {
         self.has(FLUSH)
     }
@@ -136,7 +136,7 @@ impl Config {
         }
     }
 
-    /// Does the disk support the request, and is the range valid?
+    /// Checks that the disk supports the request and that its range is valid.
     pub fn check(&self, request: &DiskRequest) -> Result<(), DiskError> {
         let is_write = request.operation != DiskOperation::Read;
         let max_sectors = match request.operation {
@@ -181,7 +181,7 @@ impl Config {
 }
 
 impl Config {
-    /// Do the segments have exactly this length, and does the device accept their number?
+    /// Whether the buffers match a transfer of `bytes` and are within the device's segment limits.
     fn is_payload_valid(&self, data: &DiskPayload, bytes: u64) -> bool {
         let capacity = data.bytes() as u64;
         match data {

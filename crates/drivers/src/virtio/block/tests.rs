@@ -1,4 +1,4 @@
-//! Promises of the disk driver, with correct and faulty devices.
+//! Tests of the disk driver, with correct and faulty devices.
 
 use super::*;
 use crate::virtio::fake::{FakeDevice, FakeRequest};
@@ -15,7 +15,7 @@ const SEGMENTS_MAX: u64 = 1 << 2;
 const DISCARD: u64 = 1 << 13;
 const WRITE_ZEROES: u64 = 1 << 14;
 
-/// The fields of a disk's configuration, each at its place.
+/// The fields of a disk's configuration space.
 struct Fields {
     capacity: u64,
     size_max: u32,
@@ -90,7 +90,7 @@ fn submit_error(driver: &mut BlockDriver, request: DiskRequest) -> Option<DiskEr
     driver.submit(request).err().map(|(error, _)| error)
 }
 
-/// What the device answers: the data of a read, then the status.
+/// Completes a request with the data of a read, followed by the status.
 fn complete(device: &FakeDevice, request: &FakeRequest, data: &[u8], status: u8) {
     let mut bytes = data.to_vec();
     bytes.push(status);
@@ -141,7 +141,7 @@ fn a_flush_waits_for_the_device_where_there_is_a_cache() {
     assert_eq!(driver.completed().unwrap().result, Ok(()));
     let (device, mut driver) = rig(0);
     submit(&mut driver, request(DiskOperation::Flush, 0, 0));
-    // Nothing interrupts for it, so the driver asks for a tick.
+    // No interrupt will come, so the driver requests a tick.
     assert_eq!(driver.next_deadline(), Some(Instant::ZERO));
     assert!(driver.completed().is_some() && device.take(0).is_none());
     assert_eq!(driver.next_deadline(), None);
@@ -264,7 +264,7 @@ fn a_scattered_request_is_one_command_and_returns_all_buffers() {
     complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().request.data.len(), 3);
-    // More than the device takes, and pieces that are not as long as the sectors.
+    // Too many segments, and segments shorter than the sector count.
     let error = DiskError::OutOfRange { sector: 8 };
     assert_eq!(submit_error(&mut driver, scattered(5)), Some(error));
     let mut short = scattered(2);
@@ -306,7 +306,7 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
         assert!(!done.request.data.is_empty());
         error.field()
     };
-    // No byte written; the status where data should be; a status that there is not.
+    // No bytes written; data without a status; undefined statuses.
     assert_eq!(error(&[]), "request length");
     let mut status = [0; 513];
     assert_eq!(error(&status[..512]), "request status");

@@ -29,7 +29,7 @@ pub type ConsoleQueues = [Virtqueue; 2];
 
 pub struct ConsolePorts {
     control: ConsoleQueues,
-    /// Of port 1 and those behind it.
+    /// The queues of port 1 and up.
     pairs: Vec<ConsoleQueues>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.
@@ -64,7 +64,7 @@ impl ConsolePorts {
         self.flush(transport);
     }
 
-    /// Answers the device. Gives the queues of the agent's port once, in exchange for those of port 0.
+    /// Handles control messages. Returns the queues of the agent's port once, to be swapped with those of port 0.
     pub fn poll(
         &mut self,
         transport: &mut dyn Transport,
@@ -119,7 +119,7 @@ impl ConsolePorts {
         let _ = self.control[0].add(&[], &[region], index as u32);
     }
 
-    /// Sends an event with the value 1. A device that takes no messages gets no more.
+    /// Sends an event with the value 1. Drops it if all buffers are still in flight.
     fn send(&mut self, port: u32, event: u16) {
         let index = self.busy.trailing_ones() as usize;
         if index < BUFFERS {

@@ -1,4 +1,4 @@
-//! What a console's driver promises.
+//! Tests of the virtio console driver.
 
 use super::*;
 use crate::virtio::fake::FakeDevice;

@@ -19,7 +19,6 @@ const FORMAT: u32 = 2;
 /// The largest plausible width and height.
 const SIDE_MAX: u32 = 16_384;
 
-/// A command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GpuCommand {
     DisplayInfo,
@@ -56,7 +55,6 @@ pub struct Size {
     pub height: u32,
 }
 
-/// A response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GpuResponse {
     Done,

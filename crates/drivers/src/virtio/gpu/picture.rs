@@ -137,7 +137,7 @@ impl Picture {
         self.painter.take_dirty()
     }
 
-    /// Has panel and text painted anew.
+    /// Forces a repaint of the panel and the text.
     pub fn invalidate(&mut self, text: &mut TextConsole) {
         self.painter.invalidate(text.terminal_mut());
         self.panel = Panel::new(&mut self.painter);
@@ -147,7 +147,7 @@ impl Picture {
         self.panel.show(items, &mut self.painter);
     }
 
-    /// Paints up to `cells_max` cells of text; returns an upper bound of what is left.
+    /// Paints up to `cells_max` cells of text; returns an upper bound on the remaining cells.
     pub fn paint(&mut self, text: &mut TextConsole, cells_max: usize) -> usize {
         self.painter.paint(text.terminal_mut(), cells_max)
     }

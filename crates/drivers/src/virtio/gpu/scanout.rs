@@ -1,4 +1,4 @@
-//! The command queue of a GPU: what is pending, and which step comes next.
+//! The command queue of a GPU, and its setup state machine.
 
 use super::command::{COMMAND_BYTES_MAX, GpuCommand, GpuResponse, RESPONSE_BYTES_MAX, Size};
 use crate::virtio::negotiation;
@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use rayos_base::limits::GPU_COMMANDS_MAX;
 use rayos_platform::memory::SharedMemory;
 
-/// A command, followed by room for its response.
+/// A command, followed by space for its response.
 const SLOT_BYTES: usize = 512;
 const RESPONSE_AT: usize = 64;
 const _: () = assert!(COMMAND_BYTES_MAX <= RESPONSE_AT);
@@ -25,7 +25,7 @@ const SCANOUTS_MAX: u32 = 16;
 /// The next step once no command is pending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScanoutStep {
-    /// Ask for the size of the display.
+    /// Query the size of the display.
     QuerySize,
     /// The display has this size.
     Fit(Size),
@@ -56,7 +56,7 @@ pub struct Scanout {
     is_stopped: bool,
 }
 
-/// Does the device have a valid scanout?
+/// Checks that the device has a valid number of scanouts.
 pub fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> {
     let error = |name, value| Err(ProtocolError::Field { name, value });
     if transport.config_bytes() < CONFIG_BYTES {
@@ -85,7 +85,7 @@ impl Scanout {
         })
     }
 
-    /// Can commands be sent now?
+    /// Whether commands can be sent now.
     pub fn is_idle(&self) -> bool {
         !self.is_stopped && self.pending.iter().all(Option::is_none)
     }

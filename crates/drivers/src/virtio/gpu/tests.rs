@@ -10,15 +10,15 @@ use std::vec::Vec;
 const DONE: u32 = 0x1100;
 const CELLS: usize = usize::MAX;
 
-/// The device's side: a display of some size, and what it shows.
+/// A model of the device, with its display.
 struct Host {
     device: FakeDevice,
     width: u32,
     height: u32,
     is_on: bool,
-    /// Answers to creations that are too large.
+    /// Creating a larger resource fails with an out-of-memory response.
     bytes_max: u64,
-    /// Resource, its width, its backing and what was transferred.
+    /// The resource's ID, width, backing address and transferred pixels.
     resource: Option<(u32, u32, u64, Vec<u8>)>,
     commands: Vec<u32>,
     transferred: u64,
@@ -137,7 +137,7 @@ impl Rig {
         }
     }
 
-    /// Lets both sides work until neither has anything to say.
+    /// Runs the driver and the device until both are idle.
     fn run_until_idle(&mut self, has_config_changed: bool) -> Result<(), ProtocolError> {
         let mut event = DeviceEvent {
             has_config_changed,
@@ -160,7 +160,7 @@ impl Rig {
         self.run_until_idle(false).unwrap();
     }
 
-    /// The picture's own memory is what the display must show.
+    /// Asserts that the display matches the picture's memory.
     fn assert_all_is_shown(&mut self) {
         let picture = self.driver.picture.as_ref().unwrap();
         let mut memory = std::vec![0; picture.size().bytes() as usize];
@@ -219,7 +219,7 @@ fn the_picture_follows_the_size_of_the_display() {
     rig.assert_all_is_shown();
     let view = Display::view(&rig.driver);
     assert_eq!((view.width, view.height, view.resizes), (640, 480, 1));
-    // A change that changes nothing costs one question.
+    // A change event with the same size costs only one query.
     let commands = rig.host.commands.len();
     rig.host.raise_display_event();
     rig.run_until_idle(true).unwrap();

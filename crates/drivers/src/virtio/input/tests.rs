@@ -1,4 +1,4 @@
-//! What an input device's driver promises.
+//! Tests of the virtio input driver.
 
 use super::*;
 use crate::virtio::fake::FakeDevice;
@@ -89,7 +89,7 @@ fn led_updates_are_sent_one_at_a_time() {
     driver.set_leds(lights(false));
     poll(&mut driver);
     assert!(device.take(1).is_none());
-    // As QEMU does it: what was read is counted as written.
+    // Like QEMU, report the bytes read as written.
     group
         .iter()
         .for_each(|event| device.push_used(1, u32::from(event.head), 8));

@@ -1,4 +1,4 @@
-//! The buffers of a port: small and large ones, and which are free.
+//! The buffer pools of a port, for small and large frames.
 //!
 //! Invariant: a free buffer is either needed by the receive queue or available for sending;
 //! receiving goes first, so heavy sending never stops reception.
@@ -41,7 +41,7 @@ impl FramePool {
         if self.bytes < bytes {
             // Frees buffers that are too small; those in use are freed when they return.
             while let Some(buffer) = self.free.pop() {
-                // `release_buffer` only refuses what is not a whole buffer.
+                // `release_buffer` fails only for a partial buffer.
                 let _ = release_buffer(buffer);
             }
             self.total = 0;
@@ -66,7 +66,7 @@ impl FramePool {
         self.free.len()
     }
 
-    /// Does this buffer belong to the pool?
+    /// Whether the buffer belongs to this pool.
     fn owns(&self, buffer: &Buffer) -> bool {
         buffer.capacity() == self.bytes && self.free.len() < self.total
     }
@@ -84,8 +84,8 @@ pub struct BufferPlan {
 }
 
 impl BufferPlan {
-    /// Halves the numbers until everything fits a part of the free memory; drops the large
-    /// buffers when only a few are left.
+    /// Halves the counts until the buffers fit in a fifth of the free memory. Drops the large buffers if the minimum
+    /// counts do not fit.
     pub fn fit(mut self, free_bytes: u64) -> Self {
         const COUNT_MIN: usize = 16;
         let budget = free_bytes / 5;
@@ -106,7 +106,7 @@ impl BufferPlan {
         (small * buffer_bytes(self.packet_bytes) + large * LARGE_BYTES) as u64
     }
 
-    /// Small and large buffers.
+    /// The numbers of small and large buffers.
     const fn counts(&self) -> (usize, usize) {
         let (mut small, mut large) = (self.send_small, 0);
         match self.receives_large {
@@ -128,9 +128,9 @@ pub struct FramePools {
     receives_large: bool,
     /// Buffers that the receive queue still needs.
     wanted: usize,
-    /// Sent frames of others, with their owners.
+    /// Borrowed frames that have been sent, with their owners.
     pub borrowed: Vec<(u8, Frame)>,
-    /// Addresses of pieces that the device has read in place.
+    /// Addresses of scatter-gather fragments that the device has finished reading.
     pub gathered: Vec<usize>,
 }
 
@@ -191,7 +191,7 @@ impl FramePools {
         } else if self.large.owns(&buffer) {
             self.large.free.push(buffer);
         } else {
-            // `release_buffer` only refuses what is not a whole buffer.
+            // `release_buffer` fails only for a partial buffer.
             let _ = release_buffer(buffer);
         }
     }
@@ -211,7 +211,7 @@ impl InFlightBuffers {
         }
     }
 
-    /// Stores a buffer; there is a place for each queue entry.
+    /// Stores a buffer and returns its token; there is a slot for each queue entry.
     #[inline]
     pub fn insert(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
         match self.free.pop() {

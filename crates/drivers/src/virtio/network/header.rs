@@ -46,7 +46,7 @@ pub const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
     }
 }
 
-/// What the sender of a received frame has left undone.
+/// The offloads that are still pending on a received frame.
 #[inline]
 pub fn pending(header: &[u8; BYTES]) -> Offload {
     if header[0] & NEEDS_CHECKSUM == 0 {

@@ -1,8 +1,7 @@
 //! Virtio network cards: frames are passed in shared buffers, without copying.
 //!
-//! Each frame has one buffer, with the virtio header in front. Received frames, including
-//! joined segments of up to 64 KiB, are contiguous; sent frames are sent from the buffer in
-//! which they were built.
+//! Each frame has one buffer, with the virtio header in front. Received frames, including coalesced segments of up to
+//! 64 KiB, are contiguous; frames are sent from the buffer in which they were built.
 //! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
 
 pub mod frames;
@@ -51,7 +50,7 @@ struct Session {
     sender: VirtioTxQueue,
     /// The protocol error that ended the session; the device table then resets the device.
     error: Option<ProtocolError>,
-    /// Must the device not be accessed any more?
+    /// The device must not be accessed any more.
     is_stopped: bool,
 }
 
@@ -72,7 +71,7 @@ impl Session {
     }
 }
 
-/// The first pair of queues of a card with the further ones; or one of those.
+/// One queue pair of a card. The first pair also owns the additional ones.
 pub struct NetworkCard {
     facts: NicInfo,
     frames: FramePools,
@@ -82,7 +81,7 @@ pub struct NetworkCard {
 }
 
 impl NetworkCard {
-    /// Port `place` without a card; `None` if there are too many.
+    /// Creates port number `instance`, without a card; `None` if there are too many.
     pub fn new(instance: usize) -> Option<Self> {
         let facts = NicInfo {
             name: NAMES.get(instance)?,
@@ -146,7 +145,7 @@ impl NetworkCard {
         Ok(session)
     }
 
-    /// Takes back the memory of sent frames.
+    /// Reclaims the buffers of sent frames.
     fn reclaim_sent(&mut self) {
         if let Some(session) = Self::running(&mut self.session) {
             session.error = session.sender.reclaim(&mut self.frames).err();

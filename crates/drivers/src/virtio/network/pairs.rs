@@ -1,4 +1,4 @@
-//! Further pairs of queues of a card, and the flows that are steered to them.
+//! The additional queue pairs of a card, and flow steering.
 //!
 //! Virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7. Pairs outlive resets; they get buffers when they are first used.
 //! Invariant: no flow is steered to a pair before it has buffers.
@@ -29,14 +29,14 @@ const TABLE_ENTRIES_MAX: u16 = 128;
 const HASH_TYPES: u32 = 0x3f;
 /// Gives both directions of a connection the same hash (Woo and Park, 2012), and so the same core.
 const KEY: [[u8; 2]; 20] = [[0x6d, 0x5a]; 20];
-/// Where the device's answer is, behind the longest command.
+/// Offset of the device's acknowledgement, after the longest command.
 const ACK_AT: usize = 512;
 
 #[derive(Default)]
 pub struct ExtraQueuePairs {
     all: Vec<Arc<IrqLock<NetworkCard>>>,
     control: Option<(Virtqueue, SharedMemory)>,
-    /// How many are asked for, and how many the device was last told to use.
+    /// The requested number of pairs; `steered` is the number last configured in the device.
     wanted: usize,
     steered: usize,
     /// The device or `wanted` has changed.
@@ -62,7 +62,7 @@ impl ExtraQueuePairs {
         for (index, queues) in started.into_iter().enumerate() {
             let session = Session::new(device.duplicate(), *settings, queues);
             if index == self.all.len() {
-                // The first pair knows the state of the link.
+                // Only the first pair tracks the link state.
                 let facts = NicInfo {
                     is_link_up: true,
                     ..facts
@@ -95,7 +95,7 @@ impl ExtraQueuePairs {
         self.steered > 0
     }
 
-    /// Is there a command to send?
+    /// Whether a command is ready to be sent.
     pub fn is_due(&self) -> bool {
         self.is_changed
             && self
@@ -113,7 +113,7 @@ impl ExtraQueuePairs {
         (self.control, self.steered) = (None, 0);
     }
 
-    /// Steers the flows as is wanted, and reports the errors of all pairs.
+    /// Applies the requested steering, and reports the errors of all pairs.
     pub fn poll(
         &mut self,
         device: &mut dyn Transport,
@@ -123,7 +123,7 @@ impl ExtraQueuePairs {
             return Ok(());
         };
         if queue.pop()?.is_some() && memory.read_u8(ACK_AT) != 0 {
-            // It has refused, and all frames still come to the first pair.
+            // The device rejected the command; all frames still arrive on the first pair.
             self.steered = 0;
         }
         if queue.in_flight() == 0 && take(&mut self.is_changed) {
@@ -135,7 +135,7 @@ impl ExtraQueuePairs {
                 queue.flush(device);
             }
         }
-        // A pair that its core holds is looked at in a later tick.
+        // A pair that its core has locked is checked in a later tick.
         let mut used = self.all.iter().take(self.steered);
         let error = used.find_map(|it| it.try_with(|it| it.session.as_ref()?.error)?);
         error.map_or(Ok(()), Err)
@@ -143,7 +143,7 @@ impl ExtraQueuePairs {
 }
 
 impl NetworkCard {
-    /// Gives a further pair its buffers; false without a device or memory.
+    /// Allocates and posts the buffers of an additional pair; false without a device or memory.
     fn fill(&mut self) -> bool {
         let Some(session) = Self::running(&mut self.session) else {
             return false;
@@ -170,7 +170,8 @@ impl NetworkCard {
     }
 }
 
-/// With RSS, IP goes to the further pairs and the rest to the first; else the device chooses among all.
+/// Builds the steering command. With RSS, IP traffic goes to the additional pairs and the rest to the first; otherwise
+/// the device chooses among all.
 fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
     let Some(rss) = settings.rss else {
         return [[CLASS_PAIRS, SET_PAIRS], (extra_pairs + 1).to_le_bytes()].concat();
@@ -195,6 +196,6 @@ fn send(queue: &mut Virtqueue, memory: &SharedMemory, command: &[u8]) {
         device_address: memory.device_address() + at as u64,
         bytes: bytes as u32,
     };
-    // A queue that is too small for one command steers nothing.
+    // If the queue is too small for the command, nothing is steered.
     let _ = queue.add(&[region(0, command.len())], &[region(ACK_AT, 1)], 0);
 }

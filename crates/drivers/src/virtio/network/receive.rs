@@ -18,15 +18,15 @@ pub struct VirtioRxQueue {
     buffers: InFlightBuffers,
     /// The number of buffers that the queue should have.
     target: usize,
-    /// Those of them that wait elsewhere.
+    /// Buffers that are lent out; they count towards `target`.
     pub lent: usize,
     pub is_polled: bool,
     unpublished: u16,
-    /// The pairs that are notified when this ring has run dry. With RSS these are all: QEMU parks a frame at
-    /// the pair by which it came, whichever ring is full, and reads that pair again only when it is notified.
+    /// The pairs to notify after this ring has run empty. With RSS that is all of them: QEMU holds a frame at the pair
+    /// on which it arrived, whichever ring is exhausted, and resumes only when that pair is notified.
     notified: Range<u16>,
     reports_checksums: bool,
-    /// Has an interrupt been asked for since the last frame?
+    /// Whether an interrupt has been requested since the last frame.
     is_armed: bool,
 }
 
@@ -56,7 +56,7 @@ impl VirtioRxQueue {
         })
     }
 
-    /// Does the queue have all its buffers?
+    /// Whether the queue has all its buffers.
     pub fn is_full(&self) -> bool {
         usize::from(self.queue.in_flight()) + self.lent >= self.target
     }
@@ -75,7 +75,7 @@ impl VirtioRxQueue {
                 device_address: buffer.device_address() + HEADER_START as u64,
                 bytes: (buffer.capacity() - HEADER_START) as u32,
             };
-            // There are as many places as descriptors; a buffer without a place is a spare one.
+            // There are as many slots as descriptors, so a buffer without a slot is surplus.
             let token = match self.buffers.insert(buffer) {
                 Ok(token) => token,
                 Err(buffer) => return frames.put(buffer),

@@ -11,10 +11,10 @@ use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use rayos_base::network_port::Frame;
 use rayos_platform::memory::device_address_of;
 
-/// Pieces of one frame, its headers included.
+/// Maximum fragments of one frame, including its headers.
 const FRAGMENTS_MAX: usize = 16;
 
-/// Marks in a token, above the buffer's place. The owner of a borrowed buffer is the highest byte.
+/// Token flags, above the buffer's slot index. The highest byte holds the owner of a borrowed buffer.
 const BORROWED: u32 = 1 << 16;
 const GATHERED: u32 = 1 << 17;
 const OWNER_SHIFT: u32 = 24;
@@ -22,9 +22,9 @@ const OWNER_SHIFT: u32 = 24;
 pub struct VirtioTxQueue {
     queue: Virtqueue,
     buffers: InFlightBuffers,
-    /// Pieces that the device reads in place: the token of their frame, and their address.
+    /// Scatter-gather fragments in flight: the token of their frame, and their address.
     tails: VecDeque<(u32, usize)>,
-    /// Is the stack waiting for a free buffer?
+    /// Whether the stack is waiting for a free buffer.
     is_awaited: bool,
 }
 
@@ -55,7 +55,7 @@ impl VirtioTxQueue {
         self.queue.space() == 0
     }
 
-    /// Would half of the queue stay free for other frames?
+    /// Whether `tail` can be sent by scatter-gather while leaving half of the queue free.
     pub fn can_gather(&self, tail: &[&[u8]]) -> bool {
         let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
         tail.len() < FRAGMENTS_MAX.min(spare.into())
@@ -64,7 +64,7 @@ impl VirtioTxQueue {
                 .all(|it| !it.is_empty() && device_address_of(it).is_some())
     }
 
-    /// Adds a frame, of the port or of another owner, unless there is no room.
+    /// Queues an own or borrowed frame; returns it if the queue is full.
     #[inline]
     pub fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
         let flags = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
@@ -88,7 +88,7 @@ impl VirtioTxQueue {
         Ok(())
     }
 
-    /// The frame becomes the first of the pieces.
+    /// Queues a descriptor chain, with the frame as `fragments[0]`.
     #[inline]
     fn add(
         &mut self,
@@ -118,7 +118,7 @@ impl VirtioTxQueue {
         Ok(token)
     }
 
-    /// The device does not need the memory of a frame any more.
+    /// Releases the memory of a frame that the device has finished with.
     #[inline]
     fn release(&mut self, token: u32, frames: &mut FramePools) {
         let Some(buffer) = self.buffers.remove(token % BORROWED) else {
@@ -171,7 +171,7 @@ impl VirtioTxQueue {
         Ok(has_more)
     }
 
-    /// Takes all buffers back from a device that cannot reach them any more.
+    /// Reclaims all buffers, once the device can no longer access them.
     pub fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
             self.release(token, frames);

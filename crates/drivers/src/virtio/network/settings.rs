@@ -54,7 +54,7 @@ pub struct VirtioNetConfig {
     pub hardware_address: [u8; 6],
     pub mtu: usize,
     pub is_link_up: bool,
-    /// Pairs of queues that the device has.
+    /// The device's number of queue pairs.
     pub pairs: u16,
     pub rss: Option<RssCapabilities>,
 }
@@ -159,27 +159,27 @@ impl VirtioNetConfig {
         self.has(CHECKSUM)
     }
 
-    /// Does the card support segmentation offload for IPv4 and IPv6?
+    /// Whether the card supports segmentation offload for both IPv4 and IPv6.
     pub const fn has_tso(&self) -> bool {
         self.has(CHECKSUM | HOST_TSO4 | HOST_TSO6)
     }
 
-    /// Can received frames be several segments merged into one?
+    /// Whether received segments may be coalesced into one frame.
     pub const fn has_lro(&self) -> bool {
         self.features & (GUEST_TSO4 | GUEST_TSO6) != 0
     }
 
-    /// Does it report the checksum state of received frames?
+    /// Whether the card reports the checksum state of received frames.
     pub const fn reports_checksums(&self) -> bool {
         self.has(GUEST_CHECKSUM)
     }
 
-    /// Is the link up now?
+    /// Reads whether the link is up.
     pub fn read_link(&self, transport: &mut dyn Transport) -> bool {
         !self.has(STATUS) || transport.config_u16(STATUS_AT) & LINK_UP != 0
     }
 
-    /// Would the card merge received segments, if there were large buffers for them?
+    /// Whether the card could coalesce received segments, given large buffers.
     pub const fn offers_lro(offered: u64) -> bool {
         offered & GUEST_CHECKSUM != 0 && offered & (GUEST_TSO4 | GUEST_TSO6) != 0
     }

@@ -1,4 +1,4 @@
-//! Promises of a network port, with correct and faulty cards.
+//! Tests of a network port, with correct and faulty cards.
 
 use super::frames::{BufferPlan, FRAME_START, HEADER_START, buffer_bytes};
 use super::{KIND, NetworkCard};
@@ -75,7 +75,7 @@ fn forwards_a_frame_without_copying() {
     );
     device.complete(1, &request, &[]);
     assert_eq!(card.prepare_sleep(), Ok(false));
-    // The buffer is free and goes round again.
+    // The freed buffer is reused for receiving.
     let mut seen = false;
     while let Some(request) = device.take(0) {
         seen |= request.writable[0].device_address == at + HEADER_START as u64;
@@ -98,7 +98,7 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
     for _ in 0..2 {
         card.poll(NOW, DeviceEvent::default()).unwrap();
         let command = device.take(6).unwrap();
-        // Class and command, hashes, mask, the queue for the rest, the table, send queues, the key's length.
+        // Class, command, hash types, table mask, unclassified queue, table, transmit queues, key length.
         let expected = [
             4, 1, 0x3f, 0, 0, 0, 3, 0, 0, 0, 1, 0, 2, 0, 1, 0, 2, 0, 3, 0, 40,
         ];
@@ -134,7 +134,7 @@ fn a_coalesced_segment_arrives_in_one_buffer() {
     let segment = std::vec![9; 65_535 + 14];
     deliver(&device, 1, &segment);
     assert_eq!(card.receive().unwrap().bytes(), segment);
-    // To send one as large there is a frame, too.
+    // Equally large frames can be sent.
     assert_eq!(card.take_frame(65_535).unwrap().len(), 65_535);
     assert!(card.take_frame(70_000).is_none());
 }
@@ -164,7 +164,7 @@ fn sending_never_starves_the_receive_queue() {
             taken.push(frame);
         }
         assert!(taken.len() >= 256, "{}", taken.len());
-        // The whole queue arrives and is let go; the card is as able as before.
+        // Receive and recycle a full queue repeatedly; no capacity is lost.
         for round in 0..3 {
             for _ in 0..NETWORK_RECEIVE_FRAMES_MAX {
                 deliver(&device, 0, &[round; 60]);

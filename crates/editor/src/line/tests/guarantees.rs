@@ -1,4 +1,4 @@
-//! What the editor promises to a session: bounds, counts, a way back.
+//! The editor's guarantees to a session: bounds, counters and recovery.
 
 use super::rig::{PROMPT, Rig};
 use crate::line::{EditorEvent, LineEditor, LineError, STEP_OUTPUT_MAX, TerminalSize};

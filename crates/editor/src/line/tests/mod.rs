@@ -1,4 +1,4 @@
-//! Keys in, screen out; and storms of bytes that leave a prompt.
+//! Line editor tests: scripted sessions and random input.
 
 mod guarantees;
 mod rig;

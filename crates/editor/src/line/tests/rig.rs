@@ -1,4 +1,4 @@
-//! A user at a terminal, an editor, and a session between them.
+//! Test rig: an editor connected to a simulated terminal and session.
 
 use super::terminal::Terminal;
 use crate::line::{
@@ -40,7 +40,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// With the columns that the editor is told, 80 otherwise.
+    /// Sets the editor's width to `columns`, if given; the default is 80.
     pub fn new(columns: Option<u16>) -> Self {
         let cells = columns.unwrap_or(80).into();
         let mut rig = Self {
@@ -61,7 +61,7 @@ impl Rig {
         rig
     }
 
-    /// At a terminal of that width, which nobody has told the editor.
+    /// Uses a terminal of the given width, unknown to the editor.
     pub fn at_terminal(columns: usize) -> Self {
         let mut rig = Self::new(None);
         rig.terminal = Terminal::new(columns);
@@ -70,7 +70,7 @@ impl Rig {
         rig
     }
 
-    /// Brings the editor what the terminal has answered.
+    /// Feeds the terminal's responses to the editor.
     pub fn answer_queries(&mut self) {
         let answers = core::mem::take(&mut self.terminal.responses);
         self.type_bytes(&answers);
@@ -122,7 +122,7 @@ impl Rig {
         }
     }
 
-    /// Nothing is typed for so long.
+    /// Advances time without input.
     pub fn wait(&mut self, span: Duration) {
         self.now = self.now + span;
         if self.editor.next_deadline().is_some_and(|at| self.now >= at) {
@@ -131,7 +131,7 @@ impl Rig {
         }
     }
 
-    /// A key for which the session has less room than it promised.
+    /// Types a key with less output space than the editor requires.
     pub fn type_with_output_space(&mut self, byte: u8, space: usize) {
         while self.out.space() > space {
             let _ = self.out.push(b' ');
@@ -143,7 +143,7 @@ impl Rig {
         self.out.clear();
     }
 
-    /// Somebody else writes while a line is edited.
+    /// Writes other output while a line is being edited.
     pub fn interject(&mut self, text: &str) {
         self.editor.hide(&mut self.out);
         self.drain();
@@ -153,7 +153,7 @@ impl Rig {
         self.drain();
     }
 
-    /// What the session does with a line: here it only says how it was understood.
+    /// Stands in for running the line: prints only the parse result.
     fn respond(&mut self) {
         let response = match ParsedLine::parse(&self.last_line, &mut self.scratch) {
             Err(error) => error.to_string(),
@@ -184,7 +184,7 @@ impl Rig {
         }
     }
 
-    /// The terminal shows the line that the editor has, with the cursor where it says.
+    /// Asserts that the terminal shows the editor's line and cursor.
     pub fn check(&self) {
         let editor = &self.editor;
         let prompt = editor.shown_prompt();
@@ -193,7 +193,7 @@ impl Rig {
         let (line_before, line_after) = editor.line().split_at(editor.cursor());
         let complain =
             || panic!("{prompt:?} {line_before:?} {line_after:?} is shown as {before:?} {after:?}");
-        // What is left of the row when its last column stays empty.
+        // The last column stays empty.
         let space = self.columns - 1;
         let is_prompt_shown = text_cells(&prompt) + 8 <= space;
         let prompt = if is_prompt_shown { &*prompt } else { "" };

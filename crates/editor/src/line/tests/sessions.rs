@@ -1,4 +1,4 @@
-//! Runs `sessions.txt`: what a user types and what the terminal shows then.
+//! Runs `sessions.txt`: typed keys and the expected screens.
 
 use super::rig::Rig;
 use rayos_base::time::Duration;

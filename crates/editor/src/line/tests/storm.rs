@@ -1,4 +1,4 @@
-//! Megabytes that no user would type, and a good line after them.
+//! Fuzz tests: a valid line still works after megabytes of random input.
 
 use super::rig::{PROMPT, Rig};
 use crate::line::EditorEvent;
@@ -10,7 +10,7 @@ use std::boxed::Box;
 use std::string::String;
 use std::vec::Vec;
 
-/// Bytes that each kind of weather brings; all six together are ten million. The short form types a fifth.
+/// Bytes per generator; all six total ten million. Short runs use a fifth.
 const STORM_BYTES: usize = 1_750_000;
 /// How often, in bytes, the terminal is compared with the editor.
 const CHECK_INTERVAL: u64 = 5;
@@ -30,7 +30,7 @@ const WIDE: &[char] = &[
     '日', 'é', '😀', '\u{301}', '\u{200d}', '\u{fe0f}', 'ᄀ', 'ᅡ', '\u{ad}',
 ];
 
-/// Adds the next few bytes of a kind of weather.
+/// Appends the next few bytes of input.
 type Generator = fn(&mut Prng, &mut Vec<u8>);
 
 fn pick<'a, T>(prng: &mut Prng, from: &'a [T]) -> &'a T {
@@ -155,7 +155,7 @@ fn editing_keys(prng: &mut Prng, out: &mut Vec<u8>) {
     }
 }
 
-/// Types one kind of weather in parts; between them the user asks for a good line.
+/// Feeds generated input in chunks, occasionally checking that a valid line still works.
 fn run_storm(seed: u64, generate: Generator) {
     let mut prng = Prng::new(seed);
     let mut bytes = Vec::new();
@@ -242,7 +242,7 @@ fn random_editing_keys_leave_a_prompt() {
     run_storm(6, editing_keys);
 }
 
-/// Words quoted the one way that keeps everything.
+/// Quotes words so that they parse back unchanged.
 fn quoted(words: &[&str]) -> String {
     let mut line = String::new();
     for word in words {

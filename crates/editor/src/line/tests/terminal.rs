@@ -1,7 +1,6 @@
-//! A terminal that draws what is written and fails at what is not for it.
+//! A terminal emulator that panics on unsupported output.
 //!
-//! It knows only what a simple terminal knows; a test compares its rows with what the
-//! editor claims.
+//! Supports only basic sequences; tests compare its rows with the editor's state.
 
 use rayos_base::width::char_cells;
 use std::collections::VecDeque;
@@ -30,10 +29,10 @@ pub struct Terminal {
     /// The last column was written: the next character goes to a new row.
     is_past_end: bool,
     pending: Vec<u8>,
-    /// The cursor is in the far corner, from where it goes back.
+    /// The cursor is in the far corner, until it is restored.
     is_in_corner: bool,
     pub bells: u64,
-    /// What it answers to questions.
+    /// Responses to size queries.
     pub responses: Vec<u8>,
     pub has_bracketed_paste: bool,
 }
@@ -61,7 +60,7 @@ impl Terminal {
         }
     }
 
-    /// The cell in which the cursor stands.
+    /// The cursor's column.
     pub const fn cursor(&self) -> usize {
         self.column
     }
@@ -72,7 +71,7 @@ impl Terminal {
         (text(&row[..self.column]), text(&row[self.column..]))
     }
 
-    /// All rows, with a bar where the cursor stands.
+    /// All rows, with `|` marking the cursor.
     pub fn screen(&self) -> Vec<String> {
         let rows = self.rows.iter().enumerate().map(|(index, row)| {
             if index != self.row {
@@ -186,7 +185,7 @@ impl Terminal {
         }
     }
 
-    /// Half of a wide character is none: what is left of it becomes blank.
+    /// Blanks a wide character that is about to be half overwritten.
     fn break_wide(&mut self, column: usize) {
         let row = &mut self.rows[self.row];
         if matches!(row.get(column), Some(Cell::Half)) {
@@ -195,7 +194,7 @@ impl Terminal {
         }
     }
 
-    /// A character without width joins what stands before the cursor.
+    /// Attaches a zero-width character to the one before the cursor.
     fn join(&mut self, character: char) {
         let before = if self.is_past_end {
             self.column + 1

@@ -1,8 +1,7 @@
-//! One command on files, from its request to its answer.
+//! The state machine of one file operation.
 //!
-//! Invariants: a turn looks at sectors and keeps its place, or makes one whole change;
-//! what was learned of directories is void once one of them has changed; new clusters
-//! that nothing refers to are freed when the work fails.
+//! Invariants: a step either reads sectors and saves its position, or makes one whole transaction; lookup results are
+//! invalid once any directory has changed; unpublished clusters are freed when the operation fails.
 
 mod read;
 mod transfer;
@@ -24,25 +23,25 @@ use rayos_base::oneshot::Sender;
 use transfer::CopyOrMove;
 use write::removal;
 
-/// What a turn stands on.
+/// The volume state that a step works on.
 pub struct FatContext<'a> {
     pub sectors: &'a mut dyn Sectors,
     pub geometry: &'a FatGeometry,
-    /// Where free clusters are looked for next.
+    /// The shared allocation cursor.
     pub search: &'a mut ClusterSearch,
     pub free: &'a mut Option<u32>,
     pub reclaimed: &'a mut Option<ReclaimedClusters>,
-    /// Counts changes of directories.
+    /// Incremented when a directory changes.
     pub generation: u64,
-    /// Counts changes of anything.
+    /// Incremented on any change.
     pub changes: u64,
 }
 
-/// What there is to do after a turn.
+/// The state of an operation after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileStep {
     More,
-    /// More bytes have to come.
+    /// Waiting for more input.
     Idle,
 }
 
@@ -50,72 +49,72 @@ enum Phase {
     Locating(Box<PathWalk>),
     Listing(Box<DirectoryWalk>),
     Reading(FatReader),
-    /// What is in the buffer becomes clusters.
+    /// Writing the buffer to new clusters.
     Writing,
     Publishing(Box<LongName>, FatLookupResult),
-    /// On the way to the end of the file's chain; the cluster with its last byte, 0 before.
+    /// Following the file's chain to its end. Holds the cluster with the last byte, or 0 until it is reached.
     Seeking(Box<FatEntry>, ClusterChain, u32),
     Appending(Box<FatEntry>, u32),
-    /// Is a directory empty?
+    /// Checking that a directory is empty.
     CheckingEmpty(Box<FatEntry>, Box<DirectoryWalk>),
     Removing(Box<FatEntry>),
     MakingDirectory(u32),
-    /// To that name in that directory.
+    /// Moving to the given directory and name.
     Moving(u32, Box<LongName>, FatLookupResult),
-    /// The new entry is to lose its mark, and the clusters of the replaced file are freed.
+    /// Clearing the new entry's mark, before freeing the clusters of the replaced file.
     EndingMove(SlotLocation, u32),
     Counting(FreeClusterCounter),
-    /// `None` until its first turn.
+    /// `None` until the first step.
     Reclaiming(Option<Box<ClusterReclaimer>>),
     Freeing(ChainToFree),
     Ended,
 }
 
 pub struct FileOperation {
-    /// `None` once nobody waits for it.
+    /// `None` once no caller waits for the operation.
     pub id: Option<FileId>,
-    /// Rung when there is something to show.
+    /// Signalled when there is output.
     pub notifier: Option<Sender<()>>,
     pub request: FileRequest,
-    /// The sector that has to come before the next turn.
+    /// The sector that must be loaded before the next step.
     pub waits_for: Option<u64>,
     pub buffer: Buffer,
     /// Bytes of the buffer that are in use.
     pub filled: usize,
-    /// Of the file that is read or was written.
+    /// The size of the file read or written.
     pub size: u64,
-    /// Some of the answer was shown.
+    /// Whether the caller has consumed any output.
     pub has_shown: bool,
-    /// What was shown is void, for it was read anew.
+    /// Whether that output is stale because reading restarted.
     is_output_stale: bool,
-    /// Of what was read for a sum.
+    /// The running hash for `FileAction::Sum`.
     pub hasher: Hasher,
     pub result: Result<(), FileError>,
-    /// Its change is on the way to the disk.
+    /// Whether this operation's transaction is being committed.
     pub is_committing: bool,
     phase: Phase,
     is_input_complete: bool,
-    /// Of a copy or a move.
+    /// The state of a copy or move.
     transfer: Option<Box<CopyOrMove>>,
     new_chain: NewChain,
-    /// What of it is on the disk for sure.
+    /// `new_chain` as of the last successful commit.
     committed_chain: NewChain,
-    /// A file that was being read when some directory changed, or when a copy began to write.
+    /// A read suspended because a directory changed or a copy began to write.
     paused: Option<FatReader>,
-    /// Clusters that were free when it counted them.
+    /// The number of free clusters counted.
     pub counted: Option<u32>,
-    /// Changes that there were before it began.
+    /// The change counter when counting began.
     changes_before: Option<u64>,
-    /// Where the name goes, as of that generation. A large directory is not looked through
-    /// once more when nothing has changed in any since.
+    /// The destination's lookup result and its generation. Avoids scanning a large directory again if no directory has
+    /// changed.
     target: Option<(u64, Box<LongName>, FatLookupResult)>,
-    /// Its own round through the table, from where others have ended.
+    /// This operation's allocation cursor, started from the shared one.
     search: Option<ClusterSearch>,
-    /// All that is to be in the file or directory is on the disk, and has no name yet.
+    /// Whether the contents are all written and only the directory entry is missing.
     is_prepared: bool,
-    /// An older file has made way.
+    /// Whether an existing file was replaced.
     pub has_replaced: bool,
-    /// Once that has been given back.
+    /// Whether to restart once the new chain has been freed.
     restarts: bool,
     seen_generation: u64,
 }
@@ -161,7 +160,7 @@ impl FileOperation {
         operation
     }
 
-    /// Puts the text that came with the wish into the buffer.
+    /// Copies the request's text into the buffer.
     fn fill(&mut self) {
         let text = self.request.text().unwrap_or_default().as_bytes();
         if let Some(target) = self.buffer.bytes_mut().get_mut(..text.len()) {
@@ -170,13 +169,14 @@ impl FileOperation {
         }
     }
 
-    /// Has the answer something to take, or to give?
+    /// Whether the caller has output to consume or input to supply.
     pub fn needs_caller(&self) -> bool {
         let is_streaming = self.streams_output() || self.notifier.is_some();
         self.id.is_some() && (self.is_ended() || is_streaming && self.is_idle())
     }
 
-    /// The same, unless its bell has rung already: a slow reader or writer must not keep the loop turning.
+    /// Like `needs_caller`, but false while a notification is pending: a slow reader or writer must not keep the main
+    /// loop spinning.
     pub fn needs_notification(&self) -> bool {
         self.needs_caller() && !self.notifier.as_ref().is_some_and(Sender::has_unread)
     }
@@ -192,7 +192,7 @@ impl FileOperation {
         }
     }
 
-    /// Takes bytes that are to be in the file.
+    /// Buffers file contents; returns the number of bytes accepted.
     pub fn push_input(&mut self, bytes: &[u8]) -> usize {
         let count = self.free_space().min(bytes.len());
         let free_space = &mut self.buffer.bytes_mut()[self.filled..];
@@ -205,7 +205,7 @@ impl FileOperation {
         self.is_input_complete = true;
     }
 
-    /// It does not go on; what it has of new clusters is given back.
+    /// Stops the operation and frees its unpublished clusters.
     pub fn fail(&mut self, error: FileError) {
         if self.result.is_ok() {
             self.result = Err(error);
@@ -218,21 +218,21 @@ impl FileOperation {
         self.new_chain = NewChain::default();
     }
 
-    /// Its change is on the disk.
+    /// Records that the transaction was committed.
     pub const fn on_committed(&mut self) {
         self.is_committing = false;
         self.committed_chain = self.new_chain;
     }
 
-    /// Its change is on the disk in part. What it was to take is free there or is not, so
-    /// others may have it soon, and only what was taken before is given back.
+    /// Handles a partly written transaction. The clusters it allocated may still be free on disk and go to other
+    /// operations, so only those committed earlier are freed.
     pub fn on_commit_failed(&mut self, error: FileError) {
         self.is_committing = false;
         self.new_chain = self.committed_chain;
         self.fail(error);
     }
 
-    /// Nobody waits for it any more.
+    /// Detaches the caller, and cancels the operation unless it is almost done.
     pub fn abandon(&mut self) {
         self.id = None;
         let is_almost_done = matches!(
@@ -244,7 +244,7 @@ impl FileOperation {
         }
     }
 
-    /// Its disk is gone.
+    /// Ends the operation at once, without cleanup, as when its disk is gone.
     pub fn abort(&mut self) {
         if !self.is_ended() {
             self.result = Err(FileError::DiskGone);
@@ -260,7 +260,7 @@ impl FileOperation {
         }
     }
 
-    /// Does it wait for more bytes from elsewhere, or for its answer to take some?
+    /// Whether the operation waits for the caller to supply or consume data.
     pub fn is_idle(&self) -> bool {
         match self.phase {
             Phase::Writing => {
@@ -272,7 +272,7 @@ impl FileOperation {
         }
     }
 
-    /// Goes on a little. A change that it makes counts only when this is no error.
+    /// Runs one step. Its changes take effect only if it returns `Ok`.
     pub fn step(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
         if self.seen_generation != cx.generation && self.depends_on_directories() {
             self.restart();
@@ -321,7 +321,7 @@ impl FileOperation {
                 if counted.is_some() {
                     self.counted = counted;
                     self.phase = Phase::Ended;
-                    // What was taken meanwhile may have been counted as free.
+                    // Clusters allocated meanwhile may have been counted as free.
                     if before == cx.changes {
                         *cx.free = counted;
                     }
@@ -343,7 +343,7 @@ impl FileOperation {
         Ok(FileStep::More)
     }
 
-    /// What it is to name is on the disk.
+    /// Moves on to the directory entry once the contents are written.
     fn begin_publishing(&mut self, generation: u64) {
         self.is_prepared = true;
         self.phase = match self.target.take() {
@@ -352,7 +352,7 @@ impl FileOperation {
         };
     }
 
-    /// Somebody else has made the file meanwhile, so the text goes behind what is there.
+    /// Restarts an append because another operation has created the file meanwhile.
     fn restart_append(&mut self) -> Phase {
         let freeing = ChainToFree::of(&self.new_chain);
         (self.new_chain, self.committed_chain) = (NewChain::default(), NewChain::default());

@@ -1,7 +1,6 @@
-//! The turns of a work that only read: listings and files.
+//! Read-only steps: listing directories and reading files.
 //!
-//! What is shown goes into the answer piece by piece: whenever the buffer is full the work
-//! waits until the answer has taken it.
+//! Output is streamed: whenever the buffer is full, the operation waits until the caller has consumed it.
 
 use super::{FatContext, FileOperation, Phase};
 use crate::files::listing;
@@ -10,13 +9,13 @@ use crate::{FatAbort, FatEntry, FatReader};
 use rayos_base::digest::Hasher;
 use rayos_base::disk::SECTOR_BYTES;
 
-/// Pieces of a file or entries that one turn takes.
+/// File chunks or directory entries handled per step.
 pub const CHUNKS_PER_STEP: usize = 64;
-/// The largest piece: a sector of a file, or an entry with the longest name.
+/// The largest chunk: a sector of a file, or an entry with the longest name.
 pub const CHUNK_BYTES_MAX: usize = 1024;
 
 impl FileOperation {
-    /// Does its answer come piece by piece?
+    /// Whether the output is delivered in chunks.
     pub const fn streams_output(&self) -> bool {
         matches!(
             self.request.action,
@@ -24,25 +23,25 @@ impl FileOperation {
         )
     }
 
-    /// Has it as much as fits, so that the answer has to take it first?
+    /// Whether the caller must consume output before another chunk fits.
     pub const fn is_full(&self) -> bool {
         self.buffer.capacity() - self.filled < CHUNK_BYTES_MAX
     }
 
-    /// The answer has taken so many bytes.
+    /// Drops the first `bytes` of output, which the caller has consumed.
     pub fn consume_output(&mut self, bytes: usize) {
         self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
         self.filled -= bytes;
         self.has_shown = true;
     }
 
-    /// Nobody wants to see more of it.
+    /// Ends the operation because no more output is wanted.
     pub fn stop_output(&mut self) {
         self.phase = Phase::Ended;
         self.filled = 0;
     }
 
-    /// What was shown is not true any more, and comes again.
+    /// Returns and clears the flag that earlier output is stale and will be sent again.
     pub const fn take_stale(&mut self) -> bool {
         core::mem::replace(&mut self.is_output_stale, false)
     }
@@ -53,15 +52,15 @@ impl FileOperation {
         self.has_shown = false;
     }
 
-    /// Notes an entry that is to be shown.
+    /// Adds an entry to the listing.
     pub(super) fn push_entry(&mut self, item: &FatEntry) {
         if let Some(end) = listing::push(self.buffer.bytes_mut(), self.filled, item) {
             self.filled = end;
         }
     }
 
-    /// Whoever reads a large file reads on where only others have changed: until the next
-    /// turn nobody can have replaced it twice, with the old clusters in use again.
+    /// Starts reading, or resumes if only other files have changed. Between two steps the file cannot have been
+    /// replaced twice and have its old clusters again.
     pub(super) fn begin_reading(&mut self, item: &FatEntry) -> Phase {
         let paused = self.paused.take();
         if let Some(reading) = paused.filter(|reading| reading.is_reading(item)) {
@@ -114,7 +113,7 @@ impl FileOperation {
             let is_done = reading.is_done();
             match self.request.action {
                 FileAction::Copy { .. } => self.begin_writing(),
-                // The answer takes it first.
+                // The caller must consume the buffer first.
                 FileAction::Show | FileAction::Send if !is_done => {}
                 _ => self.phase = Phase::Ended,
             }

@@ -1,7 +1,7 @@
-//! Copying and moving: works with a second path.
+//! Copy and move: operations with a second path.
 //!
-//! The source is located first, then the destination; a directory there means a file of the
-//! source's name in it. Once a directory has changed both are located anew.
+//! The source is resolved first, then the destination. If that is a directory, the source's name is appended. Both are
+//! resolved again after any directory changes.
 
 use super::{FatContext, FileOperation, FileStep, Phase};
 use crate::files::locate::{PathWalk, ResolvedPath};
@@ -13,9 +13,9 @@ use crate::{
 use alloc::boxed::Box;
 use alloc::format;
 
-/// What a copy or a move knows besides its request.
+/// The state of a copy or move.
 pub struct CopyOrMove {
-    /// The destination, with the source's name once that belongs to it.
+    /// The destination, with the source's name appended if it is a directory.
     pub to: Box<str>,
     is_in_directory: bool,
     /// `None` until the source was located.
@@ -31,7 +31,7 @@ impl CopyOrMove {
         })
     }
 
-    /// The path that is followed now: the source's, then the destination.
+    /// The path being resolved: first the source, then the destination.
     pub fn current_path<'a>(&'a self, source: &'a str) -> &'a str {
         match self.source {
             Some(_) => &self.to,
@@ -39,7 +39,7 @@ impl CopyOrMove {
         }
     }
 
-    /// The destination is a directory: what is meant is a file in it.
+    /// Appends the source's name to a destination that is a directory.
     fn append_name(&mut self, path: &str) {
         let name = path_components(path).last().unwrap_or_default();
         self.to = format!("{}/{name}", self.to.trim_end_matches('/')).into();
@@ -48,7 +48,7 @@ impl CopyOrMove {
 }
 
 impl FileOperation {
-    /// The path that is followed now, or that an error is about.
+    /// The path being resolved, which errors refer to.
     pub fn path(&self) -> &str {
         match &self.transfer {
             Some(transfer) => transfer.current_path(&self.request.path),
@@ -56,9 +56,9 @@ impl FileOperation {
         }
     }
 
-    /// Both paths are to be followed again.
+    /// Resolves both paths again.
     pub(super) fn restart_transfer(&mut self) {
-        // A copy that only lacks its name has no more to do with its source.
+        // A copy that lacks only its directory entry no longer needs the source.
         if let Some(to) = self.request.destination().filter(|_| !self.is_prepared) {
             self.transfer = Some(CopyOrMove::new(to));
         }
@@ -170,7 +170,7 @@ impl FileOperation {
         Ok(self.begin_reading(source))
     }
 
-    /// The buffer is full or the source at its end: what was read is written.
+    /// Switches to writing when the buffer is full or the source is exhausted.
     pub(super) fn begin_writing(&mut self) {
         if let Phase::Reading(reading) = self.phase {
             self.is_input_complete = reading.is_done();

@@ -1,4 +1,4 @@
-//! The turns of a work that change something, each as one transaction.
+//! Steps that modify the volume, each as one transaction.
 
 use super::read::CHUNKS_PER_STEP;
 use super::{FatContext, FileOperation, FileStep, Phase};
@@ -33,7 +33,7 @@ impl FileOperation {
             self.size = u64::from(self.new_chain.size);
             self.begin_publishing(cx.generation);
         } else if let Some(reading) = self.paused.take() {
-            // A copy: the next piece.
+            // A copy continues with its next chunk.
             self.phase = Phase::Reading(reading);
         }
         Ok(FileStep::More)
@@ -66,7 +66,7 @@ impl FileOperation {
         Ok(())
     }
 
-    /// The buffer holds the marks, for nothing else is in it.
+    /// Uses the otherwise unused buffer as the mark bitmap.
     pub(super) fn reclaim(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let Phase::Reclaiming(reclaim) = &mut self.phase else {
             return Ok(());
@@ -93,7 +93,7 @@ impl FileOperation {
             if chain.walked() == clusters {
                 *last = chain.cluster;
             }
-            // To its end, or nobody knows that it does not lead back into itself.
+            // Follow the chain to its end to rule out a cycle.
             if chain.advance(cx.sectors, cx.geometry)? {
                 continue;
             }
@@ -119,7 +119,7 @@ impl FileOperation {
         if appended.is_done {
             deduct_free(cx.free, appended.clusters);
             self.size = u64::from(appended.size);
-            // A file without a byte may have clusters all the same.
+            // An empty file may still have clusters.
             let unused = if *last == 0 { item.first } else { 0 };
             self.phase = self.freeing(unused);
         }
@@ -144,7 +144,7 @@ impl FileOperation {
     }
 }
 
-/// How an entry goes.
+/// Returns the first phase of removing `item`.
 pub fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatError> {
     if item.is_read_only {
         return Err(FatError::ReadOnly);

@@ -1,4 +1,4 @@
-//! What users can rely on when they work with files.
+//! The basic behaviour of file commands.
 
 use super::super::{FileAction, FileRequest};
 use super::bench::{Bench, expect, noise};
@@ -291,7 +291,7 @@ fn texts_are_shown_whole_and_binary_files_as_bytes() {
         error,
         "long: script too long; it has 40000 bytes, 32768 are the most"
     );
-    // As much as the answer holds.
+    // Output stops when the report is full.
     bench.receive("longer", long.repeat(4).as_bytes()).unwrap();
     let shown = bench.run("longer", FileAction::Show).unwrap();
     assert!(shown.len() > 50_000 && long.repeat(4).starts_with(&shown));

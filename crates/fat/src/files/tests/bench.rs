@@ -1,4 +1,4 @@
-//! A disk with a new volume, and commands that run until they are answered.
+//! Test fixture: a new volume, and commands that run to completion.
 
 use super::super::{FileAction, FileRequest, Files};
 use super::checker::check;
@@ -16,15 +16,15 @@ use std::string::String;
 use std::vec;
 use std::vec::Vec;
 
-/// Sectors before the partition: what is wrong by them is seen.
+/// Sectors before the partition; non-zero to expose offset errors.
 pub const FIRST: u64 = 7;
-/// Steps after which something goes on for ever.
+/// Steps after which a test counts as hung.
 const STEPS_MAX: usize = 200_000;
 
-/// What the disk has carried out.
+/// A request that the disk has executed.
 #[derive(Clone, Debug)]
 pub enum DiskEvent {
-    /// Sectors from there on.
+    /// The first sector and the data.
     Write(u64, Vec<u8>),
     Flush,
 }
@@ -36,7 +36,7 @@ pub struct Bench {
     pub region: DiskRegion,
 }
 
-/// A volume of that kind, as small as it may be.
+/// A small volume of the given type.
 pub fn format(kind: FatType) -> FatFormat {
     let (sectors, per_cluster) = match kind {
         FatType::Fat12 => (2000, 2),
@@ -64,7 +64,7 @@ impl Bench {
         Self::on(rig, sectors)
     }
 
-    /// On a disk with something on it.
+    /// Mounts an existing volume.
     pub fn on(mut rig: Rig, sectors: u64) -> Self {
         let region = DiskRegion {
             disk: 0,
@@ -86,7 +86,7 @@ impl Bench {
         &self.rig.disks[0][FIRST as usize * 512..end as usize * 512]
     }
 
-    /// Lets the machine and its disk go on once.
+    /// Steps the file system and completes one disk request.
     pub fn step(&mut self) {
         self.files.step(Instant::ZERO, &mut self.rig);
         self.record();
@@ -110,7 +110,7 @@ impl Bench {
         }
     }
 
-    /// Runs it to its end; what it answers, line by line.
+    /// Runs a command to completion and returns its output.
     pub fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
         let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
         let id = self.files.start(request, None)?;
@@ -134,7 +134,7 @@ impl Bench {
         panic!("no answer after {STEPS_MAX} steps");
     }
 
-    /// Brings what it still does to an end.
+    /// Steps until no work is left.
     pub fn run_until_idle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
@@ -209,7 +209,7 @@ pub fn text(report: &Report) -> String {
     lines.join("\n")
 }
 
-/// Everything is in order, and this is what is there.
+/// Asserts that the volume is consistent and holds exactly `files`.
 pub fn expect(bench: &Bench, files: &[(&str, &[u8])]) {
     let contents = check(bench.volume()).expect("the volume keeps the rules");
     let found: Vec<_> = contents

@@ -6,14 +6,14 @@ use std::string::String;
 use std::vec;
 use std::vec::Vec;
 
-/// What is on a volume.
+/// The contents of a volume.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Contents {
     /// Directories end in a slash and have no bytes.
     pub files: BTreeMap<String, Vec<u8>>,
-    /// Clusters in use that nothing leads to.
+    /// Allocated clusters that are unreachable.
     pub lost: usize,
-    /// Clusters at the ends of files that their sizes do not reach.
+    /// Clusters past the end of their file.
     pub trailing: usize,
     pub free: usize,
     pub tables_match: bool,
@@ -36,7 +36,7 @@ fn number(bytes: &[u8], at: usize, length: usize) -> usize {
     bytes.fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// Reads everything; says what breaks the rules.
+/// Reads the whole volume; returns the first inconsistency as an error.
 pub fn check(bytes: &[u8]) -> Result<Contents, String> {
     let (reserved, tables) = (number(bytes, 14, 2), number(bytes, 16, 1));
     let root_entries = number(bytes, 17, 2);
@@ -105,7 +105,7 @@ impl Volume<'_> {
         }
     }
 
-    /// The bytes of a chain; of a file no more than its size.
+    /// Reads a chain, truncated to `size` for a file.
     fn follow(&mut self, first: usize, size: usize) -> Result<Vec<u8>, String> {
         let (mut bytes, mut cluster) = (vec![], first);
         let end = (1 << self.bits.min(28)) - 8;

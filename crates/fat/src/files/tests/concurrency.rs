@@ -20,7 +20,7 @@ fn start(bench: &mut Bench, path: &str, action: FileAction) -> FileId {
     bench.files.start(request, None).unwrap()
 }
 
-/// What becomes of a file whose contents have come.
+/// Waits for the outcome of a streamed write.
 fn wait_for_outcome(bench: &mut Bench, id: FileId) -> Result<u64, String> {
     for _ in 0..10_000 {
         bench.step();
@@ -32,7 +32,7 @@ fn wait_for_outcome(bench: &mut Bench, id: FileId) -> Result<u64, String> {
     panic!("it is never over");
 }
 
-/// The disk answers until a change has come to nothing; then it is well again.
+/// Completes disk requests until a commit fails, then clears the bad sectors.
 fn fail(bench: &mut Bench) {
     while bench.files.view().failures == 0 {
         let done = bench.rig.complete_next().expect("a change is on its way");
@@ -44,7 +44,7 @@ fn fail(bench: &mut Bench) {
 
 #[test]
 fn a_torn_commit_does_not_free_clusters_of_other_files() {
-    // The last two stand in sectors of the table that are written one by one.
+    // The last two clusters are in table sectors that are written separately.
     let mut bench = scattered(|cluster| (300..=364).contains(&cluster) || cluster == 1200);
     let other = noise(FILE_WORK_BYTES);
     let others = start(&mut bench, "other", FileAction::Receive);
@@ -65,7 +65,7 @@ fn a_torn_commit_does_not_free_clusters_of_other_files() {
         bench.step();
     }
     bench.rig.bad_sectors = vec![FIRST + 5];
-    // The other one goes on as soon as it may, and gets a cluster that is free on the disk.
+    // The other write resumes at once and gets a cluster that is free on the disk.
     assert_eq!(bench.files.write(others, b"more"), 4);
     bench.files.end(others);
     fail(&mut bench);
@@ -111,7 +111,7 @@ fn a_large_file_is_read_to_its_end_though_others_write_all_the_time() {
     assert!(busy < 20 * quiet, "{busy} steps, {quiet} without others");
 }
 
-/// Sums up the large file; how many steps that takes.
+/// Hashes the large file; returns the number of steps needed.
 fn steps(bench: &mut Bench, is_busy: bool) -> usize {
     let id = start(bench, "large", FileAction::Sum);
     let mut other = None;
@@ -215,8 +215,7 @@ fn actions() -> Vec<(&'static str, FileAction)> {
     ]
 }
 
-/// The disk goes, with everything that it was asked for; before or after the kernel has
-/// heard of that.
+/// Unplugs the disk and fails its pending requests, before or after the unmount.
 fn unplug(bench: &mut Bench, is_known_first: bool) {
     if is_known_first {
         bench.files.unmount();

@@ -1,4 +1,4 @@
-//! Volumes with one wrong number: nobody sees data that is in no file.
+//! A volume with one corrupt field never exposes data outside a file.
 
 use super::super::FileAction;
 use super::bench::{Bench, FIRST, noise};
@@ -13,7 +13,7 @@ fn first_cluster(bench: &mut Bench, name: &[u8; 11]) -> u16 {
     u16::from_le_bytes([slot[26], slot[27]])
 }
 
-/// Lets both copies of the table of FAT16 say what comes behind a cluster.
+/// Links `cluster` to `next` in both FAT16 tables.
 fn link(bench: &mut Bench, cluster: u16, next: u16) {
     let table = (FIRST as usize + 1) * 512;
     let table_bytes = usize::from(bench.volume()[22]) * 512;
@@ -41,7 +41,7 @@ fn a_cycle_is_reported_anywhere_in_a_chain() {
             link(&mut bench, first + from, first + to);
             let case = format!("{from} leads to {to}");
             if from == CLUSTERS - 1 {
-                // Nothing of the file is behind that link, so it is cut at the mount.
+                // The link is past the end of the file, so the mount truncates the chain.
                 assert!(bench.run("LOOP", FileAction::Sum).is_ok(), "{case}");
                 assert_eq!(check(bench.volume()).unwrap().files["LOOP"], contents);
                 continue;
@@ -54,7 +54,7 @@ fn a_cycle_is_reported_anywhere_in_a_chain() {
             ] {
                 assert!(is_damage(&bench.run("LOOP", action)), "{case}");
             }
-            // What is left of it can go, and takes nothing with it.
+            // The damaged file can be removed without affecting others.
             bench.run("LOOP", FileAction::Remove).unwrap();
         }
     }
@@ -64,7 +64,7 @@ fn a_cycle_is_reported_anywhere_in_a_chain() {
 fn a_cyclic_directory_is_reported_instead_of_listed_for_ever() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.run("DIR", FileAction::MakeDirectory).unwrap();
-    // With itself and its parent that fills a cluster.
+    // Together with `.` and `..`, these fill a cluster.
     for count in 0..14 {
         bench.put(&format!("DIR/{count}"), "").unwrap();
     }

@@ -25,7 +25,7 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
         bench.run_until_idle();
         assert_eq!(bench.free(), free);
         expect(&bench, &[("kept", b"kept")]);
-        // And all of it can be used.
+        // All free space is usable.
         all.pop();
         assert_eq!(bench.receive("all", &all), Ok(all.len() as u64));
         assert_eq!(bench.free(), 0);
@@ -149,7 +149,7 @@ fn device_names_cannot_be_created_but_existing_ones_work() {
     for name in ["console", "com", "COM10", "a.con", "lpt0", "nul-x"] {
         bench.put(name, "x").unwrap();
     }
-    // One that is there all the same is a file like others.
+    // An existing file with such a name works like any other.
     bench.put("abc.txt", "x").unwrap();
     let disk = &mut bench.rig.disks[0];
     let long = [b'a', 0, b'b', 0, b'c', 0, b'.', 0];
@@ -180,7 +180,7 @@ pub fn remount(bench: &mut Bench) {
 fn overwriting_preserves_attributes_and_sets_the_archive_bit() {
     let mut bench = Bench::new(FatType::Fat32);
     bench.put("SHY", "x").unwrap();
-    // Hidden and of the system, and saved.
+    // Hidden and system, with the archive attribute clear.
     slot(&mut bench, b"SHY        ")[11] = 0x06;
     remount(&mut bench);
     assert!(bench.run("", FileAction::List).unwrap().starts_with("SHY "));
@@ -257,7 +257,7 @@ fn a_disk_error_is_reported_and_later_operations_succeed() {
     bench.files.unmount();
     let region = bench.region;
     bench.files.mount(region, &mut bench.rig);
-    // Behind the first sector, which tells what the volume is.
+    // Fail only sectors after the boot sector.
     bench.run_until_idle();
     bench.rig.bad_sectors = (super::bench::FIRST + 40..super::bench::FIRST + 90).collect();
     let id = bench.files.start(request(), None).unwrap();
@@ -281,7 +281,7 @@ fn unplugging_the_disk_fails_waiting_operations() {
     bench.files.unmount();
     let gone = format!("x: {}", FileError::DiskGone);
     assert_eq!(bench.wait_for(id), Err(gone));
-    // What the old mount had asked for is not believed by the new one.
+    // The new mount discards the old mount's reads.
     let region = bench.region;
     bench.files.mount(region, &mut bench.rig);
     bench.put("x", "new").unwrap();

@@ -51,7 +51,7 @@ pub fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents: &[u8]
     bench.receive("TAKEN", contents).unwrap();
     let taken = super::errors::slot(bench, b"TAKEN      ");
     let first = u32::from(u16::from_le_bytes([taken[26], taken[27]]));
-    // Its clusters get another name.
+    // Delete the entry; the new one takes over its clusters.
     taken[0] = 0xe5;
     let tables = 2 * usize::from(bench.volume()[22]);
     let root = (FIRST as usize + 1 + tables) * 512;

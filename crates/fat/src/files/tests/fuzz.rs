@@ -1,4 +1,4 @@
-//! Randomly damaged volumes: every command ends with an answer.
+//! Randomly damaged volumes: every command terminates.
 
 use super::super::FileAction;
 use super::bench::{Bench, FIRST};
@@ -42,7 +42,7 @@ impl Original {
         Self {
             sectors: bench.region.sectors,
             tables: reserved..data,
-            // The root directory and the first clusters behind it.
+            // The root directory and the first clusters after it.
             directories: data..data + 60,
             disk,
         }
@@ -55,7 +55,7 @@ impl Original {
                 let sector = range.start as u64 + prng.below(range.len() as u64);
                 (FIRST + sector) as usize * 512 + prng.below(512) as usize
             };
-            // Where something stands, which is mostly at the beginning.
+            // Most entries in use are at the start of the table.
             let tables = self.tables.start..self.tables.start + 1;
             let at = match prng.below(5) {
                 0 => FIRST as usize * 512 + prng.below(96) as usize,
@@ -66,7 +66,7 @@ impl Original {
             match prng.below(4) {
                 0 => disk[at] = prng.below(256) as u8,
                 1 => disk[at] ^= 1 << prng.below(8),
-                // A number that may be that of a cluster.
+                // A plausible cluster number.
                 2 => disk[at & !1..][..2].copy_from_slice(&(prng.below(80) as u16).to_le_bytes()),
                 _ => {
                     let from = within(prng, &self.directories) & !31;
@@ -98,7 +98,7 @@ fn exercise(bench: &mut Bench, prng: &mut Prng) {
     ];
     for (path, action) in actions {
         if !prng.one_in(4) {
-            // Well or not: it ends, and says what there was.
+            // The command may fail, but must terminate with a result.
             let _ = bench.run(path, action);
         }
     }

@@ -10,7 +10,7 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-/// Names of all lengths that there can be, and some that share a short one.
+/// Names of all possible lengths, some with colliding short names.
 fn name(prng: &mut Prng) -> String {
     let number = prng.below(12);
     match prng.below(6) {
@@ -27,7 +27,7 @@ struct Simulation {
     bench: Bench,
     model: BTreeMap<String, Vec<u8>>,
     prng: Prng,
-    /// Commands for which there was no room.
+    /// Commands that failed for lack of space.
     refused: usize,
 }
 
@@ -107,7 +107,7 @@ impl Simulation {
         assert!(info.is_none_or(|info| info == free), "{info:?} {free}");
     }
 
-    /// What FAT32 notes of free clusters.
+    /// The FSInfo free cluster count on FAT32.
     fn hint(&self) -> Option<u64> {
         let volume = self.bench.volume();
         let hint = u32::from_le_bytes(volume[512 + 488..512 + 492].try_into().unwrap());
@@ -116,7 +116,7 @@ impl Simulation {
     }
 }
 
-/// Says how often there was no room.
+/// Returns how many commands failed for lack of space.
 fn run(kind: FatType, seed: u64) -> usize {
     let mut simulation = Simulation {
         bench: Bench::new(kind),
@@ -144,7 +144,7 @@ fn run(kind: FatType, seed: u64) -> usize {
 fn random_commands_match_the_model() {
     for kind in [FatType::Fat12, FatType::Fat16, FatType::Fat32] {
         let refused: usize = (0..10).map(|seed| run(kind, seed)).sum();
-        // FAT16 has more room than all of them want.
+        // The FAT16 volume is large enough never to fill up.
         assert_eq!(refused > 0, kind != FatType::Fat16, "{refused}");
     }
 }

@@ -15,10 +15,10 @@ use std::vec::Vec;
 
 type State = BTreeMap<String, Vec<u8>>;
 
-/// Ways in which a cut lets some of the writes since the last flush get lost.
+/// Patterns of lost unflushed writes that are tried for each cut.
 const LOSS_PATTERNS: usize = 5;
 
-/// What was on the disk when a command was answered, and how many events that took.
+/// The volume's contents and the disk event count after each command.
 struct Recording {
     bench: Bench,
     before: Vec<u8>,
@@ -88,7 +88,7 @@ impl Recording {
             "sub/the same directory with a much longer name",
             rename,
         );
-        // Until the directory has to grow into clusters that held something else.
+        // Fill the directory until it grows into previously used clusters.
         self.run("tight", FileAction::MakeDirectory);
         for count in 0..6 {
             let name = format!("{count} with a name that takes up several slots");
@@ -100,7 +100,7 @@ impl Recording {
         self.run("big", FileAction::Remove);
     }
 
-    /// A bit of everything, and everything that takes more than one sector.
+    /// Runs every kind of change, including all that span several sectors.
     fn run_workload(&mut self) {
         self.put("SHORT.TXT", "one");
         self.put("a name that takes several slots of a directory.txt", "two");
@@ -125,7 +125,7 @@ impl Recording {
         self.transfers();
     }
 
-    /// What may be there once so many events have happened.
+    /// The valid states after `events` disk events.
     fn allowed(&self, events: usize) -> &[State] {
         let answered = self.ends.iter().rposition(|end| *end <= events);
         let answered = answered.expect("the first end is 0");
@@ -133,9 +133,9 @@ impl Recording {
     }
 }
 
-/// A disk as a power cut may leave it, for a moment.
+/// Simulates the states in which a power cut may leave the disk.
 struct PowerCut {
-    /// What is safe.
+    /// The durable contents.
     disk: Vec<u8>,
     /// Written since the last flush, sector by sector.
     pending: Vec<(usize, Vec<u8>)>,
@@ -158,7 +158,7 @@ impl PowerCut {
         }
     }
 
-    /// Looks at the disk with some of what is pending on it.
+    /// Temporarily applies the pending writes that `survives` selects, and calls `inspect`.
     fn with<T>(
         &mut self,
         mut survives: impl FnMut() -> bool,
@@ -179,7 +179,7 @@ impl PowerCut {
     }
 }
 
-/// What another system finds on the disk; `None` while a file has two names.
+/// The contents as another system would see them; `None` while a file has two names.
 fn check_cut(disk: &[u8], recording: &Recording, events: usize) -> Option<Contents> {
     let end = (FIRST + recording.bench.region.sectors) as usize * 512;
     let contents = match check(&disk[FIRST as usize * 512..end]) {
@@ -202,7 +202,7 @@ fn expect_allowed(contents: &Contents, recording: &Recording, events: usize) {
     );
 }
 
-/// The kernel goes on with what the cut has left: it gives back what belongs to no file.
+/// Mounts the disk after a cut; checks that lost clusters are freed and the volume is usable.
 fn check_recovery(disk: &[u8], recording: &Recording, events: usize) {
     let mut rig = Rig::new(&[1]);
     rig.disks = vec![disk.to_vec()];
@@ -260,7 +260,7 @@ fn cut_everywhere(kind: FatType) {
             cut.apply(event);
         }
     }
-    // Otherwise nothing of this was put to the test.
+    // Make sure that each kind of damage occurred.
     assert!(
         lost > 10 && trailing > 0 && twice > 0,
         "{lost} lost, {trailing} trailing, {twice} with two names"

@@ -89,7 +89,7 @@ fn run(kind: FatType, seed: u64, fails: bool) {
     let free = bench.free();
     let region = bench.region;
     bench.files.mount(region, &mut bench.rig);
-    // What could not be freed on a disk that failed is freed now.
+    // The remount frees the clusters that disk errors had leaked.
     let again = bench.free();
     assert!(
         again == free || fails && again > free,

@@ -1,4 +1,4 @@
-//! `cp` and `mv`: what people expect of them.
+//! Tests of `cp` and `mv`.
 
 use super::super::{FileAction, FilesState};
 use super::bench::{Bench, expect, noise};
@@ -164,7 +164,7 @@ fn a_copy_that_does_not_fit_leaks_no_clusters() {
     );
 }
 
-/// Entries that another system has made: the longest name, directories in directories.
+/// Covers the longest name and deeply nested directories.
 #[test]
 fn files_from_other_systems_can_be_read_and_removed() {
     let mut bench = Bench::new(FatType::Fat16);

@@ -1,4 +1,4 @@
-//! Peers that want to waste time or memory, or to smuggle a request.
+//! Tests of resource exhaustion and request smuggling.
 
 use super::{GET, MEMORY_BYTES, PORT, POST, Rig, block};
 use crate::http2::connection::WINDOW_INITIAL;
@@ -9,7 +9,7 @@ use rayos_socket::stream::{StreamState, Streams};
 use std::format;
 use std::vec::Vec;
 
-/// Repeats an attack with new stream numbers. The connection must end with ENHANCE_YOUR_CALM and leave nothing behind.
+/// Repeats an attack with new stream numbers. The connection must end with ENHANCE_YOUR_CALM and leak nothing.
 fn flood(times: u32, attack: impl Fn(&mut Rig, u32)) -> Counters {
     let mut rig = Rig::server();
     (0..times).for_each(|index| attack(&mut rig, 2 * index + 1));
@@ -69,7 +69,7 @@ fn endless_and_exploding_header_blocks_end_the_connection() {
     assert_eq!(empty.continuation_floods, 1);
     let full = flood(3, |rig, number| rig.send(kind(number), 0, 1, &[0; 16_000]));
     assert_eq!(full.header_bombs, 1);
-    // One cookie for the table, long or empty, and then references of one byte to it.
+    // Add a long or empty cookie to the table, then send one-byte references to it.
     for length in [126, 0] {
         let bomb = [
             &[0x60, length],

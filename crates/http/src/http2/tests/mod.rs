@@ -1,4 +1,4 @@
-//! The layer between a peer that writes frames and a user that reads HTTP/1.1.
+//! Test rig: a peer that writes frames and a user that reads HTTP/1.1.
 
 mod attacks;
 mod compression;
@@ -28,7 +28,7 @@ struct Rig {
     peer: StreamId,
 }
 
-/// As literals, and exactly as they are spelled.
+/// Encodes the fields verbatim, as literals.
 fn block(fields: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for field in fields.split('|') {
@@ -76,7 +76,7 @@ impl Rig {
         self.handshake();
     }
 
-    /// The peer is a server, and has got these requests.
+    /// The peer is a server and has received these requests.
     fn client<const N: usize>(requests: [&str; N]) -> (Self, [StreamId; N]) {
         let mut rig = Self::new();
         let ids = requests.map(|_| rig.connect());
@@ -121,7 +121,7 @@ impl Rig {
         self.above();
     }
 
-    /// Returns the stream that the user accepts, if they start one.
+    /// Sends HEADERS and returns the newly accepted stream, if any.
     fn headers(&mut self, stream: u32, flags: u8, fields: &str) -> Option<StreamId> {
         self.send(HEADERS, flags | END_HEADERS, stream, &block(fields));
         self.above().accept(PORT)
@@ -136,7 +136,7 @@ impl Rig {
         text
     }
 
-    /// What the peer has got, a line for each frame.
+    /// The frames that the peer has received, one line each.
     fn frames(&mut self) -> Vec<String> {
         let (bytes, mut used, mut lines) = (self.below.take(self.peer), 0, Vec::new());
         while let Some(it) = Http2Frame::parse(&bytes[used..]).expect("it is valid") {

@@ -43,7 +43,7 @@ fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
 }
 
 impl Rig {
-    /// The server gets these frames from the client.
+    /// Delivers these frames to the server as if the client had sent them.
     fn inject(&mut self, payload: &[u8]) -> Option<&'static str> {
         let mut packet = self.sides[CLIENT].quic.forge(payload).unwrap();
         self.deliver(SERVER, self.client_address, &mut packet);

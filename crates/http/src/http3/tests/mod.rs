@@ -32,12 +32,12 @@ struct Rig {
     sides: [Http3; 2],
     config: Config,
     prng: Prng,
-    /// Where the server sees the client.
+    /// The client's address as the server sees it.
     client_address: Endpoint,
-    /// One datagram in so many is lost, and as many are repeated, delayed and damaged.
+    /// Loss, duplication, delay and corruption each hit one datagram in this many.
     faults_one_in: u64,
     is_partitioned: bool,
-    /// By their arrival; with the side that gets them.
+    /// Datagrams in transit, keyed by arrival time, each with its receiving side.
     link: BTreeMap<(Instant, u64), (usize, Endpoint, Vec<u8>)>,
     sent_bytes: [usize; 2],
     count: u64,
@@ -47,7 +47,7 @@ impl Rig {
     fn new(seed: u64) -> Self {
         let provider = Provider::new([seed as u8; 32]);
         provider.set_time(1_800_000_000);
-        // So many names make the certificate longer than a server may send to an unknown address.
+        // This many names make the certificate exceed the anti-amplification limit.
         let names: Vec<_> = (0..300).map(|it| format!("node{it}.example")).collect();
         let own = (&Authority::new(b"ours").unwrap(), &names[..]);
         let mut sides = [1, 2].map(|secret| Http3::new(Quic::new([secret; 32], 1 << 30)));
@@ -88,7 +88,7 @@ impl Rig {
         id
     }
 
-    /// Sends a request, and returns it as the server has it.
+    /// Sends a request and returns the server's stream.
     fn send_request(&mut self, id: StreamId, request: &[u8]) -> StreamId {
         assert_eq!(self.streams(CLIENT).write(id, request), request.len());
         let mut accepted = None;
@@ -138,7 +138,7 @@ impl Rig {
         }
     }
 
-    /// Sends, waits for the next event, and receives. Says whether there was one.
+    /// Sends, advances to the next event, and receives. Returns whether there was an event.
     fn tick(&mut self) -> bool {
         for side in [CLIENT, SERVER] {
             let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());
@@ -187,7 +187,7 @@ impl Rig {
         panic!("it does not end");
     }
 
-    /// Everything ends by itself, and gives all its memory back.
+    /// Asserts that all connections end by themselves and release their memory.
     fn expect_empty(&mut self) {
         assert!((0..200_000).any(|_| !self.tick()), "it does not end");
         for side in &self.sides {

@@ -1,9 +1,9 @@
-//! What honest peers can rely on.
+//! Tests with well-behaved peers.
 
 use super::*;
 use rayos_base::seeds::seeds;
 
-/// The client posts so many bytes and gets them back.
+/// The client posts `length` bytes and the server echoes them.
 fn echo(rig: &mut Rig, id: StreamId, length: usize, mut meanwhile: impl FnMut(&mut Rig, usize)) {
     let mut body = vec![0; length];
     rig.prng.fill(&mut body);
@@ -52,7 +52,7 @@ fn a_clean_link_loses_nothing_and_the_windows_open() {
     let mut rig = Rig::new(0);
     let id = rig.open();
     echo(&mut rig, id, 2 << 20, |_, _| {});
-    // With the first window, it would take 128 round trips of 20 ms.
+    // With the initial window, this would take 128 round trips of 20 ms.
     assert!(
         rig.now < Instant::ZERO + Duration::from_millis(500),
         "{}",

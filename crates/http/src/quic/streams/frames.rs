@@ -10,7 +10,7 @@ use crate::quic::wire::put_varints;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Type, id, offset and length of a frame.
+/// Maximum header size of a STREAM frame: type, id, offset and length.
 const FRAME_BYTES_MAX: usize = 1 + 8 + 8 + 2;
 
 impl StreamTable {
@@ -30,7 +30,7 @@ impl StreamTable {
         self.sendable.extend(self.all.keys());
     }
 
-    /// The stream that a frame names, unless it is over. A new one opens all before it, too (3.2).
+    /// Returns the stream, or `None` if it is closed. A new id also opens all lower ids of its type (3.2).
     fn get_or_open(
         &mut self,
         id: u64,
@@ -49,7 +49,7 @@ impl StreamTable {
         Ok(self.all.get_mut(&id).map(|it| &mut **it))
     }
 
-    /// Says whether it took the bytes.
+    /// Returns whether the bytes were accepted.
     pub fn on_data(
         &mut self,
         id: u64,
@@ -117,7 +117,7 @@ impl StreamTable {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
         };
-        // Most of the buffer was on its way at once.
+        // Grow the buffer if most of it was in flight at once.
         let more = stream.capacity;
         let is_tight = stream.send_buffer.sent.saturating_sub(range.start) > more as u64 * 3 / 4;
         if is_tight
@@ -193,7 +193,7 @@ impl StreamTable {
         }
     }
 
-    /// Appends data until `out` has `room` bytes.
+    /// Appends STREAM frames until `out` has `capacity` bytes.
     pub fn put_data(&mut self, capacity: usize, out: &mut Vec<u8>, frames: &mut Vec<SentFrame>) {
         while let Some(length_max @ 1..) = capacity.checked_sub(out.len() + FRAME_BYTES_MAX)
             && let Some(&id) = self
@@ -237,7 +237,7 @@ impl StreamTable {
 }
 
 impl QuicStream {
-    /// The peer has sent up to there (4.5).
+    /// Records a received offset and checks it against the final size and the window (4.5).
     fn record_offset(&mut self, end: u64, is_last: bool) -> Result<(), QuicError> {
         self.highest_received = self.highest_received.max(end);
         let size = self.final_size.or(is_last.then_some(end));

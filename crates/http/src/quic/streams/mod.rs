@@ -1,8 +1,8 @@
 //! The streams of a connection, with their flow control (RFC 9000, 2 to 4).
 //!
-//! Each stream's window is reserved when it is offered. So the connection needs no window of its own, and a stream that
-//! nobody reads holds up no other.
-//! Invariant: `charged` is what the streams have taken from the account.
+//! Each stream's window is reserved when it is advertised. The connection therefore needs no window of its own, and an
+//! unread stream blocks no other.
+//! Invariant: `charged` is the memory that the streams have reserved from the account.
 
 mod frames;
 
@@ -13,26 +13,26 @@ use crate::http2::memory::{PeerAccount, ReservePurpose};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// Of windows and send buffers, which double while they are the bottleneck.
+/// Initial size of windows and send buffers, which double while they are the bottleneck.
 pub const BUFFER_INITIAL: usize = 16 * 1024;
 const BUFFER_LARGEST: usize = 1 << 20;
-/// The window of a stream with one direction; the connection pays for it.
+/// Window of a unidirectional stream; included in the connection's charge.
 pub const UNI_WINDOW: usize = 1024;
-/// What the layer above may hold of a message while it arrives.
+/// Bytes of an incoming message that the layer above may buffer.
 pub const READER_BYTES: usize = 32 * 1024;
 const STREAM_BYTES: usize = 1024 + 2 * BUFFER_INITIAL + READER_BYTES;
 
-/// The bit of an id that says that a stream has one direction.
+/// The stream id bit that marks unidirectional streams.
 pub const UNIDIRECTIONAL: u64 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SendState {
     Open,
-    /// The end must be sent, is on its way, has arrived.
+    /// FIN is yet to be sent; it is in flight in `Finished` and acknowledged in `Delivered`.
     Finishing,
     Finished,
     Delivered,
-    /// With its code.
+    /// Holds the error code.
     Resetting(u64),
     Reset,
 }
@@ -40,19 +40,19 @@ enum SendState {
 pub struct QuicStream {
     receive_buffer: QuicReceiveBuffer,
     window: usize,
-    /// What the peer may send, what it has sent, and where it has said that it ends.
+    /// Flow control limit advertised to the peer.
     limit: u64,
     highest_received: u64,
     final_size: Option<u64>,
     /// The code with which we have asked the peer to stop.
     stopped: Option<u64>,
-    /// The peer has broken off what it sends.
+    /// The peer has reset its sending side.
     pub is_reset: bool,
     send_buffer: QuicSendBuffer,
     capacity: usize,
     peer_limit: u64,
     send_state: SendState,
-    /// There was no memory for it; it must be released.
+    /// No memory could be reserved; the stream must be released.
     pub is_refused: bool,
     charged: usize,
 }
@@ -70,7 +70,7 @@ impl QuicStream {
         !self.is_reset && self.final_size == Some(self.receive_buffer.read + count as u64)
     }
 
-    /// Either side has broken off what we send.
+    /// Whether either side has aborted our sending direction.
     pub const fn is_cancelled(&self) -> bool {
         matches!(self.send_state, SendState::Resetting(_) | SendState::Reset)
     }
@@ -96,24 +96,24 @@ pub struct StreamTable {
     all: BTreeMap<u64, Box<QuicStream>>,
     /// The lowest bit of our own ids.
     side: u64,
-    /// By the two lowest bits of ids: how many were opened, and how many may be.
+    /// Streams opened so far, indexed like `allowed` by the two lowest id bits.
     opened: [u64; 4],
     allowed: [u64; 4],
     peer_windows: [u64; 3],
     peer_limit: u64,
     sent_bytes: u64,
-    /// Those that may have something to send; they take turns.
+    /// Streams that may have data to send; served round-robin.
     sendable: BTreeSet<u64>,
     last_sent: u64,
     pub controls: BTreeSet<ControlFrame>,
-    /// Those of which the layer above has news.
+    /// Streams with events for the layer above.
     pub changed: BTreeSet<u64>,
     pub(super) account: PeerAccount,
     pub(super) charged: usize,
 }
 
 impl StreamTable {
-    /// `allowed` says how many streams the peer may have open: with two directions, and with one.
+    /// The peer may have `bidi` bidirectional and `uni` unidirectional streams open.
     pub(super) fn new(is_client: bool, [bidi, uni]: [u64; 2], account: PeerAccount) -> Self {
         Self {
             all: BTreeMap::new(),
@@ -136,7 +136,7 @@ impl StreamTable {
         }
     }
 
-    /// `None` once it is released.
+    /// Returns `None` once the stream is released.
     pub fn get(&self, id: u64) -> Option<&QuicStream> {
         self.all
             .get(&id)
@@ -144,12 +144,12 @@ impl StreamTable {
             .filter(|it| it.stopped.is_none())
     }
 
-    /// Have we opened one with two directions?
+    /// Whether we have opened a bidirectional stream.
     pub const fn has_opened(&self) -> bool {
         self.opened[self.side as usize] > 0
     }
 
-    /// `kind` is `ONE_WAY` or 0. `None` while the peer allows no more.
+    /// `kind` is `UNIDIRECTIONAL` or 0. Returns `None` at the peer's stream limit.
     pub fn open(&mut self, kind: u64, shared: &mut QuicShared) -> Option<u64> {
         let kind = (kind | self.side) as usize;
         (self.opened[kind] < self.allowed[kind]).then(|| self.add(kind, shared))
@@ -221,7 +221,7 @@ impl StreamTable {
         self.controls.insert(ControlFrame::MaxStreamData(id));
     }
 
-    /// Gives back the memory for reading a stream that is read out, except what the reader still holds.
+    /// Releases the receive memory of a fully read stream, except for the reader's `held` bytes.
     pub fn end_reading(&mut self, id: u64, held: usize, shared: &mut QuicShared) {
         if let Some(stream) = self.all.get_mut(&id) {
             let spare = (stream.window + READER_BYTES)
@@ -234,7 +234,7 @@ impl StreamTable {
         }
     }
 
-    /// The caller has asked for `room`.
+    /// The caller must have checked `write_space`.
     pub fn write(&mut self, id: u64, bytes: &[u8]) {
         if let Some(stream) = self
             .all
@@ -257,7 +257,8 @@ impl StreamTable {
         }
     }
 
-    /// Reads no more, and breaks off what is not finished. The stream is gone once the peer knows.
+    /// Stops reading, and resets the sending side unless it is finished. The stream is removed once the peer has
+    /// responded.
     pub fn release(&mut self, id: u64, code: u64, shared: &mut QuicShared) {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
@@ -284,7 +285,7 @@ impl StreamTable {
         }
     }
 
-    /// After any change: tells the layer above, or forgets a stream that is over and allows the peer another.
+    /// Notifies the layer above, or removes a finished stream and lets the peer open another.
     fn on_change(&mut self, id: u64, shared: &mut QuicShared) {
         match self.all.get(&id) {
             Some(stream) if stream.stopped.is_none() => _ = self.changed.insert(id),

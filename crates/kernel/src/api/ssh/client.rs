@@ -12,17 +12,17 @@ use rayos_base::verdict::Verdict;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{Connection, Event, Fingerprint, Outcome, Program, Size, SshError, Stream};
 
-/// Time enough to type the passphrase of a key.
+/// Long enough to type a key's passphrase.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// A silent client is asked for a sign of life after the first, and given up after the second.
+/// An idle client gets a keepalive after this long, and is dropped after `KEEPALIVE_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(180);
-/// For a transfer that has a file open, and does nothing with it.
+/// How long a transfer may hold a file open without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const READS_PER_STEP: usize = 16;
 const READ_BYTES_PER_STEP: usize = 32 * 1024;
 
-/// What a step is handed.
+/// State shared by all clients during one step.
 pub struct SshStepContext<'a> {
     pub now: Instant,
     pub is_authorized: &'a dyn Fn(&Fingerprint) -> bool,
@@ -36,10 +36,10 @@ pub struct SshStepContext<'a> {
 pub enum SshNotice {
     LoggedIn(IpAddr, Fingerprint),
     Refused(IpAddr),
-    /// It has left without logging in; with the first key that was refused.
+    /// The client left without logging in; holds its first rejected key.
     LoginAbandoned(IpAddr, Fingerprint),
     Failed(IpAddr, SshError),
-    /// With whether it has a terminal.
+    /// A session started; the flag says whether it has a terminal.
     Started(SharedPipe, Program, bool),
     Line(Fingerprint, String),
 }
@@ -52,7 +52,7 @@ pub enum SshCloseReason {
     TimedOut,
     Displaced,
     Full,
-    /// Its key has the most sessions, and another key needs one.
+    /// The client's key has the most sessions, and another key needs one.
     Evicted,
     KeyRemoved,
     PowerOff,
@@ -62,7 +62,7 @@ pub struct SshClient {
     pub number: u64,
     pub peer: IpAddr,
     pub connection: Box<Connection>,
-    /// Once it has logged in.
+    /// The client's key, once it has logged in.
     pub key: Option<Fingerprint>,
     first_refused: Option<Fingerprint>,
     pub channels: Vec<SessionChannel>,
@@ -70,7 +70,7 @@ pub struct SshClient {
     stream: StreamId,
     pub last_received: Instant,
     is_pinged: bool,
-    /// It is closed in its next step.
+    /// If set, the connection is closed in the next step.
     pub close_reason: Option<SshCloseReason>,
 }
 
@@ -80,9 +80,9 @@ pub struct SessionChannel {
     pub kind: &'static str,
     pub is_admitted: bool,
     channel: u32,
-    /// Bytes of input that the window still counts.
+    /// Input bytes still counted against the window.
     unconsumed: usize,
-    /// When a byte last moved, or it last held nothing.
+    /// When data last moved; reset on every step while no file is open.
     last_progress: Instant,
 }
 
@@ -122,7 +122,7 @@ impl SshClient {
         }
     }
 
-    /// Says whether something has moved.
+    /// Returns whether any progress was made.
     pub fn step(
         &mut self,
         streams: &mut dyn Streams,
@@ -220,7 +220,7 @@ impl SshClient {
         None
     }
 
-    /// One if it is logged in and not about to be closed.
+    /// 1 if the client is logged in and not about to be closed, else 0.
     pub fn logins(&self) -> usize {
         usize::from(self.key.is_some() && self.close_reason.is_none())
     }
@@ -340,7 +340,7 @@ impl SessionChannel {
     fn on_data(&mut self, bytes: &[u8]) {
         let mut pipe = self.pipe.borrow_mut();
         pipe.counts.received_bytes += bytes.len() as u64;
-        // A session that has ended or was refused counts for no limit, so it must not grow.
+        // An ended or rejected session counts towards no limit, so it must not grow.
         if pipe.verdict.is_none() {
             pipe.input.extend(bytes);
             self.unconsumed += bytes.len();
@@ -354,7 +354,7 @@ impl SessionChannel {
             .then_some(self.last_progress + STALL_TIMEOUT)
     }
 
-    /// Says whether something has moved; `None` once it has ended.
+    /// Returns whether any progress was made; `None` once the session has ended.
     fn step(&mut self, connection: &mut Connection, cx: &mut SshStepContext<'_>) -> Option<bool> {
         let is_stalled = self.deadline().is_some_and(|at| cx.now >= at);
         let pipe = &mut *self.pipe.borrow_mut();
@@ -403,7 +403,7 @@ impl Drop for SessionChannel {
     }
 }
 
-/// Ends a session that has not begun.
+/// Rejects a session before it starts.
 pub fn refuse(pipe: &SharedPipe, reason: &str) {
     let mut pipe = pipe.borrow_mut();
     pipe.errors
@@ -411,7 +411,7 @@ pub fn refuse(pipe: &SharedPipe, reason: &str) {
     pipe.verdict = Some(Verdict::Failed);
 }
 
-/// As a POSIX shell has them.
+/// Exit statuses follow the POSIX shell.
 const fn exit_status(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Succeeded => 0,
@@ -422,7 +422,7 @@ const fn exit_status(verdict: Verdict) -> u32 {
     }
 }
 
-/// The sizes that the line editor takes from a terminal, too.
+/// Restricts the size to the range that the line editor accepts.
 fn usable(size: Size) -> Option<(u16, u16)> {
     let [columns, rows] = [size.columns, size.rows].map(|it| it.min(1000) as u16);
     (columns >= 10 && rows >= 2).then_some((columns, rows))

@@ -1,4 +1,4 @@
-//! The SSH server: who may log in, the host's key, and its turn in a tick.
+//! The SSH subsystem: authorised keys, the host key and the listener.
 //!
 //! Invariants: without an authorised key nothing listens and nothing is allocated; a host key on the disk is never
 //! replaced.
@@ -60,11 +60,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const PORT: u16 = 22;
-/// About what a key exchange takes.
+/// Approximate CPU time of a key exchange.
 const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
 /// How long the port stays closed while the disk with the host key is being read.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
-/// More than a session takes with its window full.
+/// Upper bound on the memory of a session with a full window.
 const SESSION_BYTES: usize = 768 * 1024;
 
 counters! {
@@ -94,7 +94,7 @@ counters! {
 struct AuthorizedKey {
     fingerprint: Fingerprint,
     comment: String,
-    /// It is from `ssh-key=`, and so is not saved.
+    /// The key comes from `ssh-key=` and so is not saved.
     is_setting: bool,
 }
 
@@ -102,7 +102,7 @@ struct AuthorizedKey {
 enum State {
     #[default]
     Off,
-    /// For the disk with the host key, until then at most.
+    /// Waiting for the disk with the host key, until this deadline.
     Waiting(Instant),
     Failed(&'static str),
     Listening(Box<SshServer>),
@@ -111,13 +111,13 @@ enum State {
 #[derive(Default)]
 pub struct Ssh {
     keys: Vec<AuthorizedKey>,
-    /// Of the host key, once there is one.
+    /// Seed of the host key, once there is one.
     seed: Option<Digest>,
-    /// The disk in use has given its settings back, so it keeps ours.
+    /// Settings were restored from a disk, which therefore persists ours.
     is_restored: bool,
     state: State,
     ports: ServicePorts,
-    /// With the number of the client that waits for each.
+    /// Running cryptographic jobs, each with its client's number.
     jobs: Vec<(u64, Receiver<rayos_ssh::Outcome>)>,
     transfers: SftpTransfers,
     is_powering_off: bool,
@@ -137,7 +137,7 @@ impl Ssh {
         }
     }
 
-    /// Says whether it is new.
+    /// Authorises a key; returns whether it is new.
     fn add(&mut self, fingerprint: Fingerprint, comment: String) -> Result<bool, &'static str> {
         if self.is_authorized(&fingerprint) {
             return Ok(false);
@@ -164,7 +164,7 @@ impl Ssh {
         }
     }
 
-    /// Opens the port with the first key, and closes it once the clients of the last one have left.
+    /// Opens the port once a key is authorised; closes it when no keys or clients remain.
     fn update_listener(&mut self, cx: &mut KernelContext) {
         match (&self.state, self.keys.is_empty()) {
             (State::Listening(server), true) if server.clients.is_empty() => {
@@ -256,11 +256,11 @@ impl Ssh {
                     .outcome(Outcome::Allowed)
                     .text(format_args!("key {key}"))
             }
-            // One guess for the connection: agents offer all the keys that they have.
+            // Count one guess per connection, because agents offer all their keys.
             SshNotice::LoginAbandoned(from, key) => {
                 return report(cx, from, SuspectAction::WrongSecret(tag(key)));
             }
-            // Without the key, so that a flood of them shares one entry a second.
+            // Omit the key, so that a flood coalesces into one entry per second.
             SshNotice::Refused(from) => login(&client_prefix(from).to_string())
                 .by(Subject::Anonymous)
                 .level(audit::Level::Warning)
@@ -290,7 +290,7 @@ impl Ssh {
         let State::Listening(server) = &mut self.state else {
             return;
         };
-        // Sessions of this tick have not taken their memory yet.
+        // Sessions started in this tick have not allocated their memory yet.
         let bytes = SESSION_BYTES * (1 + cx.logins.len());
         // Transfers outlive their sessions while they clean up.
         let has_capacity =
@@ -331,14 +331,14 @@ fn fits_heap(cx: &KernelContext, bytes: usize) -> bool {
     cx.machine.heap_free_bytes() >= bytes as u64
 }
 
-/// Tells the threat monitor what a client did.
+/// Reports a client's action to the threat monitor.
 fn report(cx: &mut KernelContext, from: IpAddr, activity: SuspectAction) {
     let now = cx.now();
     cx.evidence
         .push(now, Suspect::Address(client_prefix(from)), activity);
 }
 
-/// How the threat monitor tells keys apart.
+/// Identifies a key to the threat monitor.
 fn tag(key: Fingerprint) -> u32 {
     evidence::fingerprint(&[&key.0])
 }
@@ -419,7 +419,7 @@ impl Subsystem for Ssh {
         self.is_powering_off = true;
     }
 
-    /// Clients learn how their command ended before the power goes.
+    /// Clients must receive their exit status before power-off.
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.server().is_none_or(|it| it.clients.is_empty())
     }

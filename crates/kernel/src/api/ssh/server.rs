@@ -1,7 +1,7 @@
-//! The table of SSH clients: who gets a place, and whose arithmetic is next.
+//! The SSH client table: admission, and scheduling of cryptographic work.
 //!
-//! Invariants: a newcomer always gets a place, at the cost of a stranger from the address with the most; who has logged
-//! in is displaced only by a key that has fewer connections or sessions.
+//! Invariants: a new connection always gets a slot, displacing an unauthenticated client from the address that has the
+//! most. A logged-in client is displaced only by a key with fewer connections or sessions.
 
 use super::client::{SshClient, SshCloseReason, SshStepContext};
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX};
@@ -15,7 +15,7 @@ use rayos_socket::fairness;
 use rayos_socket::stream::Streams;
 use rayos_ssh::{Connection, Event, Fingerprint, HostKey, Outcome, Work};
 
-/// Few enough that a newcomer is heard before a flood can displace it.
+/// Small, so that a new connection is served before a flood can displace it.
 const ACCEPTS_PER_STEP: usize = 4;
 /// Clients that may be logging in while the node has no spare memory.
 const RESERVED_UNAUTHENTICATED: usize = 8;
@@ -23,7 +23,7 @@ const RESERVED_UNAUTHENTICATED: usize = 8;
 pub struct SshServer {
     pub host: Arc<HostKey>,
     pub clients: Vec<SshClient>,
-    /// Something has moved, so more may.
+    /// Whether each of the last two steps made progress, in which case more may follow.
     has_progressed: [bool; 2],
 }
 
@@ -36,7 +36,7 @@ impl SshServer {
         }
     }
 
-    /// `random` gives nothing if there is no memory for another connection.
+    /// `random` returns `None` if there is no memory for another connection.
     pub fn step(
         &mut self,
         streams: &mut dyn Streams,
@@ -103,7 +103,7 @@ impl SshServer {
         true
     }
 
-    /// Of the address with the most strangers, the oldest of those that have come least far.
+    /// Drops an unauthenticated client of the address that has the most: the least advanced, then the oldest.
     fn displace(&mut self, streams: &mut dyn Streams, cx: &mut SshStepContext<'_>) {
         let unauthenticated = self
             .clients
@@ -124,7 +124,7 @@ impl SshServer {
         }
     }
 
-    /// How many strangers are from its address; 0 for who has logged in.
+    /// Number of unauthenticated clients at this client's address; 0 if it has logged in.
     fn unauthenticated_from(&self, client: &SshClient) -> usize {
         let origin = |it: &SshClient| it.key.is_none().then(|| fairness::ClientKey::of(it.peer));
         let own = origin(client);
@@ -134,7 +134,7 @@ impl SshServer {
             .count()
     }
 
-    /// The work of the address with the fewest strangers, and the number of its client.
+    /// Takes work, with its client's number, from the address with the fewest unauthenticated clients.
     pub fn take_work(&mut self) -> Option<(u64, Work)> {
         let waiting = self
             .clients
@@ -147,7 +147,7 @@ impl SshServer {
         Some((client.number, client.connection.take_work()?))
     }
 
-    /// `None` if the work was not done.
+    /// `outcome` is `None` if the work could not be run.
     pub fn on_outcome(
         &mut self,
         number: u64,
@@ -186,8 +186,8 @@ impl SshServer {
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
-    /// Returns whether `key` may have one more of what `count` counts. At the limit, the key with the most loses its
-    /// longest idle connection, if it has at least two more.
+    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, the key with the
+    /// most loses its longest idle connection, if it has at least two more.
     fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
         if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
             return true;

@@ -1,4 +1,4 @@
-//! What a client of the interface may rely on.
+//! The API's guarantees to its clients.
 
 use super::rig::{HOST, OTHER, Rig, body, status};
 use crate::api::web::METRICS_PORT;
@@ -118,14 +118,14 @@ fn reading_is_free_with_an_open_api_and_everything_else_takes_the_token() {
     assert_eq!(send(HOST, "POST /api/v1/poweroff", ""), 401);
     assert_eq!(send(HOST, "POST /api/v1/poweroff", WRONG), 401);
     assert_eq!(send(HOST, "POST /api/v1/poweroff", TOKEN), 200);
-    // A token does not make looking change anything.
+    // A GET stays read-only even with the token.
     assert_eq!(send(HOST, "GET /api/v1/poweroff", TOKEN), 405);
-    // Nor is everything for everybody to see.
+    // Some reads also require the token.
     assert_eq!(send(HOST, "GET /api/v1/audit/tail", ""), 401);
     assert_eq!(send(HOST, "GET /api/v1/audit/tail", TOKEN), 200);
     assert_eq!(send(HOST, "GET /api/v1/forbidden", TOKEN), 403);
     assert_eq!(send(HOST, "POST /api/v1/forbidden", TOKEN), 403);
-    // The page itself says nothing of the machine.
+    // The page itself reveals nothing about the machine.
     assert_eq!(send(OTHER, "GET /", ""), 200);
     for (from, request_line) in [
         (OTHER, "POST /api/v1/mem"),
@@ -169,7 +169,7 @@ fn guessing_is_slow_and_the_right_token_works_all_the_while() {
     let guessers: Vec<_> = (0..8).map(|_| rig.dial(OTHER, &guess)).collect();
     let request = format!("{get} HTTP/1.1\r\nHost: x\r\n{TOKEN}\r\n");
     let client = rig.dial(OTHER, &request);
-    // A host at another address does not notice.
+    // Other addresses are unaffected.
     assert_eq!(status(&rig.send_from(HOST, get, TOKEN, "")), 200);
     let mut waited = 0;
     while rig.read(client).is_empty() {
@@ -283,7 +283,7 @@ fn a_hanging_command_times_out_and_frees_its_worker() {
     let response = rig.read(waiting);
     assert_eq!(status(&response), 503);
     assert!(response.contains("Retry-After"));
-    // One client loses patience.
+    // One client disconnects.
     rig.streams.abort(hanging[0]);
     rig.step();
     assert_eq!(rig.api.counters().abandoned, 1);

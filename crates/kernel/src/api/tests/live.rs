@@ -1,4 +1,4 @@
-//! Live views: who gets one, what it says, and who is let go.
+//! Tests of live views: admission, events and disconnection.
 
 use super::rig::{HOST, OTHER, Rig, body, status};
 use crate::api::live::LIVE_WATCHERS_MAX;
@@ -15,7 +15,7 @@ fn rig() -> Rig {
     Rig::new("correct-horse", |_, _| Some((String::new(), b'0')))
 }
 
-/// Opens a live view, and lets the security gate say yes.
+/// Opens and authorises a live view.
 fn watch(rig: &mut Rig) -> StreamId {
     let client = rig.dial(HOST, WATCH);
     while let Some((slot, _)) = rig.api.live.next_pending() {
@@ -82,7 +82,7 @@ fn excess_watchers_get_retry_after_while_commands_still_run() {
     for _ in 0..2 * API_WORKERS_MAX {
         assert_eq!(status(&rig.send("GET /api/v1/uptime")), 200);
     }
-    // One leaves, and the next one finds its place.
+    // A client leaves, and the next one gets its slot.
     rig.streams.finish(clients[0]);
     rig.step();
     let client = watch(&mut rig);
@@ -127,7 +127,7 @@ fn one_client_cannot_keep_the_others_from_watching() {
     advance_secs(&mut rig, 2);
     let clients: Vec<_> = (0..LIVE_WATCHERS_MAX).map(|_| watch(&mut rig)).collect();
     assert_eq!(status(&rig.send("GET /live")), 503);
-    // The other one's share is half of the places, and no more.
+    // The other client's share is exactly half of the slots.
     for _ in 0..LIVE_WATCHERS_MAX / 2 {
         let other = rig.dial(OTHER, WITH_TOKEN);
         assert_eq!(status(&rig.read(other)), 200);

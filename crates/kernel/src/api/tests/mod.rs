@@ -1,4 +1,4 @@
-//! The service with its server, over streams in memory.
+//! Tests of the API service and its server over in-memory streams.
 
 mod guarantees;
 mod live;

@@ -1,4 +1,4 @@
-//! A server, its service, and somebody who plays the sessions.
+//! Test rig: the server and API service with fake shell sessions.
 
 use crate::api::Api;
 use crate::api::web::{HTTP_PORT, PORTS};
@@ -21,7 +21,7 @@ use std::vec::Vec;
 pub const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
 pub const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
-/// A path of a subsystem.
+/// A subsystem's route.
 const PAGE: CommandRoute = CommandRoute {
     path: "/numbers",
     line: "mem | text",
@@ -33,7 +33,7 @@ const METRICS: CommandRoute = CommandRoute {
     ..PAGE
 };
 
-/// What the played shell answers: a body and the digit of its verdict.
+/// Produces the fake shell's response: a body and a verdict digit.
 pub type Responder = fn(&str, Caller) -> Option<(String, u8)>;
 
 #[derive(Default)]
@@ -48,13 +48,13 @@ pub struct Rig {
     pub server: HttpServer,
     pub api: Api,
     pub streams: MemoryStreams,
-    /// What live views show.
+    /// The data for live views.
     pub history: History,
     pub spans: SpanRecorder,
     pub respond: Responder,
-    /// Lines that the shell was given, with what they might do.
+    /// Lines that the shell received, with their callers.
     pub lines: Vec<(String, Caller)>,
-    /// Lengths of files that have come.
+    /// Lengths of the uploaded files.
     pub files: Vec<usize>,
     shells: Vec<FakeShell>,
 }
@@ -158,7 +158,7 @@ impl Rig {
         String::from_utf8(self.streams.take(client)).unwrap()
     }
 
-    /// Sends a request line and headers, and gives the whole answer.
+    /// Sends a request and returns the whole response.
     pub fn send_from(
         &mut self,
         from: IpAddr,

@@ -8,14 +8,14 @@ use std::vec::Vec;
 
 const TOKEN: &str = "Authorization: Bearer correct/horse\r\n";
 
-/// Commands answer with their line; `wait` never ends.
+/// Commands echo their line; `wait` never ends.
 fn rig() -> Rig {
     Rig::new("correct/horse", |line, _| {
         (line != "wait ").then(|| (line.into(), b'0'))
     })
 }
 
-/// With the key of RFC 6455, 1.3.
+/// Opens a terminal using the sample key of RFC 6455, 1.3.
 fn open(rig: &mut Rig, headers: &str) -> (StreamId, String) {
     let request = std::format!(
         "GET /terminal HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{headers}\r\n"

@@ -1,6 +1,6 @@
 //! Starts the devices and reads the disks, before any subsystem exists.
 //!
-//! Limits: the disks get `PATIENCE` in all.
+//! Limits: `TIMEOUT` for all disks together.
 
 use super::settings::translate;
 use super::volume;
@@ -13,12 +13,12 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// If an interrupt does not come sooner.
+/// An interrupt ends the wait sooner.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The `key=value` words of the first disk with the label `cidata`.
+/// The `key=value` settings of the first disk labelled `cidata`.
 pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
-    // That has a time limit of its own.
+    // Device start-up has its own timeout.
     while !machine.are_devices_started() {
         poll(machine);
     }
@@ -50,7 +50,7 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
                     return buffer.as_ref()?.bytes().first_chunk().copied();
                 }
             }
-            // The storage subsystem ignores a late answer, whose tag is none of its own.
+            // The storage subsystem ignores a late completion, because it does not know the tag.
             None
         });
         if let Some(files) = found {

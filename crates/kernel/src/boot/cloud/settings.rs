@@ -1,4 +1,4 @@
-//! Turns the files of a NoCloud disk into the kernel's `key=value` words.
+//! Converts the files of a NoCloud disk into `key=value` settings.
 
 use super::volume::NoCloudFiles;
 use super::yaml::{Scalars, scalars};
@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
 const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
-/// Settings that take one value each time.
+/// Settings that are repeated for each value instead of taking a list.
 const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 
-/// Later words override earlier ones.
+/// Later settings override earlier ones.
 pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
     let user = user.trim_start_matches('\u{feff}');
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
@@ -36,7 +36,7 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
             (None, _) => settings.push((key, (*value).into())),
         }
     }
-    // With a blank in it, a secret would be shown in part; an empty value is reported.
+    // A secret with whitespace would be partly shown, so such values are dropped; the empty value is then reported.
     let format_setting = |(key, value): (&str, String)| {
         // cloud-init's own keys have underscores.
         let key = key.replace('_', "-");
@@ -48,7 +48,7 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
     Ok(settings.into_iter().map(format_setting).collect())
 }
 
-/// Of the lines in `ssh_authorized_keys`, the second words. A line with options before the key is reported as invalid.
+/// The second field of each line in `ssh_authorized_keys`. A line with options before the key is reported as invalid.
 fn ssh_keys<'a>(user: &Scalars<'a>) -> impl Iterator<Item = &'a str> {
     let lines = subtree(user, "ssh_authorized_keys").into_iter();
     lines.map(|(_, line)| line.split_whitespace().nth(1).unwrap_or_default())
@@ -58,7 +58,7 @@ fn find<'a>(all: &Scalars<'a>, path: &str) -> Option<&'a str> {
     all.iter().find(|it| it.0 == path).map(|it| it.1)
 }
 
-/// What is below a path, without that part of its paths.
+/// The scalars under `start`, with that prefix removed from their paths.
 fn subtree<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
     let inner = |(path, value): &(String, &'a str)| {
         Some((path.strip_prefix(start)?.strip_prefix('/')?.into(), *value))
@@ -80,7 +80,7 @@ fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
     members
 }
 
-/// Of the first interface, in version 1 or 2 of cloud-init's format.
+/// Settings for the first interface, from version 1 or 2 of cloud-init's format.
 fn network_settings(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
     let wrapped = subtree(all, "network");
     let all = if wrapped.is_empty() { all } else { &wrapped };

@@ -1,4 +1,4 @@
-//! The formats of cloud-init, and texts and disks that are none.
+//! Tests of cloud-init's formats, and of malformed texts and disks.
 
 use super::settings::translate;
 use super::volume;

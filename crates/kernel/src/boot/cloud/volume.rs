@@ -1,6 +1,6 @@
 //! Finds the files of a NoCloud disk: ISO 9660 or FAT, labelled `cidata`.
 //!
-//! Limits: `FILE_BYTES_MAX` of a file, `ENTRIES_MAX` of the root directory.
+//! Limits: `FILE_BYTES_MAX` per file, `ENTRIES_MAX` in the root directory.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,23 +13,23 @@ use rayos_fat::{
 const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
 const FILE_BYTES_MAX: usize = 64 << 10;
 const ENTRIES_MAX: usize = 256;
-/// Sectors that are read of a FAT volume at most: its chains may be as long as the disk.
+/// Maximum sector reads on a FAT volume, whose cluster chains may be as long as the disk.
 const READS_MAX: usize = 4096;
 const BLOCK_BYTES: usize = 2048;
 const DESCRIPTORS: core::ops::Range<u32> = 16..24;
 const PRIMARY: u8 = 1;
 const JOLIET: u8 = 2;
-/// Where the name begins in a directory record.
+/// Offset of the name in a directory record.
 const NAME_AT: usize = 33;
 
 const DAMAGED: &str = "the disk with the label cidata is damaged or cannot be read";
 const TOO_LONG: &str = "a file of the disk with the label cidata is longer than 64 KiB";
 
-/// The texts of `NAMES`; a file that is missing is empty.
+/// Contents of the files in `NAMES`; a missing file is empty.
 pub type NoCloudFiles = [String; 3];
 pub type ReadSector<'a> = &'a mut dyn FnMut(u64) -> Option<Sector>;
 
-/// `None` if the disk is another one.
+/// `None` if this is not a NoCloud disk.
 pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<NoCloudFiles, &'static str>> {
     let is_label = |label: &[u8]| label.trim_ascii_end().eq_ignore_ascii_case(b"cidata");
     if let Ok(geometry) = FatGeometry::parse(&read(0)?, sectors) {
@@ -52,7 +52,7 @@ fn extent(read: ReadSector<'_>, block: u32, bytes: usize) -> Result<Vec<u8>, &'s
     Ok(all)
 }
 
-/// The contents of what a directory record names.
+/// Reads the extent that a directory record points to.
 fn contents(read: ReadSector<'_>, record: &[u8]) -> Result<Vec<u8>, &'static str> {
     let number = |at: usize| Some(u32::from_le_bytes(*record.get(at..)?.first_chunk()?));
     let (block, bytes) = number(2).zip(number(10)).ok_or(DAMAGED)?;
@@ -84,7 +84,7 @@ fn read_iso(read: ReadSector<'_>) -> Result<NoCloudFiles, &'static str> {
     Ok(files)
 }
 
-/// Items that follow each other, each with its length at the same place.
+/// Iterates over consecutive items that each have a length byte at `length_at`.
 fn items(mut rest: &[u8], length_at: usize, length_min: usize) -> impl Iterator<Item = &[u8]> {
     core::iter::from_fn(move || {
         let length = Some(usize::from(*rest.get(length_at)?)).filter(|it| *it >= length_min)?;

@@ -1,8 +1,9 @@
 //! Reads the scalars of YAML or JSON with their paths, such as `peers/0`.
 //!
-//! It skips what it does not know (anchors, tags, texts of several lines), because most of a cloud-config is for others.
+//! Unsupported syntax (anchors, tags, multi-line strings) is skipped, because most of a cloud-config is meant for other
+//! software.
 //!
-//! Limits: scalars with a path longer than `PATH_BYTES_MAX`, or behind the first `SCALARS_MAX`, are skipped.
+//! Limits: scalars with a path longer than `PATH_BYTES_MAX`, or after the first `SCALARS_MAX`, are skipped.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,7 +17,7 @@ pub type Scalars<'a> = Vec<(String, &'a str)>;
 
 /// A key or a list item that is open.
 struct Level {
-    /// Twice the column, and one more for an item: a list may stand in the column of its key.
+    /// Twice the column, plus one for a list item: a list may be in the same column as its key.
     rank: usize,
     path: String,
     items: usize,

@@ -1,4 +1,4 @@
-//! Logs made by hand, whole, damaged and hostile.
+//! Tests with hand-made logs: intact, damaged and hostile.
 
 use super::*;
 use crate::security::measured::format::EV_NO_ACTION;

@@ -1,6 +1,6 @@
-//! What an operator wants of the leader, from whichever node.
+//! Admin requests, which any node forwards to the leader.
 //!
-//! An order goes to the leader once. If no answer comes, a person looks first what has happened.
+//! A request is sent once and never retried. After a timeout the operator has to check whether it took effect.
 
 use super::DATABASE_ORDERS_MAX;
 use alloc::string::String;
@@ -11,17 +11,16 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
 
-/// The transport gives a message up after a second, and the answer is another one.
+/// The transport drops a message after a second; this covers the request and the reply.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftAdminRequest {
-    /// To that node, or to the one that is the furthest.
+    /// Transfers leadership to the given node, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     Remove(NodeId),
 }
 
-/// Carried out, or why not.
 pub type AdminResult = Result<(), String>;
 
 struct PendingRequest {
@@ -88,7 +87,7 @@ impl AdminQueue {
         Ok(())
     }
 
-    /// The next one that the leader has to hear of.
+    /// Returns the next unsent request and marks it as sent.
     pub fn next(&mut self) -> Option<(u64, RaftAdminRequest)> {
         let next = self.waiting.iter_mut().find(|it| !it.is_sent)?;
         next.is_sent = true;

@@ -1,6 +1,6 @@
-//! `kv backup`, `kv restore` and `raft restore`: all data as a file.
+//! `kv backup`, `kv restore` and `raft restore`: backups in files.
 //!
-//! A backup is a snapshot, which the node keeps anyway. A restore goes through the log piece by piece, and the last
+//! A backup is a Raft snapshot, which the node keeps anyway. A restore goes through the log in chunks, and its last
 //! entry replaces the data on all nodes.
 
 use super::Database;
@@ -23,7 +23,7 @@ use rayos_objects::CATALOG;
 use rayos_raft::{Index, Raft, SnapshotReader};
 use rayos_redis::state::system::SystemRequest;
 
-/// For as much data as there can be, on slow disks.
+/// Long enough for a full store on slow disks.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
@@ -60,22 +60,22 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-/// A snapshot on its way into a file.
+/// A snapshot that is being written to a file.
 pub struct Backup {
-    /// The last entry that has to be in it.
+    /// The last entry that the snapshot must include.
     through: Index,
-    /// Rings when it can be read.
+    /// Notified when the snapshot can be read.
     notify: Sender<()>,
     reader: Option<SnapshotReader>,
 }
 
 impl Backup {
-    /// Has there been no snapshot for it yet?
+    /// Whether the backup is still waiting for its snapshot.
     pub const fn is_waiting(&self) -> bool {
         self.reader.is_none()
     }
 
-    /// Is there memory for one more snapshot, which the log needs?
+    /// Whether a new snapshot of `bytes`, which the log needs, fits in memory beside this one.
     pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
         let reader = self.reader.as_ref();
         reader.is_none_or(|reader| raft.snapshot_fits_beside(reader.snapshot(), bytes))
@@ -83,7 +83,7 @@ impl Backup {
 }
 
 impl Replica {
-    /// Does somebody wait for a snapshot? One that is new enough is given out.
+    /// Gives a waiting backup the latest snapshot if that is recent enough. Returns whether a new one is needed.
     pub fn wants_backup(&mut self) -> bool {
         // A split that begins before the snapshot would take keys out of it.
         self.backup
@@ -96,7 +96,7 @@ impl Replica {
             return true;
         };
         let mut reader = SnapshotReader::new(newest.clone());
-        // It was written here, so it has them.
+        // Cannot fail: a snapshot written by this node has a deduplication table.
         let _ = read_dedup_table(&mut reader);
         backup.reader = Some(reader);
         backup.notify.send_replace(());
@@ -105,7 +105,7 @@ impl Replica {
 }
 
 impl Database {
-    /// Keeps the data as it is now, for one reader at a time.
+    /// Starts a backup of the current data. Only one runs at a time.
     fn begin_backup(&mut self, notify: Sender<()>) -> Result<(), Failure> {
         self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
@@ -124,7 +124,7 @@ impl Database {
         Ok(())
     }
 
-    /// Gives the file as much as it takes now.
+    /// Copies as much of the snapshot as the file accepts now.
     fn copy_to(&mut self, files: &mut Files, file: FileId) -> Result<(), Failure> {
         let backup = self.running_mut()?.replica.backup.as_mut();
         let reader = backup.and_then(|backup| backup.reader.as_mut());
@@ -139,7 +139,7 @@ impl Database {
         Ok(())
     }
 
-    /// The keys that a restore would replace, as far as this node knows.
+    /// Number of keys that a restore would replace, according to the local replica.
     fn keys(&self) -> Result<usize, Failure> {
         self.check_unsplit()?;
         Ok(self.running()?.replica.state.keys())
@@ -155,7 +155,7 @@ fn back_up(
     let request = files::request(&path, FileAction::Receive)?;
     let is_forced = call.text(1).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        // Behind it, this node has all that was acknowledged.
+        // Read barrier: afterwards this node has every acknowledged write.
         execute(&mut cx, &[b"DBSIZE"]).await?;
         if !is_forced && exists(&mut cx, &path).await? {
             let force = overwrite::FORCE;
@@ -200,7 +200,7 @@ fn restore_keys(
     restore(call, cx, false)
 }
 
-/// A command of its own, so that the policy and the audit trail can tell it from `kv restore`.
+/// A separate command, so that the policy and the audit trail can distinguish it from `kv restore`.
 fn restore_all(
     call: &Call<'_>,
     cx: &mut KernelContext,
@@ -256,7 +256,7 @@ fn restore(
             let request = SystemRequest::Restore {
                 name: name.parse()?,
                 bytes: size,
-                // The catalog describes the disks, which do not go back in time.
+                // The catalog describes the disks, which are not rolled back.
                 except: CATALOG.into(),
             };
             let restored = cx.request(|kernel, reply| {
@@ -289,7 +289,7 @@ fn open(cx: &mut TaskContext, request: FileRequest) -> Result<(FileId, Receiver<
     Ok((file, ready))
 }
 
-/// Can a file of that name be read?
+/// Whether a readable file exists at `path`.
 async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
     let (file, mut ready) = open(cx, files::request(path, FileAction::Send)?)?;
     ready.recv().await?;
@@ -301,7 +301,7 @@ async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
     }))
 }
 
-/// Has a command executed; its reply is a status or a number.
+/// Executes a command whose reply is a status or an integer.
 async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<String, Failure> {
     let reply = kv_commands::execute(cx, kv_commands::request(args)).await?;
     let text = String::from_utf8_lossy(&reply);

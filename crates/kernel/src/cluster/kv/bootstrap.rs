@@ -1,11 +1,10 @@
-//! How a cluster begins, and how empty disks get a place in it.
+//! Cluster bootstrap, and automatic admission of nodes with empty disks.
 //!
-//! Nodes introduce themselves to each other. As soon as so many as `founders=` says have met, all of them with empty
-//! disks, the one with the lowest number founds the cluster, and all of them have a vote. Whoever leads adds every
-//! other node whose disk is empty: first as a learner, and with a vote once it has caught up. A node that has lost its
-//! disk is such a node.
+//! Nodes announce themselves to each other. Once `founders=` nodes have met, all with empty disks, the one with the
+//! lowest ID bootstraps the cluster with all of them as voters. The leader adds every other node with an empty disk as
+//! a learner, and promotes it once it has caught up. This includes a node that has lost its disk.
 //!
-//! Invariant: a node that has met a cluster never founds one, and neither does one that misses a founder.
+//! Invariant: a node never bootstraps if it has seen an existing cluster or if one of the initial members is missing.
 
 use super::message::NodeAnnouncement;
 use alloc::vec::Vec;
@@ -16,19 +15,19 @@ use rayos_raft::{
     RaftError,
 };
 
-/// How often an empty node asks for a place, and a member tells its leader of itself.
+/// Announcement periods: this one for an empty node, `MEMBER_PERIOD` for a member.
 const JOIN_PERIOD: Duration = Duration::from_millis(200);
-/// All empty nodes ask all others. Where there are more than so many, each asks less often: else they would do nothing
-/// else.
+/// Every empty node announces itself to all others. To bound that load, the period is multiplied by the number of peers
+/// divided by this.
 const BACKOFF_PEERS: u64 = 4;
 const MEMBER_PERIOD: Duration = Duration::from_secs(1);
-/// Whoever has not been heard for so long is not there.
+/// A peer that is silent for this long is forgotten.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct ClusterBootstrap {
     /// There will never be other nodes.
     is_standalone: bool,
-    /// So many found the cluster; without it, a person does.
+    /// Number of nodes that bootstrap the cluster; `None` if an operator does it.
     bootstrap_nodes: Option<u8>,
     quota: u64,
     known: fixed::Vec<KnownPeer, RAFT_MEMBERS_MAX>,
@@ -69,18 +68,19 @@ impl ClusterBootstrap {
         };
         match self.known.iter_mut().find(|known| known.node == node) {
             Some(slot) => *slot = known,
-            // More than a cluster has are met again when there is room.
+            // If the table is full, a later announcement adds the peer.
             None => drop(self.known.push(known)),
         }
     }
 
-    /// The least memory for the data that any member has.
+    /// The smallest data quota of this node and its known peers.
     pub fn quota(&self) -> u64 {
         let others = self.known.iter().map(|known| known.announcement.quota);
         others.fold(self.quota, u64::min)
     }
 
-    /// Says when this node is to introduce itself: to all while it is empty, and then to the leader.
+    /// Bootstraps or adds members if due. Returns whether to send an announcement: to all nodes while this one is
+    /// empty, afterwards to the leader.
     pub fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
         if now < self.due {
             return false;
@@ -96,7 +96,7 @@ impl ClusterBootstrap {
             let others = self.known.iter().map(KnownPeer::member);
             let mut members = others.chain([raft.me()]).collect::<Vec<_>>();
             members.sort_unstable_by_key(|member| member.node);
-            // It was empty just now.
+            // Cannot fail: the log was just seen to be empty.
             let _ = raft.bootstrap(&members);
         }
         self.add_members(raft);
@@ -127,7 +127,7 @@ impl ClusterBootstrap {
         raft.is_empty() && is_complete && self.known.iter().all(is_first)
     }
 
-    /// Only a leader can; what is refused now is tried again soon.
+    /// Adds empty nodes and promotes learners. Only a leader succeeds; the next step retries rejected changes.
     fn add_members(&self, raft: &mut Raft) {
         let current = raft.members().configs();
         let empty = self.known.iter().filter(|it| it.announcement.is_empty);
@@ -141,7 +141,7 @@ impl ClusterBootstrap {
         let learners = current.iter().filter(|it| it.role == MemberRole::Learner);
         let mut learners = learners.map(|it| it.member.node).collect::<Vec<_>>();
         learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.members().voters().count()));
-        // One that is behind keeps no other one waiting.
+        // A lagging learner must not delay the others.
         while !learners.is_empty() {
             let changes = learners.iter().copied().map(MembershipChange::Promote);
             let Err(RaftError::Lagging(behind)) =

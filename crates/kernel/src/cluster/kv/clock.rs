@@ -22,7 +22,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const STARTUP: Duration = Duration::from_secs(60);
 /// How far this node may run ahead of the quorum's store clocks.
 const LEAD_MS_MAX: i64 = 100;
-/// Slewing changes the rate by 1 %. An idle node does not save up more than `SLEW_MS_MAX`.
+/// Slewing changes the rate by 1 %. One adjustment is at most `SLEW_MS_MAX`, even after a long idle time.
 const SLEW_DIVISOR: i64 = 100;
 const SLEW_MS_MAX: i64 = 100;
 
@@ -30,11 +30,10 @@ const SLEW_MS_MAX: i64 = 100;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockReading {
     wall_ms: Option<i64>,
-    /// `None` until the node has heard a quorum.
+    /// `None` until a quorum has replied.
     store_ms: Option<i64>,
     /// The latest time of a committed entry.
     committed_ms: i64,
-    /// The cluster's startup is over.
     is_past_startup: bool,
 }
 
@@ -48,22 +47,22 @@ struct Sample {
 
 #[derive(Default)]
 pub struct StoreClock {
-    /// From the monotonic clock, like all offsets here.
+    /// Offset from the monotonic clock, like all offsets here.
     offset_ms: i64,
     own: ClockReading,
-    /// The latest of each voter.
+    /// The latest sample from each voter.
     samples: BTreeMap<NodeId, Sample>,
     /// How far the store is ahead of the wall clock that a quorum has reached.
     ahead_ms: Option<i64>,
     startup_ends: Option<Instant>,
     has_quorum: bool,
-    /// Since when a quorum is missing.
+    /// When the wait for a quorum began.
     waiting_since: Option<Instant>,
     adjusted: Option<Instant>,
     polled: Option<Instant>,
 }
 
-/// What this node knows without asking others.
+/// Local inputs to `StoreClock::update`.
 pub struct ClockInputs<'a> {
     pub node: NodeId,
     pub members: &'a Membership,
@@ -77,18 +76,19 @@ impl StoreClock {
         (millis(now) + self.offset_ms).max(0) as u64
     }
 
-    /// May requests use it? After a boot, a pause or a jump of the monotonic clock, others confirm it first.
+    /// Whether requests may use the clock. After a boot, a pause or a jump of the monotonic clock, other nodes validate
+    /// it first.
     pub fn is_usable(&self, now: Instant) -> bool {
         let has_timed_out = |since| now.since(since) >= QUORUM_TIMEOUT;
         self.has_quorum || self.waiting_since.is_some_and(has_timed_out)
     }
 
-    /// Would the wall clocks fail to bring it back to its present time after a restart?
+    /// Whether the wall clocks alone would fail to restore the current store time after a restart.
     pub fn needs_checkpoints(&self) -> bool {
         self.ahead_ms.is_none_or(|ahead| ahead > 1000)
     }
 
-    /// As of the last `update`.
+    /// This node's clocks as of the last `update`.
     pub const fn reading(&self) -> ClockReading {
         self.own
     }
@@ -164,7 +164,7 @@ impl StoreClock {
         }
     }
 
-    /// Stays close to the store time that a quorum has reached; or all that have one, if they are fewer.
+    /// Stays close to the store time that a quorum has reached. If fewer voters report one, follows the lowest.
     fn follow_store_clocks(&mut self, quorum: usize) {
         let reached = |offsets: Vec<i64>| offsets.iter().rev().take(quorum).min().copied();
         let lower = self.offsets(|it| (it.reading.store_ms, it.received));
@@ -174,7 +174,7 @@ impl StoreClock {
         }
     }
 
-    /// Moves only if a quorum of wall clocks is on the same side of it.
+    /// Adjusts the clock only if a quorum of wall clocks is ahead of it, or a quorum is behind it.
     fn follow_wall_clocks(&mut self, now: Instant, quorum: usize, elapsed_ms: i64) {
         let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
         let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));

@@ -1,4 +1,4 @@
-//! `raft`: who leads, who has what, and who belongs to it.
+//! The `raft` command: leadership, replication progress and membership.
 
 use super::Database;
 use super::admin::{ADMIN_TIMEOUT, RaftAdminRequest};
@@ -315,7 +315,7 @@ fn bootstrap(
     Ok(CommandOutcome::Done)
 }
 
-/// On a slow network, a leader gives up after that.
+/// Time after which a leader on a slow network aborts a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
 const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.plus(Duration::from_secs(1));
 
@@ -384,7 +384,7 @@ fn skip(
     Ok(CommandOutcome::Done)
 }
 
-/// Has the leader begin with it.
+/// Sends `request` to the leader and waits until it is accepted.
 async fn submit_admin(cx: &mut TaskContext, request: RaftAdminRequest) -> Result<(), Failure> {
     let outcome = cx.request(|kernel, reply| {
         let now = kernel.now();

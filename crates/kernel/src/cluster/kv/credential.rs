@@ -1,6 +1,6 @@
-//! The cluster key of a node that has joined with a token, on its disk.
+//! Persists the cluster key of a node that joined with a token.
 //!
-//! It stands in the log of the agreement, without which the node could not belong to the cluster, either.
+//! The key is stored in the same log as Raft's records, which the node needs for its membership anyway.
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -8,14 +8,14 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_peer::Key;
 use rayos_wal::{Log, Lsn};
 
-/// Records of the agreement have version 1.
+/// Raft's records have version 1.
 const VERSION: u8 = 2;
 
 pub struct ClusterCredential {
     pub key: Key,
-    /// Another node, which may be where broadcasts do not reach.
+    /// Address of another node, which broadcasts may not reach.
     pub contact: IpAddr,
-    /// The latest record of it, and the latest that no power cut takes.
+    /// The latest record written, and the latest durable one.
     written: Option<Lsn>,
     durable: Option<Lsn>,
 }
@@ -30,7 +30,7 @@ impl ClusterCredential {
         }
     }
 
-    /// `None` for any other record.
+    /// Returns `None` if `record` is not a credential.
     pub fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
         let (key, contact) = read(record).ok()?;
         let (written, durable) = (Some(lsn), Some(lsn));
@@ -53,17 +53,17 @@ impl ClusterCredential {
         bytes
     }
 
-    /// The log has nothing of it any more.
+    /// Notes that the log no longer holds the credential.
     pub const fn on_lost(&mut self) {
         (self.written, self.durable) = (None, None);
     }
 
-    /// Writes it to the log, and again before its record goes with the old ones. Others need the log from `needed`
-    /// on; says from where it is needed then.
+    /// Appends the credential to the log, and again before its record is truncated. `needed` is the oldest record that
+    /// other users of the log need; returns it, lowered to cover the credential.
     pub fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
         let is_retained = |record| needed.is_none_or(|needed| record >= needed);
         if !self.written.is_some_and(is_retained) {
-            // What a busy log does not take is tried again in the next tick.
+            // If the log is busy, the next tick retries.
             self.written = log.append(&self.bytes()).ok().or(self.written);
         }
         self.durable = self

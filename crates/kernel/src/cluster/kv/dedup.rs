@@ -1,6 +1,6 @@
-//! Which entries were executed, so that none is executed twice.
+//! The deduplication table, which keeps entries from being applied twice.
 //!
-//! It is a part of the replicated data: all nodes know the same.
+//! The table is part of the replicated state, so it is identical on all nodes.
 
 use super::DATABASE_ORIGINS_MAX;
 use super::message::ProposalId;
@@ -11,19 +11,19 @@ use rayos_raft::Member;
 
 #[derive(Default)]
 pub struct DedupTable {
-    /// The one with the newest entry is the last.
+    /// Ordered from least to most recently used.
     known: Vec<Origin, DATABASE_ORIGINS_MAX>,
 }
 
 struct Origin {
     name: Member,
     low_water: u64,
-    /// Those that were executed, from `floor` on.
+    /// Applied proposal numbers, from `low_water` on.
     applied: BTreeSet<u64>,
 }
 
 impl DedupTable {
-    /// Is it to be executed? From now on it was.
+    /// Records `id` as applied. Returns whether it is new.
     pub fn insert(&mut self, id: &ProposalId) -> bool {
         let index = self.known.iter().position(|it| it.name == id.origin);
         let mut origin = match index {
@@ -43,7 +43,7 @@ impl DedupTable {
         if self.known.is_full() {
             self.known.remove(0);
         }
-        // There is room now.
+        // Cannot fail: the table is not full.
         let _ = self.known.push(origin);
         is_new
     }
@@ -106,7 +106,7 @@ mod tests {
         let mut table = DedupTable::parse(&bytes).unwrap();
         assert!(!table.insert(&id(1, 7, 5)));
         assert!(table.insert(&id(1, 6, 6)));
-        // It was given up by who had sent it.
+        // Below the low-water mark: the sender has abandoned it.
         assert!(!table.insert(&id(1, 4, 4)));
     }
 

@@ -1,4 +1,4 @@
-//! `dtxn`: transactions in the shell, as Redis clients have them with `DTXN`.
+//! The `dtxn` command: shell access to `DTXN` transactions.
 
 use super::Database;
 use super::kv_commands;

@@ -1,6 +1,6 @@
 //! `raft token` and `raft join`: a machine joins without the cluster key.
 //!
-//! Tokens that are still good are in the system keyspace, where only one machine can take each of them.
+//! Valid tokens are stored in the system keyspace, so each can be consumed by only one machine.
 
 use super::{ClusterCredential, Database, FieldCondition, SystemResult, TableUpdate, update};
 use crate::cluster::Cluster;
@@ -22,7 +22,7 @@ const TOKEN_TTL_MS: u64 = 3_600_000;
 /// Each token is a table that expires, named by this prefix and its ID, with one field.
 const TABLE_PREFIX: &str = "join:";
 const UNUSED: &str = "unused";
-/// As long as a node waits for a leader.
+/// Covers the time that a node waits for a leader.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(16);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -63,7 +63,7 @@ pub const ROWS: CommandTable = &[extend_command(
     ],
 )];
 
-/// A machine waits until its token was taken out of the data.
+/// A joining machine that waits for its token to be consumed.
 pub struct JoinTokenCheck {
     guest: JoinId,
     result: Receiver<SystemResult>,
@@ -79,7 +79,7 @@ fn update_token(id: impl Display) -> TableUpdate {
     TableUpdate::new(&format!("{TABLE_PREFIX}{id}"))
 }
 
-/// Succeeds once for each token.
+/// An update that consumes the token; it succeeds only once.
 fn consume_token(id: impl Display) -> TableUpdate {
     update_token(id)
         .require(UNUSED, FieldCondition::Present)
@@ -87,7 +87,7 @@ fn consume_token(id: impl Display) -> TableUpdate {
 }
 
 impl Database {
-    /// Takes tokens that machines have shown out of the data, and lets those in that were there.
+    /// Consumes the tokens that machines have presented, and admits the machines whose token was valid.
     pub(super) fn check_tokens(&mut self, cluster: &mut Cluster) {
         let (now, checks) = (self.info.now, &mut self.token_checks);
         let Some(transport) = cluster.transport_mut() else {
@@ -109,7 +109,7 @@ impl Database {
         }
     }
 
-    /// Could this node become a member of another cluster?
+    /// Fails if this node has data, and so cannot join another cluster.
     fn check_empty(&self) -> Result<(), Failure> {
         match self.running()?.replica.raft.is_empty() {
             true => Ok(()),

@@ -1,4 +1,4 @@
-//! `kv`: the replicated data in the shell, as Redis clients see it.
+//! The `kv` command: shell access to the keys that Redis clients see.
 
 use super::Database;
 use crate::storage::Storage;
@@ -9,7 +9,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
 const KEY: Argument = required("KEY", ArgumentKind::Text);
-/// Longer than a disk is looked at, and than the node itself waits for a leader.
+/// Longer than probing a disk, and than the node's own wait for a leader.
 pub const TIMEOUT: Duration = Duration::from_secs(16);
 
 pub const ROWS: CommandTable = &[command(
@@ -65,7 +65,7 @@ fn arg<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
     call.text(index).unwrap_or_default().as_bytes()
 }
 
-/// Asks as a Redis client does, and shows the reply.
+/// Executes a Redis command and prints the reply.
 fn run(args: &[&[u8]]) -> Result<CommandOutcome, Failure> {
     let request = request(args);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
@@ -74,7 +74,7 @@ fn run(args: &[&[u8]]) -> Result<CommandOutcome, Failure> {
     }))
 }
 
-/// A command as Redis clients send it.
+/// Encodes a command in RESP.
 pub fn request(args: &[&[u8]]) -> Vec<u8> {
     let mut request = alloc::format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
@@ -85,7 +85,7 @@ pub fn request(args: &[&[u8]]) -> Vec<u8> {
     request
 }
 
-/// The reply to it, once the disk is ready.
+/// Executes `request` once the disk is ready, and returns the reply.
 pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Vec<u8>, Failure> {
     cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
@@ -96,7 +96,7 @@ pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Vec<u8>, 
     answer.await
 }
 
-/// Shows a reply as lines: one for each value in it.
+/// Prints one line for each value in `reply`.
 fn show(mut reply: &[u8], print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
     // Only `SCAN` returns an array, and its first string is the cursor.
     let mut is_cursor = reply.starts_with(b"*");

@@ -1,4 +1,4 @@
-//! What nodes tell each other about the data, and labels of entries.
+//! Messages between the nodes of the store, and IDs of proposed entries.
 
 use super::admin::RaftAdminRequest;
 use super::clock::ClockReading;
@@ -11,9 +11,9 @@ const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KvMessage<'a> {
-    /// An entry that the leader is to add to the log, with its `Label`.
+    /// An entry for the leader to append, prefixed with its `ProposalId`.
     Write(&'a [u8]),
-    /// From which entry on does the data include all that was acknowledged?
+    /// Requests a read index: the log index that covers all acknowledged writes.
     ReadIndex {
         number: u64,
     },
@@ -26,12 +26,12 @@ pub enum KvMessage<'a> {
         number: u64,
         request: RaftAdminRequest,
     },
-    /// Why an order was refused; empty if it was not.
+    /// Result of an admin request; `error` is empty on success.
     AdminReply {
         number: u64,
         error: &'a [u8],
     },
-    /// What the leader knows of the members.
+    /// The leader's view of each member's replication progress.
     Progress(&'a [u8]),
     /// A bundle of messages about shards.
     Shards(&'a [u8]),
@@ -40,14 +40,14 @@ pub enum KvMessage<'a> {
     ClockReply(Instant, ClockReading),
 }
 
-/// Who is there, so that an empty disk can be given a place in the cluster.
+/// Announces a node, so that it can be added to the cluster if its disk is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeAnnouncement {
-    /// Of the disk.
+    /// Identity of the node's disk.
     pub identity: u64,
-    /// It knows no cluster yet.
+    /// The node belongs to no cluster yet.
     pub is_empty: bool,
-    /// Bytes that it has for the data.
+    /// Memory available for data, in bytes.
     pub quota: u64,
 }
 
@@ -109,13 +109,13 @@ impl<'a> KvMessage<'a> {
     }
 }
 
-/// Whose entry it is. One that is sent twice has the same label, and is executed once.
+/// Identifies a proposed entry. A resent entry has the same ID and is applied only once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProposalId {
-    /// The node, with a random number of its boot.
+    /// The proposing node, with a random per-boot identity.
     pub origin: Member,
     pub number: u64,
-    /// Nothing below will come again.
+    /// The origin will not resend any lower number.
     pub low_water: u64,
 }
 
@@ -127,7 +127,7 @@ impl ProposalId {
         out.put(self.origin).u64(self.number).u64(self.low_water);
     }
 
-    /// Returns it with the entry behind it.
+    /// Splits `bytes` into the ID and the entry after it.
     pub fn split(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let mut reader = WireReader::new(bytes, VERSION)?;
         let id = Self {

@@ -1,11 +1,11 @@
-//! The replicated data as a node serves it to its clients.
+//! The replicated key-value service.
 //!
-//! Any node takes any command. A write goes to the leader (`writes`), comes back as an entry of the agreed log, is
-//! executed by every node, and answered by the one whose client waits. A read asks the leader how new this node's own
-//! data has to be (`reads`).
+//! Any node accepts any command. A write is forwarded to the leader (`writes`), committed to the Raft log, applied by
+//! every node, and answered by the node that has the client. A read asks the leader for a read index and is then served
+//! from local data (`reads`).
 //!
-//! Invariants: nothing is answered before it is on the disks of a majority; an entry that was sent twice is executed
-//! once (`origins`).
+//! Invariants: a write is acknowledged only once it is durable on a majority; an entry that was sent twice is applied
+//! once (`dedup`).
 
 mod admin;
 mod backup;
@@ -85,7 +85,7 @@ limits! {
 pub struct Database {
     info: NodeInfo,
     stage: Stage,
-    /// With which this node joined the cluster, if not with its settings.
+    /// Set if this node joined with a token instead of a configured key.
     credential: Option<ClusterCredential>,
     token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_GUESTS_MAX>,
     /// The last record that was read from the log.
@@ -97,15 +97,15 @@ pub struct Database {
     /// When this node's address is looked up again.
     address_due: Instant,
     is_leaving: bool,
-    /// The stopped replicas that the log has reported.
+    /// Stopped replicas that have already been logged.
     logged_stops: Vec<(ShardId, ApplyError)>,
     pause_cursor: PauseCursor,
     prng: Prng,
 }
 
 impl Database {
-    /// Executes a command as if a Redis client had sent it, and answers as it would be answered. It belongs to the
-    /// trace of its cause.
+    /// Executes a RESP command as if a Redis client had sent it, and sends the RESP response to `reply`. `cause` is the
+    /// parent trace context.
     pub fn execute(
         &mut self,
         request: Vec<u8>,
@@ -118,7 +118,7 @@ impl Database {
         Ok(())
     }
 
-    /// Says why there is no data, such as a missing disk.
+    /// Fails with the reason if the store is not running, such as a missing disk.
     pub fn check_running(&self) -> Result<(), Failure> {
         self.running().map(drop)
     }
@@ -131,7 +131,7 @@ impl Database {
         self.running().is_ok_and(RunningStore::is_leader)
     }
 
-    /// Has the leader do something, whoever that is.
+    /// Queues an admin request for the current leader.
     fn submit_admin(
         &mut self,
         now: Instant,
@@ -141,7 +141,7 @@ impl Database {
         Ok(self.running_mut()?.admin.add(now, request, reply)?)
     }
 
-    /// Why it cannot be used, though there should be some.
+    /// The reason why a running store is unavailable, if it is.
     pub fn problem(&self) -> Option<&'static str> {
         let RunningStore {
             replica, sharding, ..
@@ -165,7 +165,7 @@ impl Database {
         replicas.filter_map(|(shard, replica)| Some((shard, replica.error?)))
     }
 
-    /// For what needs all data on this node.
+    /// Fails if the store is sharded; for operations that need all data on this node.
     fn check_unsplit(&self) -> Result<(), Failure> {
         match self.running()?.replica.state.is_split() {
             true => Err("not possible while the store is split; see shard resize".into()),
@@ -200,14 +200,14 @@ impl Stage {
 }
 
 enum Stage {
-    /// No disk is in use, or its log is being read.
+    /// No disk is in use, or its log is being replayed.
     Recovering(RecoveredReplicas),
     Running(Box<RunningStore>),
-    /// Its log means nothing to this kernel, which therefore leaves it as it is.
+    /// This kernel cannot decode the log, and leaves it untouched.
     Undecodable(DecodeError),
 }
 
-/// What the sessions learn of this node.
+/// Node state and settings that client sessions need.
 struct NodeInfo {
     now: Instant,
     /// The store's clock, and this node's wall clock.
@@ -215,15 +215,15 @@ struct NodeInfo {
     wall_ms: Option<u64>,
     crash_guard: &'static CrashGuard,
     number: u8,
-    /// Of the store in the cluster's network.
+    /// The store's address on the cluster network.
     address: Option<SocketAddr>,
-    /// It belongs to no cluster, and is the only one that has the data.
+    /// This node belongs to no cluster and has the only copy of the data.
     is_standalone: bool,
     bootstrap_nodes: Option<u8>,
     password: Option<Token>,
     /// The reply to every connection, if the settings admit no client.
     denial: Option<String>,
-    /// What was free when it began.
+    /// Free memory at startup.
     memory_bytes: u64,
     replicas: u32,
     quota: u64,

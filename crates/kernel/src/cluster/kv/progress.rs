@@ -1,4 +1,4 @@
-//! What the leader knows of the members, as it tells them once a second.
+//! Replication progress, which the leader sends to members once a second.
 
 use super::writes::LeaderTerm;
 use alloc::vec::Vec;
@@ -7,14 +7,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{RAFT_MEMBERS_MAX, RaftPeerStatus, ReplicationState};
 
 const VERSION: u8 = 1;
-/// Two of them may be lost.
+/// Tolerates two lost reports.
 const AGE_MAX: Duration = Duration::from_secs(3);
-/// Several signs of life.
+/// Several heartbeat periods.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// In the place of a time that nobody has measured.
+/// Encodes a duration that has not been measured.
 const UNKNOWN: u64 = u64::MAX;
 
-/// What this node was told last, and by whom.
+/// The latest report received, and the leader that sent it.
 pub struct ProgressReport {
     pub leader: LeaderTerm,
     pub at: Instant,
@@ -22,19 +22,19 @@ pub struct ProgressReport {
 }
 
 impl ProgressReport {
-    /// Does it still say how things are?
+    /// Whether the report is recent and from the current leader.
     pub fn is_current(&self, now: Instant, leader: Option<LeaderTerm>) -> bool {
         leader == Some(self.leader) && now.since(self.at) < AGE_MAX
     }
 }
 
-/// Did it answer the leader lately, as things were known then?
+/// Whether `peer` had recently responded to the leader, as of `at`.
 pub fn is_responsive(peer: &RaftPeerStatus, at: Instant) -> bool {
     peer.last_ack
         .is_some_and(|last_seen| at.since(last_seen) <= PEER_TIMEOUT)
 }
 
-/// Moments are told as the time that has passed since, because each node has its own clock.
+/// Encodes a report. Instants are sent as ages, because each node has its own clock.
 pub fn emit(now: Instant, peers: impl Iterator<Item = RaftPeerStatus>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut out = WireWriter::new(&mut bytes, VERSION);

@@ -1,4 +1,4 @@
-//! What the cluster loses when this node is switched off.
+//! Checks that shutting this node down does not break a quorum.
 
 use super::Database;
 use super::progress::is_responsive;
@@ -7,7 +7,7 @@ use rayos_base::time::Instant;
 use rayos_raft::Member;
 
 impl Database {
-    /// Can the other nodes go on without this one? Where that is unknown, nothing is said against it.
+    /// Fails if the other nodes would lose their quorum without this one. Succeeds if that is unknown.
     pub fn check_safe_to_stop(&self, now: Instant) -> Result<(), Failure> {
         let Ok(running) = self.running() else {
             return Ok(());
@@ -15,7 +15,7 @@ impl Database {
         let raft = &running.replica.raft;
         let (at, peers) = running.peers(now);
         let (me, leader) = (raft.me(), raft.leader_node());
-        // Without a leader nobody is served now, either.
+        // Without a leader the store is already unavailable.
         if leader.is_none() || peers.is_empty() {
             return Ok(());
         }
@@ -36,7 +36,7 @@ impl Database {
         };
         let voters = raft.members().voters();
         let all = voters.count();
-        // The only voter is not asked to stay for ever.
+        // A sole voter must be allowed to shut down.
         if all == 1 || raft.members().has_majority(is_live) {
             return Ok(());
         }

@@ -1,7 +1,7 @@
-//! Reads of this node's clients, which see all that was acknowledged.
+//! Linearizable reads for this node's clients (Raft's ReadIndex).
 //!
-//! All that come together ask the leader once, and are answered from this node's own data as soon as that is as new
-//! as the leader says. Others wait for the next round.
+//! Reads are batched into rounds. A round asks the leader for one read index, and is served from local data once that
+//! index is applied. Reads that arrive meanwhile wait for the next round.
 
 use super::writes::{LeaderTerm, RESEND_PERIOD, TIMEOUT};
 use alloc::vec::Vec;
@@ -23,11 +23,10 @@ struct Round {
     state: RoundState,
 }
 
-/// How far a round is.
 #[derive(Clone, Copy)]
 enum RoundState {
     Unsent,
-    /// This node leads.
+    /// This node is the leader.
     Ticket(ReadTicket),
     Sent(LeaderTerm, Instant),
     Applying(Index),
@@ -38,7 +37,7 @@ impl ReadQueue {
         self.waiting.push(client);
     }
 
-    /// Begins a round when there is none. That counts also while nobody leads.
+    /// Begins a round if none is active. Its timeout runs even while there is no leader.
     fn begin(&mut self, now: Instant) {
         if self.round.is_none() && !self.waiting.is_empty() {
             self.rounds += 1;
@@ -50,7 +49,7 @@ impl ReadQueue {
         }
     }
 
-    /// Is the leader to be asked? Then by that number.
+    /// Returns the round's number if a request to the leader is due.
     pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<u64> {
         self.begin(now);
         let is_due = match self.round.as_ref()?.state {
@@ -69,7 +68,6 @@ impl ReadQueue {
         self.set(RoundState::Ticket(ticket));
     }
 
-    /// The leader's answer.
     pub fn on_read_index(&mut self, number: u64, index: Index) {
         if number == self.rounds
             && let Some(Round {
@@ -87,7 +85,7 @@ impl ReadQueue {
         }
     }
 
-    /// Those who can be answered now.
+    /// Removes and returns the clients that can be served now.
     pub fn take_ready(
         &mut self,
         applied: Index,
@@ -115,7 +113,7 @@ impl ReadQueue {
         }
     }
 
-    /// Those who have waited too long.
+    /// Removes and returns the clients whose round has timed out.
     pub fn expire(&mut self, now: Instant) -> Vec<ClientId> {
         self.begin(now);
         let is_late = |round: &mut Round| now >= round.since + TIMEOUT;
@@ -123,7 +121,7 @@ impl ReadQueue {
         round.map_or_else(Vec::new, |round| round.clients)
     }
 
-    /// Without a leader there is nobody to ask again.
+    /// The next timeout or, if there is a leader, resend.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
         let end = round.since + TIMEOUT;
@@ -161,7 +159,7 @@ mod tests {
         assert_eq!(reads.next(at(1001), leader), Some(2));
         assert!(reads.expire(at(1002)).is_empty());
         assert_eq!(reads.expire(at(6001)), [2]);
-        // Nobody leads.
+        // There is no leader.
         reads.add(3);
         assert!(reads.expire(at(7000)).is_empty());
         assert_eq!(reads.expire(at(10000)), [3]);

@@ -1,4 +1,4 @@
-//! This node's copy of the data, and its part in the agreement on it.
+//! This node's replica of the store, and its Raft instance.
 //!
 //! A replica stops at an entry that has crashed the kernel twice, but still votes and stores entries. An operator's
 //! decision to skip that entry is itself an entry, so every replica skips it, or stops if it has applied it already.
@@ -23,33 +23,33 @@ use rayos_redis::entry::{self, EntryError};
 use rayos_redis::sharding::ShardResponse;
 use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState};
 
-/// A step writes so much of a snapshot, so that clients hardly notice.
+/// Snapshot bytes written per step; small, to keep client latency low.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
-/// Starts a skip entry, in the position of a label's version, so that older kernels stop there. An index follows.
+/// First byte of a skip entry, followed by an index. It takes the position of the `ProposalId` version, so that older
+/// kernels stop there.
 const SKIP: u8 = 2;
-/// If all replicas have stopped, one of them has to lead for long enough to take `raft skip`.
+/// If all replicas have stopped, one of them has to lead for long enough to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
 
 pub struct Replica {
     pub raft: Raft,
     pub state: StoreState,
     dedup: DedupTable,
-    /// To operations that this node has executed as the leader.
+    /// Responses to the operations that this node has applied as leader.
     pub responses: Vec<(ProposalId, ShardResponse)>,
-    /// A snapshot that is being written.
     snapshot_builder: Option<SnapshotBuilder>,
-    /// A snapshot that goes into a file, too.
+    /// The backup in progress.
     pub backup: Option<Backup>,
     /// Why the replica has stopped applying committed entries.
     pub error: Option<ApplyError>,
     crash_guard: &'static CrashGuard,
-    /// The targets of skip entries that are committed but not yet applied, and how far the log was searched for them.
+    /// Targets of skip entries that are committed but not yet applied, and the last index scanned for them.
     skips: BTreeSet<Index>,
     scanned: Index,
     step_down_at: Instant,
 }
 
-/// An entry of the log that this node cannot execute: it would differ from the others.
+/// Why a replica cannot apply an entry without diverging from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApplyError {
     Decode(DecodeError),
@@ -57,11 +57,11 @@ pub enum ApplyError {
     Snapshot(RestoreError),
     EntryCrashed(Index),
     SnapshotCrashed(Index),
-    /// It has applied an entry that the others skip.
+    /// This replica has applied an entry that the others skip.
     Diverged(Index),
 }
 
-/// What was agreed on, as the clients of this node see it.
+/// The result of applying one committed entry.
 pub enum ApplyOutcome {
     Executed(EntryOutcome),
     Nothing,
@@ -88,7 +88,7 @@ impl Replica {
         self.raft.leader_node() == Some(self.raft.me().node)
     }
 
-    /// Executes the next thing that was agreed on. `replies` finds the buffer of the client that waits for it.
+    /// Applies the next committed entry or snapshot. `replies` returns the output buffer of the waiting client, if any.
     pub fn apply<'a>(
         &mut self,
         clients: &mut RedisClients,
@@ -141,7 +141,7 @@ impl Replica {
         }
     }
 
-    /// Skips an entry and records its label, so that retransmitted copies are not executed either.
+    /// Skips an entry and records its ID, so that retransmitted copies are not applied either.
     fn discard(&mut self, data: &[u8]) -> Result<ApplyOutcome, ApplyError> {
         let (proposal, entry) = ProposalId::split(data).map_err(ApplyError::Decode)?;
         if self.dedup.insert(&proposal) {
@@ -166,7 +166,8 @@ impl Replica {
         Ok(())
     }
 
-    /// A stopped leader serves nobody. Leadership goes round the voters in order, so it reaches any healthy one.
+    /// Transfers leadership if this replica has stopped. Leadership goes round the voters in order, so it reaches any
+    /// healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
         if self.error.is_none() || now < self.step_down_at || !self.is_leader() {
             return;
@@ -228,7 +229,7 @@ impl Replica {
         Ok(ApplyOutcome::Nothing)
     }
 
-    /// Writes a snapshot when one is due, or when the log on the disk needs room.
+    /// Advances the current snapshot, or begins one if it is due or the on-disk log needs space.
     pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool) {
         let is_due = self.wants_backup() || self.raft.is_snapshot_due() || needs_space;
         if self.snapshot_builder.is_none() && is_due {
@@ -244,7 +245,7 @@ impl Replica {
         if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
             return;
         }
-        // The log cannot wait for a slow file.
+        // Log compaction cannot wait for a slow backup.
         let bytes = self.state.bytes();
         self.backup
             .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));
@@ -267,12 +268,11 @@ impl Replica {
         };
         match self.state.next_snapshot_chunk(SNAPSHOT_STEP_BYTES) {
             None => self.raft.save_snapshot(builder),
-            // One that becomes too long is given up; the quota keeps that from happening.
+            // An oversized snapshot is abandoned; the quota prevents that.
             Some(chunk) => self.snapshot_builder = builder.write(&chunk).is_ok().then_some(builder),
         }
     }
 
-    /// Does a snapshot wait for more steps?
     pub const fn is_writing_snapshot(&self) -> bool {
         self.snapshot_builder.is_some()
     }
@@ -283,7 +283,7 @@ impl Replica {
         let has_backlog = self.error.is_none() && self.raft.has_unapplied();
         match self.is_writing_snapshot() || is_wanted || has_backlog {
             true => Some(now),
-            // Nobody waits for a sign of life.
+            // A leader without peers sends no heartbeats.
             false if is_alone => None,
             false => Some(self.raft.next_deadline()),
         }
@@ -295,7 +295,7 @@ fn skip_target(data: &[u8]) -> Option<Index> {
     Some(Index::from_le_bytes(index))
 }
 
-/// Reads what stands in front of the data.
+/// Reads the encoded deduplication table at the start of a snapshot.
 pub fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
     let length = reader.take(4)?;
     let length = length
@@ -336,7 +336,7 @@ mod tests {
     use rayos_redis::sharding::{Blob, ShardOperation, ShardWork, TransactionId};
     use rayos_wal::LogModel;
 
-    /// A lone node whose log has this entry.
+    /// A single-node replica whose log holds `entry`.
     fn with_entry(entry: &[u8]) -> Replica {
         let mut log = LogModel::default();
         let start = RaftStartup {

@@ -1,4 +1,4 @@
-//! A node whose disk is in use, with the others and for its clients.
+//! The running store: drives Raft, the shards and the clients.
 
 mod receive;
 
@@ -41,15 +41,15 @@ use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
 use rayos_wal::Log;
 
-/// The data may take so much of the free memory. Beside it there may be a backup that replaces it, two snapshots with
-/// both, the log, and what clients have not fetched, all at the same time.
+/// The data may use this fraction of free memory. A backup being restored, two snapshots of both, the log and unsent
+/// replies may all need memory at the same time.
 const MEMORY_DIVISOR: u64 = 8;
-/// And so much of the log's area on the disk: two snapshots and the entries behind them have to fit.
+/// The data may use this fraction of the on-disk log area, which has to hold two snapshots and the entries after them.
 const AREA_DIVISOR: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
 /// How much of the store's time a restart may lose if the wall clocks are behind it.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
-/// Rounds of a tick, in which clients go on that were answered.
+/// Rounds per tick; in each, clients that got a reply can send their next command.
 const ROUNDS: usize = 4;
 
 pub struct RunningStore {
@@ -63,19 +63,19 @@ pub struct RunningStore {
     pub sharding: Sharding,
     pub clock: StoreClock,
     reads: ReadQueue,
-    /// What the leader has told of the members.
+    /// The leader's latest progress report.
     progress: Option<ProgressReport>,
-    /// Rounds of reads of other nodes, the latest of each.
+    /// The latest pending read index request of each follower.
     follower_reads: BTreeMap<NodeId, (ReadTicket, u64)>,
-    /// Messages of other versions, or of none.
+    /// Number of messages that were malformed or of another version.
     pub decode_errors: u64,
-    /// The next entry that deletes expired keys comes no earlier.
+    /// Earliest time for the next entry that deletes expired keys.
     next_expire_at: Instant,
     prng: Prng,
 }
 
 impl RunningStore {
-    /// The log was read to its end.
+    /// Starts the store after the log has been replayed.
     pub fn new(
         info: &NodeInfo,
         mut recovered: RecoveredReplicas,
@@ -132,7 +132,7 @@ impl RunningStore {
         })
     }
 
-    /// Lets the clients go on, and executes what was agreed on meanwhile.
+    /// Processes client requests and applies newly committed entries.
     pub fn serve(
         &mut self,
         info: &NodeInfo,
@@ -177,7 +177,7 @@ impl RunningStore {
         }
     }
 
-    /// Writes to the disk and to the other nodes what is to be kept.
+    /// Persists new records and sends pending messages.
     pub fn send(
         &mut self,
         info: &NodeInfo,
@@ -191,7 +191,7 @@ impl RunningStore {
         let mut bytes = Vec::new();
         while let Some((to, message)) = raft.next_message() {
             message.emit(&mut bytes);
-            // A message that is lost is sent again.
+            // Raft resends lost messages.
             let _ = cluster.send(to.0, ClusterChannel::Raft, &bytes);
         }
         if self.bootstrap.step(info.now, raft) {
@@ -214,7 +214,7 @@ impl RunningStore {
         core::iter::once((FIRST_SHARD, &self.replica)).chain(others)
     }
 
-    /// Can requests be executed? Otherwise they wait.
+    /// Whether requests can be executed; otherwise they wait.
     fn is_serving(&self, now: Instant) -> bool {
         self.replica.error.is_none() && self.clock.is_usable(now)
     }
@@ -233,7 +233,7 @@ impl RunningStore {
         info.now_ms = self.clock.now_ms(info.now);
     }
 
-    /// `None` if there is nobody to ask.
+    /// `None` if there are no other members.
     fn next_clock_poll(&self) -> Option<Instant> {
         (self.replica.raft.members().configs().len() > 1).then(|| self.clock.next_poll())
     }
@@ -261,7 +261,8 @@ impl RunningStore {
         expiry.into_iter().chain(checkpoint).min()
     }
 
-    /// Writes records, and a snapshot when the log is half full. Gives up what that replaces.
+    /// Appends pending records, takes a snapshot when the log is half full, and truncates records that are no longer
+    /// needed.
     fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<ClusterCredential>) {
         let (view, durable, replica) = (log.view(), log.durable(), &mut self.replica);
         let append = &mut |record: &[u8]| log.append(record).ok();
@@ -285,12 +286,12 @@ impl RunningStore {
             needed = credential.persist(log, needed);
         }
         if let Some(needed) = needed {
-            // An error shows in the log's own state.
+            // The log records the error in its own state.
             let _ = log.checkpoint(needed);
         }
     }
 
-    /// Takes a pause of this node out of the timeouts of elections and requests.
+    /// Excludes a pause of this node from election and request timeouts.
     pub fn on_pause(&mut self, pause: Pause) {
         self.replica.raft.on_pause(pause);
         self.writes.on_pause(pause);
@@ -345,7 +346,7 @@ impl RunningStore {
             ),
         ];
         emit(&[], visit, &measured);
-        // A node without a cluster does not miss a leader.
+        // A node without a cluster must not report a missing leader.
         if !raft.is_empty() {
             let help = "Number of the leading node; 0 if there is none.";
             emit(&[], visit, &[("raft_leader", help, Gauge(leader))]);
@@ -367,7 +368,7 @@ impl RunningStore {
         }
     }
 
-    /// Is nothing under way that a power cut would take?
+    /// Whether no write is pending and no other node has this one as its leader.
     pub fn is_quiesced(&self) -> bool {
         let is_needed = self.is_leader() && self.replica.raft.peers().next().is_some();
         self.writes.is_empty() && self.system.writes.is_empty() && !is_needed
@@ -398,7 +399,8 @@ impl RunningStore {
         deadlines.into_iter().flatten().min()
     }
 
-    /// What is known of the other members, and of when: now if this node leads, else what the leader has told last.
+    /// The progress of the other members and its time: current on the leader, otherwise from the leader's latest
+    /// report.
     pub fn peers(&self, now: Instant) -> (Instant, Vec<RaftPeerStatus>) {
         let raft = &self.replica.raft;
         if self.is_leader() {
@@ -422,7 +424,7 @@ impl RunningStore {
                 .filter(|leader| *leader != raft.me().node);
             if let Some(leader) = other {
                 KvMessage::Admin { number, request }.emit(&mut message);
-                // One that is lost has no answer, which whoever waits is told.
+                // If the message is lost, the request times out.
                 let _ = cluster.send(leader.0, ClusterChannel::Store, &message);
             } else {
                 let outcome = request.execute(now, raft);
@@ -432,7 +434,7 @@ impl RunningStore {
         admin.expire(now);
     }
 
-    /// Brings writes and reads to whoever leads.
+    /// Submits pending writes and reads to the leader, which may be this node.
     fn submit_to_leader(
         &mut self,
         info: &NodeInfo,
@@ -484,7 +486,7 @@ impl RunningStore {
         if let Some(number) = self.reads.next(now, leader) {
             if !is_local {
                 KvMessage::ReadIndex { number }.emit(&mut message);
-                // A message that is lost is sent again.
+                // A lost request is resent.
                 let _ = cluster.send(node.0, ClusterChannel::Store, &message);
                 self.reads.on_sent(now, leader);
             } else if let Ok(ticket) = raft.read(now) {
@@ -493,7 +495,7 @@ impl RunningStore {
         }
     }
 
-    /// Executes what was agreed on, and answers the clients of this node.
+    /// Applies committed entries and replies to this node's clients.
     fn apply(
         &mut self,
         info: &NodeInfo,
@@ -539,7 +541,7 @@ impl RunningStore {
         let slice_end = clients.slice_end();
         for client in self.reads.take_ready(raft.applied(), state_of) {
             if clients.work >= slice_end {
-                // It comes first in the next round, which the wake-up starts.
+                // Defer the client to the next round, which the wake-up starts.
                 self.reads.add(client);
                 server.wake(client);
                 continue;
@@ -552,18 +554,18 @@ impl RunningStore {
         }
     }
 
-    /// A leader has expired keys deleted; nobody sees them any more, but they take memory.
+    /// On the leader, proposes deleting expired keys. They are already invisible, but still use memory.
     fn expire_keys(&mut self, info: &NodeInfo) {
         let next = self.next_expiry();
         let is_due = next.is_some_and(|at| at <= info.now_ms) && info.now >= self.next_expire_at;
         if is_due && self.is_leader() {
             self.next_expire_at = info.now + EXPIRE_PERIOD;
-            // What finds no room now comes again.
+            // If the queue is full, the next period retries.
             let _ = self.writes.add(info.now, NO_CLIENT, &entry::expire(), None);
         }
     }
 
-    /// Tells those who have waited too long.
+    /// Fails the reads and writes that have timed out.
     fn expire_requests(
         &mut self,
         now: Instant,
@@ -590,11 +592,12 @@ impl RunningStore {
 fn announce(announcement: NodeAnnouncement, node: u8, cluster: &mut Cluster) {
     let mut bytes = Vec::new();
     KvMessage::Announcement(announcement).emit(&mut bytes);
-    // It is repeated.
+    // Announcements are periodic.
     let _ = cluster.send(node, ClusterChannel::Store, &bytes);
 }
 
-/// Adds an entry to the log, if this node leads, with the time and the chance that all nodes see.
+/// Stamps an entry with the time and random seed that all nodes will use, and proposes it. Fails unless this node is
+/// the leader.
 fn propose(
     raft: &mut Raft,
     mut entry: Vec<u8>,

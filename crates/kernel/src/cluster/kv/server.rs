@@ -1,7 +1,7 @@
-//! The clients of this node: Redis clients over TCP, and lines of the shell.
+//! Client connections: Redis clients over TCP, and local commands.
 //!
-//! A client is looked at only when something has happened to it, so idle ones cost nothing but their memory.
-//! Limits: TCP's connections; `UNAUTHENTICATED_MAX` of them that have not authenticated.
+//! A client is polled only after an event, so idle ones cost only memory.
+//! Limits: TCP's connections, of which `UNAUTHENTICATED_MAX` may be unauthenticated.
 
 use super::reads::ReadQueue;
 use super::sharding::Sharding;
@@ -23,12 +23,12 @@ use rayos_redis::session::{
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub const REDIS_PORT: u16 = 6379;
-/// New connections of one step, so that the old ones are heard as well.
+/// Bounds accepts, so that new connections cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
 /// Fewer on a small machine. A client that sends the password first never counts.
 const UNAUTHENTICATED_MAX: usize = 256;
 
-/// What a step of the clients needs around it.
+/// The state that serving clients needs.
 pub struct ServeContext<'a> {
     pub node: &'a SessionContext<'a>,
     pub clients: &'a mut RedisClients,
@@ -41,15 +41,15 @@ pub struct ServeContext<'a> {
 #[derive(Default)]
 pub struct RedisServer {
     connections: BTreeMap<ClientId, Box<Connection>>,
-    /// Who can go on, each once, in their turn.
+    /// Run queue; holds each client at most once.
     ready: VecDeque<ClientId>,
-    /// More newcomers wait than one step takes.
+    /// The last step may have left connections to accept.
     has_accept_backlog: bool,
     timers: BTreeSet<(Instant, ClientId)>,
     /// Source and deadline of the connections that have not authenticated.
     unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
-    /// From when commands were understood until they were executed.
+    /// Time from parsing a command to executing it.
     pub latency: Histogram,
 }
 
@@ -57,25 +57,25 @@ struct Connection {
     link: Link,
     session: RedisSession,
     is_ready: bool,
-    /// Since when it waits for the log, or for the leader, and what for.
+    /// Span of the request that is waiting for the log or the leader.
     pending: Option<OpenSpan>,
-    /// The trace of whoever has the line executed.
+    /// Parent trace context of a local command.
     cause: Option<TraceContext>,
     deadline: Option<Instant>,
 }
 
 enum Link {
     Stream(StreamId),
-    /// A line of the shell, what is not read of it, and who wants the answer.
+    /// A local command: its unread input, and the sender for its reply.
     Local(Vec<u8>, Sender<Vec<u8>>),
 }
 
-/// No other connection has the same number before the node was restarted.
+/// A client ID that is unique until the node restarts.
 const fn id_of(stream: StreamId) -> ClientId {
     (stream.generation() as u64) << 20 | stream.slot() as u64
 }
 
-/// Lines have numbers that no connection has.
+/// IDs of local commands start above those of all connections.
 const FIRST_LOCAL_ID: ClientId = 1 << 60;
 
 impl RedisServer {
@@ -83,7 +83,7 @@ impl RedisServer {
         !self.connections.is_empty()
     }
 
-    /// Takes newcomers, or says why they may not come in, and finds out who can go on.
+    /// Accepts new connections, or rejects them with `denied`, and wakes clients with stream events or due timers.
     pub fn poll_events(
         &mut self,
         now: Instant,
@@ -116,7 +116,7 @@ impl RedisServer {
         }
     }
 
-    /// Executes one line; the answer is what a Redis client would get.
+    /// Executes one local command; the reply is what a Redis client would get.
     pub fn execute(
         &mut self,
         request: Vec<u8>,
@@ -141,7 +141,7 @@ impl RedisServer {
     ) {
         let mut session = RedisSession::new(id, clients);
         session.peer = peer;
-        // Who may use the shell has shown that elsewhere.
+        // Shell users are already authenticated.
         session.is_authenticated = matches!(link, Link::Local(..));
         let connection = Connection {
             link,
@@ -171,7 +171,7 @@ impl RedisServer {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Lets everybody go on who can.
+    /// Runs the ready clients until the work slice is used up.
     pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
         let slice_end = serving.clients.slice_end();
         for _ in 0..self.ready.len() {
@@ -250,7 +250,6 @@ impl RedisServer {
         connection.session.close(clients);
     }
 
-    /// Nothing can be answered any more.
     pub fn close_all(
         &mut self,
         now: Instant,
@@ -262,7 +261,7 @@ impl RedisServer {
         }
     }
 
-    /// Hands out published messages, and wakes clients that wait for elements.
+    /// Delivers published messages, and wakes blocked clients.
     pub fn deliver(&mut self, clients: &mut RedisClients) {
         clients.deliver(&mut |client, event| {
             if let Some(session) = self.session(client) {
@@ -272,12 +271,11 @@ impl RedisServer {
         });
     }
 
-    /// The session whose entry is executed now.
     pub fn session(&mut self, id: ClientId) -> Option<&mut RedisSession> {
         Some(&mut self.connections.get_mut(&id)?.session)
     }
 
-    /// What a client has waited for has come: it goes on.
+    /// Completes a client's pending request with `respond`, and wakes the client.
     pub fn complete(
         &mut self,
         now: Instant,
@@ -295,7 +293,7 @@ impl RedisServer {
         }
     }
 
-    /// It will not come.
+    /// Fails a client's pending request, and wakes the client.
     pub fn fail(&mut self, now: Instant, id: ClientId, spans: &mut SpanRecorder, failure: Failure) {
         if let Some(connection) = self.connections.get_mut(&id) {
             if let Some(open) = connection.pending.take() {
@@ -309,7 +307,7 @@ impl RedisServer {
 }
 
 impl Connection {
-    /// Goes on as far as it goes without waiting. Is the visit over?
+    /// Runs until the client would block or the slice ends. Returns whether the connection is finished.
     fn advance(
         &mut self,
         id: ClientId,
@@ -390,7 +388,7 @@ impl Connection {
             Link::Stream(stream) => match streams.state(*stream) {
                 StreamState::Closed => true,
                 _ if self.session.is_closing() => output.is_empty(),
-                // Whoever has hung up gets the answers to what it had asked.
+                // A half-closed connection still gets its outstanding replies.
                 StreamState::Ended => {
                     self.pending.is_none()
                         && output.is_empty()

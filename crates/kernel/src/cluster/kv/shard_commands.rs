@@ -1,4 +1,4 @@
-//! `shard`: split the store, and see where its keys are.
+//! The `shard` command: splits the store and shows where its keys are.
 
 use super::Database;
 use super::shards::{SHARDS_MAX, ShardAdminRequest, Shards};
@@ -15,7 +15,7 @@ const fn number(name: &'static str, min: u64, max: u64) -> Argument {
 }
 
 const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
-/// A change goes on without the command that waits for it.
+/// How long the command waits; the change itself continues afterwards.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub const ROWS: CommandTable = &[command(
@@ -264,7 +264,7 @@ fn submit_admin(request: ShardAdminRequest) -> Result<CommandOutcome, Failure> {
             let is_done = |kernel: &KernelContext| {
                 is_setting || shards(kernel).is_some_and(|it| it.view().directory.is_converged())
             };
-            // Each of these waits ends after some seconds.
+            // Each wait times out after a few seconds.
             while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {
                 cx.until(is_done).await;
             }

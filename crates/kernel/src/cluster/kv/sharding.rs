@@ -19,7 +19,7 @@ use rayos_wal::Durable;
 pub struct Sharding {
     setup: ShardsConfig,
     pub shards: Option<Box<Shards>>,
-    /// At most one for each session of the shell.
+    /// Pending admin requests; at most one per shell session.
     admin_replies: BTreeMap<u64, Sender<Result<(), ShardError>>>,
 }
 

@@ -1,4 +1,4 @@
-//! The database's turn in a tick, and its entry in the roster.
+//! The store's `Subsystem` implementation and registry entry.
 
 use super::credential::ClusterCredential;
 use super::join::JoinTokenCheck;
@@ -42,10 +42,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Database::new(cx)))
 };
 
-/// Connections that say nothing are kept for so long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// What all clients together may leave unfetched, of the free memory.
+/// Fraction of free memory that the unsent replies of all clients may use.
 const CLIENT_MEMORY_DIVISOR: usize = 8;
 
 const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
@@ -61,7 +60,7 @@ impl Database {
                 now_ms: 0,
                 wall_ms: None,
                 crash_guard: cx.machine.crash_guard(),
-                // A machine that stands alone is the first node.
+                // A standalone machine is node 1.
                 number: node.unwrap_or(1),
                 address: None,
                 is_standalone: node.is_none(),
@@ -90,7 +89,7 @@ impl Database {
         }
     }
 
-    /// Shares out what all subsystems together have left, before the log is read.
+    /// Sizes the store from the memory that the subsystems leave free. Runs once, before the log is replayed.
     fn init_memory_budget(&mut self, cx: &KernelContext) {
         if self.info.memory_bytes == 0 {
             let memory = cx.memory();
@@ -113,7 +112,7 @@ impl Database {
             + self.clients.free_bytes() as u64
     }
 
-    /// Takes the next record that the log held. A log that is read anew begins with its first one.
+    /// Replays the next log record. If the log is read again from its start, recovery restarts.
     fn replay(&mut self, lsn: Lsn, record: &[u8]) {
         if lsn <= self.read_through || !matches!(self.stage, Stage::Recovering(_)) {
             self.stage = Stage::Recovering(RecoveredReplicas::default());
@@ -131,7 +130,7 @@ impl Database {
         }
     }
 
-    /// Starts when the log was read, and stops when its disk is gone.
+    /// Starts the store once the log is replayed, and stops it when its disk is gone.
     fn update_stage(&mut self, log: Option<&mut Log>, cx: &KernelContext) {
         let mut log = log.filter(|log| log.is_open());
         if let Some(log) = &mut log
@@ -139,14 +138,14 @@ impl Database {
             && !matches!(self.stage, Stage::Running(_))
             && log.view().counters.losses_accepted > 0
         {
-            // It may have forgotten a vote, or an entry that it has confirmed: it joins as a new node.
+            // This node may have lost a vote or an acknowledged entry, so it rejoins as a new node.
             let text = format_args!("records were lost; this node gets all data anew");
             cx.write_log(Level::Warn, "raft", text);
             self.stage = Stage::Recovering(RecoveredReplicas::default());
             if let Some(credential) = &mut self.credential {
                 credential.on_lost();
             }
-            // An error shows in the log's own state.
+            // The log records the error in its own state.
             let _ = log.checkpoint(log.view().next);
         }
         let Some((recovery, log)) = (match (&mut self.stage, log) {
@@ -179,7 +178,7 @@ impl Database {
         self.logged_stops = stops;
     }
 
-    /// Listens as soon as commands are taken, too.
+    /// Opens the Redis port once the kernel accepts commands.
     fn maybe_listen(&mut self, network: &mut Network, cx: &KernelContext) {
         if !self.is_listening && cx.accepts_commands() {
             self.is_listening = true;
@@ -218,7 +217,7 @@ impl Database {
                     .map_or(u64::MAX, |it| it.first_quota());
                 self.info.quota = running.bootstrap.quota().min(left);
                 if core::mem::take(&mut self.is_leaving) {
-                    // Where nobody else can lead there is nothing to hand over.
+                    // Fails harmlessly if no other node can lead.
                     let _ = running.replica.raft.transfer_leadership(now, None);
                 }
                 running.receive(&mut self.info, cluster, &mut cx.spans);
@@ -306,7 +305,7 @@ impl Subsystem for Database {
         }
     }
 
-    /// Whoever leads gives the lead away before the power goes.
+    /// Transfers leadership before shutdown.
     fn quiesce(&mut self) {
         self.is_leaving = true;
     }

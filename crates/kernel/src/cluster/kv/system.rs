@@ -33,8 +33,9 @@ impl Database {
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
     }
 
-    /// Changes a table on all nodes; the answer comes when this node has applied the change. An empty update writes
-    /// nothing, but waits until this node's tables are up to date. A node without data cancels the answer.
+    /// Changes a table on all nodes; the result arrives once this node has applied the change. An empty update writes
+    /// nothing, but waits until this node's tables are up to date. If the store is not running, the channel is
+    /// cancelled.
     pub fn update(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
         let (reply, receiver) = channel();
         if let Ok(running) = self.running_mut() {
@@ -58,12 +59,12 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
 
 pub struct SystemQueue {
     pub writes: WriteQueue,
-    /// A request without a draft is a read barrier.
+    /// A request without an entry is a read barrier.
     pending: BTreeMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
     /// Requests that are new, or whose next part is due.
     ready: Vec<ClientId>,
     next_id: ClientId,
-    /// Labelled entries from followers. Dropping them while the log is busy would let clients starve them.
+    /// Entries from followers, with their IDs. Dropping them while the log is busy would let clients starve them.
     forwarded: Vec<Vec<u8>>,
     /// `poll` has work to do.
     pub is_due: bool,
@@ -118,7 +119,7 @@ impl SystemQueue {
         }
     }
 
-    /// Takes a follower's write if it is a system entry, or has to wait for the clock.
+    /// Queues a follower's write if it is a system entry or has to wait for the clock. Returns whether it was consumed.
     pub fn maybe_accept(&mut self, proposal: &[u8], is_clock_usable: bool) -> bool {
         let is_taken = !is_clock_usable
             || proposal
@@ -134,7 +135,7 @@ impl SystemQueue {
         is_taken
     }
 
-    /// Offers the entries to the log, or sends them to the leader. Call it before doing that with those of clients.
+    /// Proposes the entries, or forwards them to the leader. Call it before submitting client entries.
     pub fn flush(
         &mut self,
         now: Instant,
@@ -168,7 +169,7 @@ impl SystemQueue {
         }
     }
 
-    /// An entry was applied; a part of one has no result.
+    /// Handles an applied entry. `result` is `None` for a part of a longer entry.
     pub fn on_applied(&mut self, id: ClientId, result: Option<SystemResult>) {
         if let Some(result) = result {
             self.complete(id, result);
@@ -186,7 +187,7 @@ impl SystemQueue {
         self.complete(id, Err(SystemError::Unavailable(failure)));
     }
 
-    /// Ignores the IDs of clients.
+    /// Sends the result of request `id`. IDs of Redis clients are ignored.
     pub fn complete(&mut self, id: ClientId, result: SystemResult) {
         if let Some((_, reply)) = self.pending.remove(&id) {
             reply.send(result);

@@ -1,4 +1,4 @@
-//! `kv watch`: waits until keys change, whichever node's clients do it.
+//! `kv watch`: waits for keys to be changed through any node.
 
 use super::Database;
 use crate::storage::Storage;
@@ -31,13 +31,13 @@ pub const ROWS: CommandTable = &[extend_command(
     )],
 )];
 
-/// Names may be as long as commands, and what waits has to fit into memory.
+/// Key names are truncated to bound memory; they can be as long as a command.
 const NAME_BYTES: usize = 128;
 
-/// A key, and what it holds now.
+/// A key, and the type of its current value.
 type Change = (Text<NAME_BYTES>, &'static str);
 
-/// Those who wait for changes: at most one for each session of the shell.
+/// Active watches; at most one per shell session.
 #[derive(Default)]
 pub struct KeyWatches(Vec<Watch>);
 
@@ -54,7 +54,7 @@ impl KeyWatches {
         state.track_changes(true);
     }
 
-    /// An entry was executed.
+    /// Reports the changes of the entry that was just applied.
     pub fn on_executed(&mut self, state: &mut StoreState) {
         if self.0.is_empty() {
             return;

@@ -1,8 +1,8 @@
-//! Spans of writes on their way into the logs of the nodes.
+//! Trace spans for forwarding, replicating and applying writes.
 //!
-//! Nothing here changes the way. It watches how far the log has come on the disks, as Raft knows it, so that a write to
-//! the disk that serves many entries is seen in the trace of each.
-//! Limits: `DATABASE_TRACKS_MAX` entries, for `PATIENCE` each.
+//! This module only observes. It follows Raft's log indexes, so a disk write that covers many entries appears in the
+//! trace of each.
+//! Limits: `DATABASE_TRACKS_MAX` entries, for `TIMEOUT` each.
 
 use super::DATABASE_TRACKS_MAX;
 use crate::cluster::Cluster;
@@ -18,34 +18,34 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct WriteSpans {
-    /// Writes of this node's clients that went to another node, by their numbers.
+    /// Spans of writes forwarded to the leader, by proposal number.
     forwards: Vec<(u64, OpenSpan)>,
     entries: Vec<EntrySpans>,
     refused: u64,
 }
 
-/// An entry on its way to the disks.
+/// The open spans of one entry.
 struct EntrySpans {
     at: LogPosition,
-    /// Of which its spans are parts.
+    /// Parent of the entry's spans.
     cause: TraceContext,
-    /// That of a server where another node has asked for it.
+    /// `Server` if the entry came from another node.
     kind: SpanKind,
-    /// The client that waits for it is this node's.
+    /// The waiting client is connected to this node.
     has_local_client: bool,
     since: Instant,
     is_appended: bool,
-    /// Until it is on this node's disk.
+    /// Ends when the entry is durable on this node.
     persist: Option<OpenSpan>,
-    /// Until this node has executed it, for its client.
+    /// Ends when this node has applied the entry for its client.
     apply: Option<OpenSpan>,
-    /// Only at the leader: until a majority has it, and until each member has it.
+    /// Leader only: `propose` ends at the commit, and each of `replicate` when that member has the entry.
     propose: Option<OpenSpan>,
     replicate: Vec<(NodeId, OpenSpan)>,
 }
 
 impl WriteSpans {
-    /// A write is about to be sent to the leader; returns what that node has to know.
+    /// Opens a span for a write that is about to be forwarded. Returns the context to send to the leader.
     pub fn on_forward(
         &mut self,
         now: Instant,
@@ -66,7 +66,7 @@ impl WriteSpans {
         Some(forward.context())
     }
 
-    /// This node leads and has taken a write, from a client of its own or from another node.
+    /// Opens the leader's spans for a local or forwarded write.
     pub fn on_proposed(
         &mut self,
         now: Instant,
@@ -113,7 +113,7 @@ impl WriteSpans {
         });
     }
 
-    /// The leader says that an entry is on its way.
+    /// Starts tracing an entry that the leader has announced.
     pub fn on_announced(&mut self, now: Instant, entry: TracedEntry) {
         if self.entries.len() == DATABASE_TRACKS_MAX {
             self.refused += 1;
@@ -133,7 +133,7 @@ impl WriteSpans {
         });
     }
 
-    /// Ends what is over. `waits` says whether the client of a write still waits.
+    /// Ends finished spans. `is_pending` returns whether a write's client is still waiting.
     pub fn step(
         &mut self,
         now: Instant,
@@ -166,7 +166,7 @@ impl WriteSpans {
     }
 }
 
-/// How far the log of this node is.
+/// Indexes of this node's log.
 struct Progress {
     last: u64,
     stored: u64,
@@ -175,7 +175,7 @@ struct Progress {
 }
 
 impl EntrySpans {
-    /// Says whether it is over.
+    /// Ends finished spans. Returns whether none is left.
     fn step(
         &mut self,
         now: Instant,

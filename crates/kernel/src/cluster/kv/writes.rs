@@ -1,7 +1,7 @@
-//! Entries of this node's clients on their way into the log.
+//! Writes of this node's clients that are waiting to be committed.
 //!
-//! They go to whoever leads, and again when another one leads or no answer comes: that they stand in the log.
-//! Invariant: a write is executed at most once, because its label stays the same.
+//! A write is sent to the leader, and resent after a leader change or a timeout, until it appears in the log.
+//! Invariant: a write is applied at most once, because its `ProposalId` stays the same.
 
 use super::DATABASE_WRITE_BYTES_MAX;
 use super::message::ProposalId;
@@ -15,15 +15,15 @@ use rayos_raft::{Member, NodeId, Term};
 use rayos_redis::clients::ClientId;
 use rayos_redis::session::Failure;
 
-/// So long nobody may lead before clients hear of it: less than they usually wait themselves, and several elections.
+/// How long a request waits for a leader before it fails: several elections, but less than clients' usual timeouts.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
-/// The transport gives a message up after that.
+/// The transport drops a message after this time.
 pub const RESEND_PERIOD: Duration = Duration::from_secs(1);
 
-/// Waits for the entries that this node adds of its own accord.
+/// Client ID of the entries that this node proposes itself.
 pub const NO_CLIENT: ClientId = ClientId::MAX;
 
-/// One node leads in a term.
+/// A leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderTerm {
     pub node: NodeId,
@@ -35,9 +35,9 @@ struct PendingWrite {
     entry: Vec<u8>,
     since: Instant,
     sent: Option<(LeaderTerm, Instant)>,
-    /// To how many leaders it went: any of them may have added it to the log.
+    /// Number of transmissions; any of them may have reached the log.
     times_sent: u32,
-    /// If it belongs to a trace that is recorded.
+    /// Trace context, if the write is sampled.
     cause: Option<TraceContext>,
 }
 
@@ -48,14 +48,14 @@ pub struct WriteQueue {
     bytes: usize,
     high_water: usize,
     refused: u64,
-    /// The newest one, and the newest that was looked at since somebody else led.
+    /// The last number assigned, and the last one sent to the current leader.
     last_number: u64,
     sent_through: u64,
     leader: Option<LeaderTerm>,
 }
 
 impl WriteQueue {
-    /// `origin` has a random number of this boot.
+    /// `origin` must have a random per-boot identity.
     pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             origin,
@@ -101,7 +101,7 @@ impl WriteQueue {
         Ok(())
     }
 
-    /// The next one for the leader: its number, and its bytes behind its label.
+    /// The next write to send to the leader: its number, and its entry prefixed with the `ProposalId`.
     pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<(u64, Vec<u8>)> {
         if self.leader.replace(leader) != Some(leader) {
             self.sent_through = 0;
@@ -126,7 +126,7 @@ impl WriteQueue {
         Some((*number, bytes))
     }
 
-    /// It could not be sent, so it is again the next one.
+    /// Requeues a write that could not be sent.
     pub fn requeue(&mut self, number: u64) {
         self.sent_through = number - 1;
         if let Some(write) = self.waiting.get_mut(&number) {
@@ -135,7 +135,7 @@ impl WriteQueue {
         }
     }
 
-    /// To which trace it belongs.
+    /// The trace context of a write.
     pub fn cause(&self, number: u64) -> Option<TraceContext> {
         self.waiting.get(&number)?.cause
     }
@@ -144,7 +144,7 @@ impl WriteQueue {
         self.waiting.contains_key(&number)
     }
 
-    /// An entry stands in the log: who waits for it?
+    /// Removes a committed write, and returns its client if it came from this queue.
     pub fn complete(&mut self, proposal: &ProposalId) -> Option<ClientId> {
         if proposal.origin != self.origin {
             return None;
@@ -164,7 +164,7 @@ impl WriteQueue {
         }
     }
 
-    /// Somebody who has waited too long, and what can be said to it.
+    /// Removes the oldest write if it has timed out, and returns its client and the error. Also schedules due resends.
     pub fn expire(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
         let (number, oldest) = self.waiting.first_key_value()?;
         if now < oldest.since + TIMEOUT {
@@ -181,7 +181,7 @@ impl WriteQueue {
         Some((write.client, failure))
     }
 
-    /// Without a leader there is nobody to ask again.
+    /// The next timeout or, if there is a leader, resend.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
         let again = oldest
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(sent(&mut writes, at(1100), leader(3, 2)), [2]);
         assert_eq!(writes.expire(at(3000)), Some((2, Failure::Unknown)));
         assert!(writes.is_empty());
-        // An earlier leader has it, whatever the next one says.
+        // An earlier leader may have appended it, even if sending to the next one fails.
         writes.add(at(3000), 4, b"d", None).unwrap();
         assert_eq!(sent(&mut writes, at(3001), leader(3, 2)), [3]);
         assert_eq!(sent(&mut writes, at(3002), leader(1, 3)), [3]);

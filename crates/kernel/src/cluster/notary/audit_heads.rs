@@ -1,7 +1,7 @@
-//! Heads of this node's audit trail in the ledger, and quotes of its TPM.
+//! Records audit trail heads and TPM quotes in the ledger.
 //!
-//! Each anchor of the trail (`audit anchors`) becomes an entry. Its text names the boot, because a trail begins with it.
-//! A quote follows: it shows what the machine had booted, and that the anchor was in the TPM.
+//! Each anchor of the trail (`audit anchors`) becomes an entry. Its text names the boot, since each boot starts a new
+//! trail. A quote follows, attesting to the booted software and that the anchor was in the TPM.
 
 use super::running::RunningLedger;
 use super::sealing;
@@ -18,18 +18,18 @@ use rayos_tpm::client::{Nonce, TpmOutput as Answered};
 
 pub struct AuditHeads {
     boot: [u8; 4],
-    /// The last anchor that became an entry.
+    /// Number of the last anchor submitted.
     submitted: Option<u64>,
     quote: Option<Receiver<TpmExchange>>,
 }
 
-/// What the ledger says of the trail.
+/// Result of comparing the trail with its heads in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HeadComparison {
     pub matching: u64,
-    /// Their entries have left the memory.
+    /// Heads whose trail entries are no longer in memory.
     pub evicted: u64,
-    /// The trail had another head after so many entries.
+    /// Entry count at the first head that does not match.
     pub differs_at: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ impl AuditHeads {
         format!("node {node}, boot {}", Hex(&self.boot))
     }
 
-    /// Hands over the newest anchor once. One that finds no room is followed by another.
+    /// Submits the newest anchor once. A rejected one is not retried; the next covers it.
     pub fn submit(&mut self, cx: &mut KernelContext, running: &mut RunningLedger) {
         self.submit_quote(cx.now(), running);
         let anchors = cx.get::<Security>().audit.anchors();
@@ -63,9 +63,9 @@ impl AuditHeads {
         self.submitted = Some(record.number);
         let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
-        // What is refused is seen in `bft status`.
+        // The cause of a rejection shows in `bft status`.
         let _ = running.consensus.bft.append(cx.now(), text.as_bytes());
-        // The quote is younger than the ledger's head, which nobody could foresee.
+        // The ledger's head is unpredictable, so as a nonce it proves that the quote is fresh.
         let mut nonce = Nonce::new();
         if nonce
             .extend_from_slice(&running.consensus.bft.state().head)
@@ -91,7 +91,7 @@ impl AuditHeads {
         }
     }
 
-    /// Were the heads in the ledger those of this trail?
+    /// Compares the heads in the ledger with the trail.
     pub fn compare(&self, running: &RunningLedger, chain: &AuditChain) -> HeadComparison {
         let prefix = self.prefix(running.node());
         let mut comparison = HeadComparison::default();

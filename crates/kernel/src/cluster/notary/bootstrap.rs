@@ -1,9 +1,8 @@
-//! How a ledger begins: its members show each other their keys.
+//! Ledger bootstrap: the founders exchange their public keys.
 //!
-//! As soon as so many nodes as `founders=` says have met, each works out the list of members. When all of them name the
-//! same list, the ledger begins. At that moment they have to trust each other; the ledger's name, which follows from
-//! the keys, shows later whether somebody was in between. A node that comes later is told the name, and finds the
-//! founders by it.
+//! Once the number of nodes given by `founders=` have met, each derives the member list. The ledger starts when all
+//! announce the same list. This is trust on first use; the ledger's name, derived from the keys, later reveals a man in
+//! the middle. A node that joins later is given the name and uses it to find the founders.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,20 +11,20 @@ use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{BFT_MEMBERS_MAX, LedgerMember, LedgerMembers, NAME_BYTES, PublicKey};
 
-/// Founding messages; those of the members among themselves have another one.
+/// Distinguishes bootstrap messages from consensus messages.
 const VERSION: u8 = 2;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
-/// The others have a ledger without this node.
+/// The interval once the others have a ledger without this node.
 const SLOW_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
-/// Whoever has not been heard for so long is not there.
+/// A node that is silent for this long is forgotten.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node's key, and the ledger that it would begin or belongs to.
+/// A node's key, and the ledger that it proposes or belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Introduction {
     pub key: PublicKey,
     pub ledger: Option<Digest>,
-    /// If that ledger has begun. This is an answer, and is not answered.
+    /// Set if the ledger already exists. Such a message is a response and gets no reply.
     pub founders: Option<LedgerMembers>,
 }
 
@@ -63,7 +62,7 @@ pub struct LedgerBootstrap {
     own: LedgerMember,
     founders: Option<u8>,
     known: BTreeMap<u8, (Introduction, Instant)>,
-    /// The name of a ledger that has begun.
+    /// Name of the existing ledger to join.
     wanted: Option<[u8; NAME_BYTES]>,
     due: Instant,
 }
@@ -85,7 +84,7 @@ impl LedgerBootstrap {
         }
     }
 
-    /// Looks for the ledger with that name instead of founding one.
+    /// Looks for the named ledger instead of bootstrapping one.
     pub const fn join(&mut self, name: Option<[u8; NAME_BYTES]>) {
         (self.wanted, self.due) = (name, Instant::ZERO);
     }
@@ -94,7 +93,7 @@ impl LedgerBootstrap {
         self.known.values().filter_map(|it| it.0.founders.as_ref())
     }
 
-    /// The founders of a ledger that has begun without this node.
+    /// The founders of a ledger that was bootstrapped without this node.
     pub fn foreign_ledger(&self) -> Option<&LedgerMembers> {
         self.existing_ledgers()
             .find(|it| !it.list().contains(&self.own))
@@ -104,7 +103,7 @@ impl LedgerBootstrap {
         self.known.len() + 1
     }
 
-    /// The list of members, if so many are there as are to be.
+    /// The member list, if exactly the expected number of founders is present.
     fn members(&self) -> Option<LedgerMembers> {
         let others = self
             .known
@@ -118,7 +117,7 @@ impl LedgerBootstrap {
         LedgerMembers::new(all).ok().filter(|_| is_complete)
     }
 
-    /// The members, once all of them name the same ones.
+    /// The members, once all announce the same list.
     pub fn agreed(&self) -> Option<LedgerMembers> {
         if let Some(name) = &self.wanted {
             return self
@@ -132,7 +131,7 @@ impl LedgerBootstrap {
         is_same.then_some(members)
     }
 
-    /// What this node tells all others, when that is due.
+    /// The introduction to broadcast, if one is due.
     pub fn step(&mut self, now: Instant) -> Option<Introduction> {
         self.known
             .retain(|_, (_, seen_at)| now.since(*seen_at) < PEER_TIMEOUT);

@@ -1,4 +1,4 @@
-//! `bft`: the ledger, and what its members agree on; `audit notary`.
+//! The `bft` and `audit notary` commands.
 
 use super::Notary;
 use super::document::NotaryDocument;
@@ -69,16 +69,16 @@ pub const AUDIT_ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// Several leaders may have to fail first.
+/// Long enough for several leaders to fail in a row.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const FILE_BYTES_MAX: usize = 1 << 20;
 const DEFAULT_ROWS: u64 = 16;
-/// A longer one is in its certificate.
+/// Longer texts are truncated; the certificate has them in full.
 const TEXT_BYTES_SHOWN: usize = 128;
 
 type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure>;
 
-/// Right after the boot, the disk is still being read, or the TPM is asked for the key.
+/// Runs `render` once start-up has read the disk and obtained the key from the TPM.
 pub fn show(call: &Call<'_>, render: Render) -> Result<CommandOutcome, Failure> {
     let number = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
@@ -173,7 +173,7 @@ async fn certify(cx: &mut TaskContext, text: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until the entry that `write` makes is in the ledger.
+/// Waits until the entry submitted by `write` is in the ledger.
 pub async fn submit(
     cx: &mut TaskContext,
     write: impl FnOnce(&mut Bft, Instant) -> Result<u64, BftError>,

@@ -1,4 +1,4 @@
-//! A certificate as people keep it: with the members' keys.
+//! A self-contained certificate that includes the members' keys.
 
 use super::keys::Ed25519Keyring;
 use alloc::string::String;
@@ -12,12 +12,12 @@ use rayos_pbft::{
 };
 
 const VERSION: u8 = 1;
-/// Of a line of digits.
+/// Bytes per line of hexadecimal output.
 const LINE_BYTES: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NotaryDocument {
-    /// Up to the era of the certificate.
+    /// The membership history up to the certificate's epoch.
     epochs: EpochChain,
     pub certificate: EntryCertificate,
 }
@@ -73,7 +73,7 @@ impl NotaryDocument {
         Ok(document)
     }
 
-    /// Finds the lines of digits in what a node has answered, as text or as JSON.
+    /// Extracts the hexadecimal lines from a node's text or JSON output.
     pub fn find(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
         let is_digits = |word: &&str| word.bytes().all(|it| it.is_ascii_hexdigit());
@@ -88,7 +88,7 @@ impl NotaryDocument {
             }
             !is_full_line
         });
-        // What comes behind may belong to it, or to the rest of the answer.
+        // The next word is either the short last line or unrelated output.
         let whole = read(&digits);
         digits.push_str(last.unwrap_or_default());
         whole.or_else(|_| read(&digits))

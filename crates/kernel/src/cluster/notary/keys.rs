@@ -1,4 +1,4 @@
-//! Signatures by Ed25519, and MACs with a key for each two members.
+//! Ed25519 signatures and pairwise MACs.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,13 +10,13 @@ use rayos_pbft::{
 };
 use sha2::Sha256;
 
-/// With this node's secret key, or without one to check signatures.
+/// A keyring with this node's secret key, or `None` for verification only.
 pub struct Ed25519Keyring(pub Option<SigningKey>);
 
 struct Keys {
     own: Option<SigningKey>,
     domain: Digest,
-    /// `None` for a key that is none; nothing of its owner counts.
+    /// `None` for an invalid key, whose owner's signatures are all rejected.
     members: Vec<Option<VerifyingKey>>,
     /// One for each other member.
     macs: Vec<Option<Hmac<Sha256>>>,
@@ -27,7 +27,7 @@ impl Keyring for Ed25519Keyring {
         let members = epoch.members.list().iter();
         let members = members.map(|member| VerifyingKey::from_bytes(&member.key).ok());
         let members: Vec<_> = members.collect();
-        // X25519 with the same keys, so that members need to know nothing else of each other.
+        // X25519 on the signing keys, so that members need no further key material.
         let mac = |other: &Option<VerifyingKey>| {
             let own = self.0.as_ref()?;
             let other = other.filter(|other| *other != own.verifying_key())?;
@@ -45,8 +45,8 @@ impl Keyring for Ed25519Keyring {
 }
 
 impl StatementVerifier for Keys {
-    /// One by one: the equation for whole batches accepts signatures that this does not, and a liar could get one of
-    /// them into a certificate.
+    /// Verifies individually: batch verification accepts signatures that this rejects, and a faulty member could get
+    /// one into a certificate.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
         let key = self.members.get(signer.index()).and_then(Option::as_ref);
         let signature = ed25519_dalek::Signature::from_bytes(signature);
@@ -56,7 +56,7 @@ impl StatementVerifier for Keys {
 }
 
 impl MemberKeys for Keys {
-    /// Whoever has no key signs with zeros, which are valid for nobody.
+    /// Without a secret key, returns zeros, which never verify.
     fn sign(&self, statement: &Statement) -> Signature {
         let bytes = statement.bytes(&self.domain);
         let own = self.own.as_ref();

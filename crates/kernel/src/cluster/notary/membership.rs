@@ -1,4 +1,4 @@
-//! `bft members`, `join`, `admit`, `remove`: who belongs to the ledger.
+//! Membership commands: `bft members`, `join`, `admit` and `remove`.
 
 use super::commands::{NODE, TIMEOUT, is_loaded, show, submit};
 use super::running::RunningLedger;

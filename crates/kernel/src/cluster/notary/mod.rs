@@ -1,9 +1,9 @@
 //! A notary: entries that a few dishonest nodes cannot forge, reorder or drop.
 //!
-//! `cluster/bft` agrees; here are its keys, its log, its messages, and who waits for certificates. The heads of each
-//! node's audit trail are entries, too, so that nobody can rewrite the past unnoticed.
+//! Consensus is in `bft`; this module provides its keys, log and messaging, and tracks callers waiting for
+//! certificates. The heads of each node's audit trail are entries too, so history cannot be rewritten unnoticed.
 //!
-//! Invariants: a node's key is on the disk before others see it; who has lost its log is a stranger.
+//! Invariants: a node's key is durable before others see it; a node that loses its log is no longer a member.
 
 mod audit_heads;
 pub mod bootstrap;
@@ -34,13 +34,13 @@ use sealing::NotaryKey;
 use subsystem::NotaryReplay;
 
 pub struct Notary {
-    /// The number of this node; 1 where it stands alone.
+    /// This node's ID; 1 on a standalone node.
     node: u8,
     founders: Option<u8>,
     stage: Stage,
     replayed_through: Lsn,
     heads: AuditHeads,
-    /// A command wants its turn.
+    /// A command has requested a tick.
     is_woken: bool,
     pause_cursor: PauseCursor,
 }
@@ -48,21 +48,21 @@ pub struct Notary {
 enum Stage {
     /// No disk is in use, or its log is being read.
     Replaying(Box<NotaryReplay>),
-    /// The TPM stores the new key.
+    /// The TPM is sealing the new key.
     Sealing(SigningKey, Receiver<TpmExchange>),
     /// The new key is being written.
     WritingKey(NotaryKey),
-    /// The TPM is asked for the key.
+    /// The TPM is unsealing the key.
     Unsealing(Box<NotaryReplay>, Receiver<TpmExchange>),
-    /// It does not have it.
+    /// The TPM could not provide the key.
     Locked(Failure),
     /// The TPM is needed for the key, and has not recovered from a failure yet.
     AwaitingTpm(Box<NotaryReplay>),
     Bootstrapping(NotaryKey, LedgerBootstrap),
     Running(Box<RunningLedger>),
-    /// Its log means nothing to this kernel, which therefore leaves it as it is.
+    /// This kernel cannot decode the log, and leaves it untouched.
     Undecodable(DecodeError),
-    /// It has crashed the kernel twice, and stays off in this boot.
+    /// The notary has crashed the kernel twice and stays off until reboot.
     Crashed,
 }
 
@@ -74,7 +74,7 @@ impl Notary {
         matches!(self.stage, Stage::Crashed).then_some(CRASHED)
     }
 
-    /// Will it be known in a moment whether there is a ledger?
+    /// Whether start-up is about to determine if a ledger exists.
     fn is_starting(&self) -> bool {
         let has_key = !matches!(
             self.stage,
@@ -83,7 +83,7 @@ impl Notary {
         !has_key || self.founders == Some(1) && self.is_bootstrapping()
     }
 
-    /// Does it wait for other founders?
+    /// Whether the node is waiting for other founders.
     fn is_bootstrapping(&self) -> bool {
         self.founders.is_some()
             && matches!(&self.stage, Stage::Bootstrapping(_, it) if it.foreign_ledger().is_none())

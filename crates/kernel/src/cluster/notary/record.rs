@@ -1,18 +1,18 @@
-//! What a notary's log holds beside the records of the agreement.
+//! The notary's own log records, stored among the consensus records.
 
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_pbft::{LedgerMembers, PublicKey};
 
-/// Records of the agreement have version 1.
+/// Consensus records have version 1.
 const VERSION: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq)]
 pub enum NotaryRecord {
-    /// The secret key, before anybody sees the public one.
+    /// The secret key, written before the public key is announced.
     Key([u8; 32]),
     Bootstrapped(LedgerMembers),
-    /// The public key, whose secret half the TPM has.
+    /// The public key; the secret key is in the TPM.
     KeyInTpm(PublicKey),
 }
 

@@ -1,4 +1,4 @@
-//! A node with a ledger, and who waits there for certificates.
+//! A running ledger, and the callers waiting for it.
 
 use super::bootstrap::Introduction;
 use super::document::NotaryDocument;
@@ -21,9 +21,9 @@ use rayos_pbft::{
 use rayos_peer::ClusterChannel;
 use rayos_wal::Log;
 
-/// The ledger's newest entries may take so much of the log: they are in it twice, beside what is being agreed on.
+/// Retained entries may use 1/N of the log area: they are logged twice, alongside the open batches.
 const AREA_DIVISOR: u64 = 6;
-/// What a simulated core takes to check a signature.
+/// Simulated cost of verifying one signature.
 const SIGNATURE_NANOS: u64 = 50_000;
 
 pub type CertifyResult = Result<NotaryDocument, &'static str>;
@@ -32,10 +32,10 @@ pub struct RunningLedger {
     pub consensus: BftNode,
     pub own: LedgerMember,
     pub(super) secret: NotaryKey,
-    /// Who waits for own entries and for reads, by their numbers.
+    /// Callers waiting for entries and reads, by request number or read ID.
     pub writers: Vec<(u64, Sender<CertifyResult>)>,
     pub readers: Vec<(u64, Sender<()>)>,
-    /// Cores beside the first, and the signatures that they are checking.
+    /// Number of worker cores, and the verification jobs running on them.
     workers: usize,
     verify_jobs: Vec<Receiver<VerifiedMessages>>,
 }
@@ -61,7 +61,7 @@ impl RunningLedger {
             keyring: Rc::new(Ed25519Keyring(Some(secret.key.clone()))),
         };
         let mut consensus = BftNode::new(recovery, start, cx.now())?;
-        // Whoever waited for older entries has gone.
+        // No caller waits for entries from before the restart.
         while consensus.bft.next_decided().is_some() {}
         Ok(Self {
             consensus,
@@ -90,7 +90,7 @@ impl RunningLedger {
         self.members().list().contains(&self.own)
     }
 
-    /// The certificate of an entry that is still here.
+    /// The certificate of a retained entry.
     pub fn document(&self, entry: u64) -> Option<NotaryDocument> {
         let entries = self.consensus.bft.entries(entry);
         let found = entries.first().filter(|found| found.entry == entry)?;
@@ -100,7 +100,7 @@ impl RunningLedger {
         ))
     }
 
-    /// Checks all that is here, on another core: how many batches, or the first one that is wrong.
+    /// A job that verifies all retained batches. It returns their count, or the first invalid one.
     pub fn verification_job(
         &self,
     ) -> (
@@ -134,7 +134,7 @@ impl RunningLedger {
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
         while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
             if !Introduction::matches(message) {
-                // What is not understood is counted.
+                // Decode errors are counted.
                 let _ = self.consensus.receive(now, from, message);
                 if self.workers == 0 {
                     self.consensus.bft.verify_inline();
@@ -145,13 +145,13 @@ impl RunningLedger {
                     ledger: Some(*self.founders().digest()),
                     founders: Some(self.founders().clone()),
                 };
-                // If it is lost, the question comes again.
+                // If the response is lost, the peer retries.
                 let _ = cluster.send(from, ClusterChannel::Notary, &response.bytes());
             }
         }
     }
 
-    /// Has the other cores check signatures.
+    /// Collects and starts signature verification jobs on the worker cores.
     pub fn poll_verification(&mut self, cx: &mut KernelContext) {
         let bft = &mut self.consensus.bft;
         for receiver in self
@@ -165,7 +165,7 @@ impl RunningLedger {
         while self.verify_jobs.len() < self.workers
             && let Some(job) = bft.next_verification()
         {
-            // Before the slices of workloads: other nodes wait for it.
+            // Ahead of workload time slices, because other nodes are waiting.
             let order = JobOptions {
                 priority: u8::MAX,
                 ..JobOptions::normal(cost(job.signatures()))
@@ -186,7 +186,7 @@ impl RunningLedger {
         self.complete_writes();
         self.complete_reads();
         while let Some((node, bytes)) = self.consensus.next_message() {
-            // What is lost is asked for.
+            // Peers request lost messages again.
             let _ = cluster.send(node, ClusterChannel::Notary, &bytes);
         }
         self.truncate_log(log);
@@ -225,14 +225,14 @@ impl RunningLedger {
         });
     }
 
-    /// Gives up what is not needed any more. The founders and the key move to the end first.
+    /// Truncates the log, first rewriting the founders and the key at its end.
     fn truncate_log(&mut self, log: &mut Log) {
         let needed = self.consensus.bft.needed_from(log.durable());
         let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {
             return;
         };
         if self.secret.record >= needed {
-            // An error shows in the log's own state.
+            // The log reports errors in its own status.
             let _ = log.checkpoint(needed);
         } else if log
             .append(&NotaryRecord::Bootstrapped(self.founders().clone()).bytes())

@@ -14,12 +14,12 @@ use rayos_wal::{Log, Lsn};
 pub struct NotaryKey {
     pub key: SigningKey,
     pub is_in_tpm: bool,
-    /// The newest record with it.
+    /// LSN of the key's latest record.
     pub record: Lsn,
 }
 
 impl NotaryKey {
-    /// Before others see the public key. `None` if the log takes nothing now.
+    /// Logs the key, which must precede announcing it. `None` if the log rejects the record.
     pub fn write(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Option<Self> {
         let mut secret = Self {
             key,
@@ -34,7 +34,7 @@ impl NotaryKey {
         self.key.verifying_key().to_bytes()
     }
 
-    /// What the disk has of it.
+    /// The log record for this key.
     pub fn to_record(&self) -> NotaryRecord {
         match self.is_in_tpm {
             true => NotaryRecord::KeyInTpm(self.public()),
@@ -52,7 +52,7 @@ pub fn submit(
     Ok(receiver)
 }
 
-/// Did the TPM keep the key?
+/// Checks that the TPM request succeeded.
 pub fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
     match request.outcome() {
         Some(Ok(_)) => Ok(()),
@@ -61,7 +61,7 @@ pub fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
     }
 }
 
-/// The key with that public half, from the TPM's answer.
+/// Extracts the secret key from the TPM's response and checks it against `public`.
 pub fn unseal(request: &TpmExchange, public: &PublicKey) -> Result<SigningKey, Failure> {
     check_outcome(request)?;
     let key = request.key().map(|key| SigningKey::from_bytes(&key));

@@ -1,4 +1,4 @@
-//! The notary's turn in a tick, and its entry in the roster.
+//! The notary's tick and registry entry.
 
 use super::audit_heads::AuditHeads;
 use super::bootstrap::{Introduction, LedgerBootstrap};
@@ -46,10 +46,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Notary::new(cx)))
 };
 
-/// What the log has told so far.
+/// State replayed from the log so far.
 #[derive(Default)]
 pub struct NotaryReplay {
-    /// With the record that it is in.
+    /// The key record and its LSN.
     key: Option<(Lsn, NotaryRecord)>,
     members: Option<LedgerMembers>,
     recovery: BftRecovery,
@@ -83,7 +83,7 @@ impl Notary {
         }
     }
 
-    /// Takes the next record that the log held. A log that is read anew begins with its first one.
+    /// Replays the next record. Starts over if the log is being read again.
     fn replay(&mut self, lsn: Lsn, record: &[u8]) {
         if lsn <= self.replayed_through || !matches!(self.stage, Stage::Replaying(_)) {
             self.stage = Stage::Replaying(Box::default());
@@ -96,7 +96,7 @@ impl Notary {
         }
     }
 
-    /// Starts when the log was read, and stops when its disk is gone.
+    /// Starts once the log is replayed, and stops when its disk is gone.
     fn check_disk(&mut self, log: Option<&mut Log>, cx: &mut KernelContext) {
         let Some(log) = log.filter(|log| log.is_open()) else {
             if !matches!(self.stage, Stage::Replaying(_)) {
@@ -116,12 +116,12 @@ impl Notary {
         }
         let mut replayed = core::mem::take(&mut **replayed);
         if log.view().counters.losses_accepted > 0 && replayed.key.is_some() {
-            // It may have forgotten a vote, and must not give another one under the same name.
+            // A vote may have been lost, so this node must not vote again with the same key.
             let text =
                 format_args!("records were lost; this node takes no part in the ledger any more");
             cx.write_log(Level::Error, "notary", text);
             replayed = NotaryReplay::default();
-            // An error shows in the log's own state.
+            // The log reports errors in its own status.
             let _ = log.checkpoint(log.view().next);
         }
         self.stage = match replayed.key {
@@ -151,7 +151,7 @@ impl Notary {
         };
     }
 
-    /// Goes on where the log has ended.
+    /// Resumes from the replayed state.
     fn resume(
         &self,
         cx: &KernelContext,
@@ -165,7 +165,7 @@ impl Notary {
         }
     }
 
-    /// The TPM has answered.
+    /// Handles the TPM's response.
     fn on_tpm(&mut self, request: Option<TpmExchange>, log: &mut Log, cx: &KernelContext) {
         let outcome = request.ok_or_else(|| Failure::from("it was switched off"));
         let is_recovering = cx.get::<Security>().measured.is_recovering();
@@ -265,7 +265,7 @@ impl Notary {
                 if log.append(&record.bytes()).is_ok() {
                     let secret = secret.clone();
                     self.stage = self.run(cx, secret, members, BftRecovery::default(), log);
-                    // It has something to say at once.
+                    // The new replica has messages to send immediately.
                     self.is_woken = true;
                 }
             }
@@ -280,7 +280,7 @@ impl Notary {
     }
 }
 
-/// Writes the new key to the log; the next tick tries it again if the log takes nothing now.
+/// Writes the new key to the log; if that fails, the next tick retries.
 fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
     match NotaryKey::write(key, is_in_tpm, log) {
         Some(secret) => Stage::WritingKey(secret),
@@ -288,7 +288,7 @@ fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
     }
 }
 
-/// Shows all nodes this one's key, and hears theirs.
+/// Sends this node's key to all peers and receives theirs.
 fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster: &mut Cluster) {
     while let Some((node, message)) = cluster.take(ClusterChannel::Notary) {
         if let Ok(introduction) = Introduction::parse(message) {
@@ -298,7 +298,7 @@ fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster
     if let Some(introduction) = bootstrap.step(now) {
         let joined = cluster.peers().filter(|it| it.state == PeerState::Joined);
         for node in joined.map(|peer| peer.node).collect::<Vec<_>>() {
-            // What is lost is said again.
+            // Introductions are repeated, so loss is harmless.
             let _ = cluster.send(node, ClusterChannel::Notary, &introduction.bytes());
         }
     }

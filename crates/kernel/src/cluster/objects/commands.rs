@@ -68,7 +68,7 @@ fn argument(call: &Call<'_>, index: usize) -> String {
     call.text(index).unwrap_or_default().into()
 }
 
-/// Has the engine do something, and shows the text that comes of it.
+/// Runs `work` as an engine task and prints its result.
 fn run(
     cx: &KernelContext,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<String> + 'static,
@@ -180,7 +180,7 @@ fn start(
         if !kv::update(&mut cx, super::update_for(swap)).await? {
             return Err("distributed storage was started already".into());
         }
-        // Else the first writes would have fewer copies.
+        // Wait for all nodes, or the first writes would have fewer copies.
         cx.until(|kernel| {
             let others = kernel
                 .get::<Cluster>()
@@ -263,7 +263,7 @@ fn get(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<Comman
     })
 }
 
-/// What clients have stored must not control the terminal.
+/// Masks control characters, so that client data cannot control the terminal.
 fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', ".")
 }

@@ -20,11 +20,11 @@ const STORED_BYTES: usize = STORED_BLOCKS as usize * BLOCK_BYTES;
 
 #[derive(Default)]
 pub struct ReplicaVolume {
-    /// With the number of the disk in the map.
+    /// The volume, and its disk ID in the map.
     volume: Option<(VolumeId, u32)>,
-    /// The disk of which a page of the block map is damaged; nothing can be written there.
+    /// A disk that is unwritable because a page of its block map is damaged.
     broken: Option<u32>,
-    /// Taken at their first use, and kept.
+    /// Allocated on first use, then reused.
     buffers: Vec<Buffer>,
     replies: [Option<ReplicaIoSender>; LOCKS_MAX],
 }
@@ -34,7 +34,7 @@ pub fn volume_name(map: &PlacementMap) -> VolumeName {
 }
 
 impl ReplicaVolume {
-    /// Finds the volume, or has it created.
+    /// Finds or creates the volume, and updates the node's disk status.
     pub fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
         let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
         volumes.visit_volumes(&mut |it| {
@@ -68,7 +68,7 @@ impl ReplicaVolume {
                 });
     }
 
-    /// Says whether it has passed anything on.
+    /// Submits queued disk requests; returns whether any was dequeued.
     pub fn submit(
         &mut self,
         node: &ObjectNode,

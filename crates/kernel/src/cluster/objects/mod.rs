@@ -1,4 +1,4 @@
-//! The turn in a tick: connects the engine with nodes, pool, store and users.
+//! Connects the engine to its peers, pool, catalog and clients in each tick.
 
 mod commands;
 mod local;
@@ -40,7 +40,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Of S3 connections.
+/// Idle timeout of S3 connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
@@ -56,15 +56,15 @@ pub struct ObjectStore {
 struct Running {
     engine: ObjectStoreEngine,
     swaps: Vec<PendingSwap>,
-    /// Of the users of distributed volumes.
+    /// Pending I/O requests on distributed volumes.
     requests: Vec<(VolumeRequest, Receiver<ObjectStoreResult<Vec<u8>>>)>,
     ports: ServicePorts,
     server: s3::S3Server,
-    /// The epoch whose volumes the storage knows.
+    /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
-    /// What the log has said last: damaged chunks, and whether the disk is unusable.
+    /// Last logged values: the damaged chunk count, and whether the disk is unusable.
     logged: (u64, bool),
-    /// An earlier subsystem has got something to do.
+    /// A subsystem that runs earlier in the tick has new work.
     wants_tick: bool,
 }
 
@@ -247,7 +247,7 @@ impl Running {
             });
     }
 
-    /// Leaves half of the transport's room to others.
+    /// Uses at most half of the transport's queue capacity.
     fn transmit(&self, cluster: &mut Cluster) {
         let (Some(transport), peers) =
             (cluster.transport_mut(), &mut self.engine.node.state().peers)
@@ -286,7 +286,7 @@ impl Running {
         }
     }
 
-    /// Says whether there was an answer.
+    /// Completes finished volume requests; returns whether there were any.
     fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
         let (map, before) = (self.engine.node.map(), self.requests.len());
         if replace(&mut self.listed_epoch, map.epoch) != map.epoch {
@@ -315,7 +315,8 @@ impl Running {
     }
 }
 
-/// The answer has what was read. The request's buffer stays outside of the engine, which may be dropped.
+/// Starts a request; the result holds any data read. The request's buffer stays outside the engine, which may be
+/// dropped.
 fn start_request(
     node: &ObjectNode,
     request: &VolumeRequest,
@@ -372,7 +373,8 @@ impl Subsystem for ObjectStore {
         self.running.is_none()
     }
 
-    /// A replica that is changed or rolled back behind the cluster's back would outvote the truth.
+    /// Protects the replica volume: if changed or rolled back without the cluster's knowledge, it could outvote correct
+    /// replicas.
     fn authorize(
         &mut self,
         _: &mut KernelContext,

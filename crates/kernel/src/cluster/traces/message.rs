@@ -1,4 +1,4 @@
-//! What nodes tell each other about traces.
+//! Tracing messages between nodes.
 
 use super::span::{NodeSpan, emit_context, parse_context};
 use alloc::vec::Vec;
@@ -10,12 +10,12 @@ const VERSION: u8 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TraceMessage {
-    /// The write with that number, which comes next, belongs to a trace.
+    /// The trace context of write `number`, which follows.
     Write {
         number: u64,
         context: TraceContext,
     },
-    /// So does an entry of the agreed log, which is on its way.
+    /// The trace context of a log entry that is being replicated.
     Entry(TracedEntry),
     Query {
         number: u64,
@@ -31,7 +31,7 @@ pub enum TraceMessage {
 pub struct TracedEntry {
     pub at: LogPosition,
     pub context: TraceContext,
-    /// The client that waits for it is the receiver's.
+    /// The waiting client is connected to the receiver.
     pub receiver_has_client: bool,
 }
 

@@ -1,6 +1,6 @@
-//! Traces across nodes: whose a write is, and what others know of one.
+//! Distributed tracing: context propagation and span collection.
 //!
-//! What is said about a write goes beside it, so that nodes without traces understand all the rest.
+//! Trace contexts travel separately from their writes, so that nodes without tracing understand all other messages.
 
 pub mod message;
 mod span;
@@ -24,7 +24,7 @@ limits! {
     TRACE_QUESTIONS_MAX = 8;
 }
 
-/// Spans that one node tells; the rest of a longer trace stays with it.
+/// Maximum number of spans that a node returns; a longer trace is truncated.
 const REPLY_SPANS_MAX: usize = 96;
 /// A span has four attributes and four events, with short names.
 const SPAN_BYTES_MAX: usize = 640;
@@ -32,7 +32,7 @@ const _: () = assert!(REPLY_SPANS_MAX * SPAN_BYTES_MAX < CLUSTER_MESSAGE_BYTES_M
 /// A node that has not answered by then is left out.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the nodes know of a trace.
+/// The spans of a trace that other nodes have returned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CollectedTrace {
     pub spans: Vec<NodeSpan>,
@@ -49,7 +49,7 @@ struct Query {
 
 #[derive(Default)]
 pub struct ClusterTraces {
-    /// By sender and number of the write.
+    /// Trace contexts of forwarded writes, by sender and write number.
     writes: Ring<(u8, u64, TraceContext), TRACE_CONTEXTS_MAX>,
     entries: Queue<TracedEntry, TRACE_CONTEXTS_MAX>,
     queries: FixedVec<Query, TRACE_QUESTIONS_MAX>,
@@ -59,7 +59,7 @@ pub struct ClusterTraces {
 }
 
 impl ClusterTraces {
-    /// Tells the node to which a write goes next.
+    /// Sends a write's trace context to the node that is about to get the write.
     pub fn send_write_context(
         transport: &mut ClusterTransport,
         node: u8,
@@ -73,14 +73,14 @@ impl ClusterTraces {
         send(transport, node, &TraceMessage::Entry(entry));
     }
 
-    /// What the sender has said about its write.
+    /// The trace context that `from` has sent for its write `number`.
     pub fn context_of(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
         let found = writes.find(|write| (write.0, write.1) == (from, number));
         found.map(|(.., context)| *context)
     }
 
-    /// An entry that is on its way to this node.
+    /// The next traced entry that the leader has announced.
     pub fn next_entry(&mut self) -> Option<TracedEntry> {
         self.entries.pop()
     }
@@ -89,7 +89,7 @@ impl ClusterTraces {
         !self.writes.is_empty()
     }
 
-    /// Asks all nodes that are there.
+    /// Asks all joined nodes for their spans of `trace`.
     pub fn collect(
         &mut self,
         now: Instant,
@@ -123,14 +123,14 @@ impl ClusterTraces {
         Ok(())
     }
 
-    /// Takes what has come, and answers questions.
+    /// Processes received messages, and answers queries.
     pub fn receive(&mut self, transport: &mut ClusterTransport, spans: &SpanRecorder) {
         while let Some((from, message)) = transport.take(ClusterChannel::Traces) {
             match TraceMessage::parse(from, message) {
                 Ok(TraceMessage::Write { number, context }) => {
                     self.writes.push((from, number, context))
                 }
-                // One that finds no room is not traced here.
+                // If the queue is full, the entry is not traced on this node.
                 Ok(TraceMessage::Entry(entry)) => drop(self.entries.push(entry)),
                 Ok(TraceMessage::Query { number, trace }) => {
                     let mut spans = local_spans(spans, transport.node(), trace);
@@ -151,7 +151,7 @@ impl ClusterTraces {
         }
     }
 
-    /// Ends the questions that all have answered, or for long enough somebody has not.
+    /// Completes the queries that every node has answered or that have timed out.
     pub fn step(&mut self, now: Instant) {
         self.queries.retain(|query| {
             let is_done = query.collected.silent.is_empty() || query.since + TIMEOUT <= now;
@@ -172,7 +172,7 @@ impl ClusterTraces {
     }
 }
 
-/// What this node knows of a trace.
+/// This node's spans of `trace`.
 pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSpan> {
     let is_of = |span: &&rayos_base::span::Span| span.context.trace == trace;
     let ended = spans.ended().1.filter(is_of);
@@ -186,6 +186,6 @@ pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSp
 fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMessage) {
     let mut bytes = Vec::new();
     message.emit(&mut bytes);
-    // Without it, a part of the trace is missing, and nothing else.
+    // A lost message only leaves the trace incomplete.
     let _ = transport.send(node, ClusterChannel::Traces, &bytes);
 }

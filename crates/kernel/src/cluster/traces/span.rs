@@ -1,4 +1,4 @@
-//! A span as any node tells it, and its bytes.
+//! Spans as nodes exchange them, and their encoding.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -6,17 +6,17 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::span::{AttributeValue, Span, SpanId, SpanKind, TraceContext, TraceId};
 use rayos_base::time::Instant;
 
-/// Times are those of the node that tells it: how long it runs, by its own clock.
+/// A span from any node. Its times are that node's uptime.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSpan {
-    /// 0 is a machine outside of any cluster.
+    /// The recording node; 0 for a machine outside any cluster.
     pub node: u8,
     pub id: SpanId,
     pub parent: Option<SpanId>,
     pub name: String,
     pub kind: SpanKind,
     pub start: Instant,
-    /// `None` as long as it goes on.
+    /// `None` while the span is open.
     pub end: Option<Instant>,
     pub error: Option<String>,
     pub attributes: Vec<(String, String)>,
@@ -110,7 +110,7 @@ pub fn emit_context(context: TraceContext, out: &mut WireWriter<'_>) {
         .bytes(&context.span.bytes());
 }
 
-/// Only those of sampled requests are sent.
+/// Parses a context. Only sampled ones are ever sent.
 pub fn parse_context(reader: &mut WireReader<'_>) -> Result<TraceContext, DecodeError> {
     let trace = TraceId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
     let span = SpanId::new(reader.array()?).ok_or(DecodeError::Malformed)?;

@@ -1,4 +1,4 @@
-//! `health`: signals, predicted failures, and trouble on purpose.
+//! `health`: signals, predicted failures, and fault injection.
 
 use super::inject::FILE_TIMEOUT;
 use super::signals::{CATEGORIES, Signal};

@@ -1,4 +1,4 @@
-//! Real trouble on purpose: uses up the node's memory or its file space.
+//! Fault injection: exhausts the node's memory or file space.
 
 use crate::foresight::{PERIOD, RunningTask};
 use crate::storage::Storage;
@@ -13,14 +13,14 @@ use rayos_fat::files::FileAction;
 use rayos_platform::memory::control::control;
 
 const BLOCK_BYTES: usize = 64 << 10;
-/// So that no tick takes long, and no file much memory.
+/// Limits per sample, to bound the length of a tick and the memory for a file.
 const MEMORY_STEP_MAX: u64 = 128 << 20;
 const FILE_STEP_MAX: u64 = 1 << 20;
 pub const FILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct Injection {
-    /// Bytes for each sample; 0 while that trouble is off.
+    /// Bytes to consume per sample; 0 while that fault is off.
     memory_step: u64,
     file_step: u64,
     blocks: Vec<Vec<u8>>,
@@ -30,7 +30,7 @@ pub struct Injection {
 }
 
 impl Injection {
-    /// Both answer the bytes that they take in a second.
+    /// Starts consuming memory. Like `fill_files`, returns the rate in bytes per second.
     pub fn fill_memory(&mut self, cx: &KernelContext, seconds: u64) -> Result<u64, &'static str> {
         control()?;
         self.memory_step = step(cx.spare_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
@@ -67,15 +67,15 @@ impl Injection {
         }
     }
 
-    /// Gives everything back.
+    /// Frees the memory and removes the files.
     pub async fn undo(self, cx: &mut TaskContext) -> Result<(), Failure> {
         drop(self.blocks);
         if let Some(writing) = self.writing {
-            // Its file is removed, whatever became of it.
+            // The file is removed whether or not the write succeeded.
             let _ = writing.await?;
         }
         for number in 0..self.files {
-            // Some were never written, for lack of room.
+            // Some files were never written, for lack of space.
             let _ = files::perform(cx, &path(number), FileAction::Remove).await;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Watches signals of the node, and warns of failures before they happen.
 //!
 //! Limits: `WATCHES_MAX` watches, and the last `WARNINGS_MAX` warnings.
-//! Invariant: there is a watch only for what was read in the last sample.
+//! Invariant: watches exist only for the signals read in the last sample.
 
 pub mod commands;
 pub mod inject;
@@ -53,7 +53,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// `tell` hears of each watch whose warning begins or ends.
+    /// Updates the watches, and calls `notify` for each whose warning begins or ends.
     pub fn sample(
         &mut self,
         now: Instant,

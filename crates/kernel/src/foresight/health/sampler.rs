@@ -14,15 +14,15 @@ use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
 
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
-/// Of a thousand transfers or segments, so many fail.
+/// Limit on failures per thousand transfers or segments.
 pub const FAILED_PER_MILLE_LIMIT: u64 = 250;
-/// The heat is 0 at so many degrees below the temperature at which the processor throttles.
+/// Degrees below the processor's throttling temperature at which the heat level is 0.
 pub const HEAT_RANGE: u8 = 60;
 const LATE_LIMIT: Duration = Duration::from_secs(30);
 const MINUTE_SAMPLES: u64 = 12;
 const DAY_SAMPLES: u64 = 24 * 60 * MINUTE_SAMPLES;
 
-/// What only measurements tell.
+/// Values that are available only as measurements.
 #[derive(Default)]
 pub struct Gauges {
     store_used: Option<u64>,
@@ -52,7 +52,7 @@ impl Gauges {
 
 #[derive(Default)]
 pub struct SignalSampler {
-    /// The most memory that was ever spare stands for all of it.
+    /// The peak of spare memory, used as the total.
     spare_peak: u64,
     corrected_errors: u64,
 }

@@ -13,10 +13,10 @@ pub const CATEGORIES: [&str; 10] = [
     "analysis",
 ];
 
-/// Which weights judge a signal.
+/// Selects the model weights for a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Family {
-    /// Something with a hard limit fills up.
+    /// A resource with a hard limit fills up.
     Filling,
     /// A noisy mean gets worse.
     Degrading,
@@ -38,12 +38,12 @@ macro_rules! signals {
                 [$( $category, )+][self as usize]
             }
 
-            /// The failure that it announces.
+            /// The failure that the signal predicts.
             pub const fn kind(self) -> &'static str {
                 [$( $kind, )+][self as usize]
             }
 
-            /// `None` for one that has no model, and warns when it has reached its limit.
+            /// `None` for a signal without a model, which warns on reaching its limit.
             pub const fn family(self) -> Option<Family> {
                 [$( $family, )+][self as usize]
             }

@@ -1,14 +1,14 @@
-//! The last two minutes of a signal, and the model that judges them.
+//! The last two minutes of a signal, and the model that scores them.
 //!
-//! A model is a logistic regression over a few features that a person can read; `weights.rs` has its parameters.
-//! Levels and features are in parts of `ONE`.
+//! A model is a logistic regression over a few interpretable features; `weights.rs` has its parameters. Levels and
+//! features are fractions of `ONE`.
 
 use alloc::collections::VecDeque;
 
-/// A level at its limit, and certainty.
+/// Fixed-point 1.0: a level at its limit, or a probability of 100%.
 pub const ONE: i64 = 10_000;
 const WINDOW: usize = 24;
-/// Before, there is no prediction.
+/// Samples needed for a prediction.
 const SAMPLES_MIN: usize = 9;
 
 pub const FEATURES: usize = 7;
@@ -16,7 +16,7 @@ pub type Features = [i64; FEATURES];
 /// The bias and then a weight for each feature, in hundredths.
 pub type Weights = [i64; FEATURES + 1];
 
-/// Each name, and what a high value means.
+/// Each feature's name, and the meaning of a high value.
 pub const MEANINGS: [(&str, &str); FEATURES] = [
     ("level", "close to its limit"),
     ("pace", "little room left at this pace"),
@@ -30,7 +30,7 @@ pub const MEANINGS: [(&str, &str); FEATURES] = [
 #[derive(Default)]
 pub struct Trend {
     levels: VecDeque<i32>,
-    /// The highest level from which it has come down by itself.
+    /// The highest peak from which the level has recovered by itself.
     recovered_peak: i64,
     peak: i64,
 }
@@ -62,18 +62,18 @@ impl Trend {
         self.levels.back().copied().unwrap_or(0).into()
     }
 
-    /// How much it has risen in the window.
+    /// The increase over the window.
     pub fn rise(&self) -> i64 {
         self.newest() - i64::from(self.levels.front().copied().unwrap_or(0))
     }
 
-    /// Samples until the limit at the pace of the window; `None` if it does not rise.
+    /// Samples until the limit at the window's slope; `None` if the level is not rising.
     pub fn samples_left(&self) -> Option<u64> {
         let slope = self.slope(WINDOW);
         (slope > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / slope) as u64)
     }
 
-    /// `None` while it has too few samples, or does not rise.
+    /// `None` if there are too few samples, or the level is not rising.
     pub fn features(&self) -> Option<Features> {
         let count = self.levels.len();
         if count < SAMPLES_MIN || self.rise() <= 0 {
@@ -100,7 +100,7 @@ impl Trend {
         ])
     }
 
-    /// The rise in a whole window, by the least-squares line through the last samples.
+    /// The least-squares slope of the last `samples` samples, scaled to a whole window.
     fn slope(&self, samples: usize) -> i64 {
         let count = self.levels.len().min(samples) as i64;
         let aged = (0..count).zip(self.levels.iter().rev());

@@ -1,4 +1,4 @@
-//! One signal of one thing, and whether it is expected to reach its limit.
+//! Tracks one signal of one subject, and predicts its failure.
 
 use super::signals::{Family, Signal};
 use super::trend::{self, MEANINGS, ONE, Trend, Weights};
@@ -8,15 +8,15 @@ use crate::workloads::name::Name;
 use core::fmt;
 use rayos_base::time::{Duration, Instant};
 
-/// A warning begins at this confidence, and ends below the other one.
+/// A warning begins at this confidence, and ends below `WARN_UNTIL`.
 const WARN_FROM: i64 = ONE * 3 / 4;
 const WARN_UNTIL: i64 = ONE / 4;
 const CRITICAL_WITHIN: Duration = Duration::from_secs(60);
 /// One event in a leaky bucket.
 const EVENT: u64 = 1_000_000;
-/// A link has reached its limit with so many changes in about five minutes.
+/// The link flapping limit: 4 changes in about 60 samples (five minutes).
 const LINK_CHANGES: (u64, u64) = (4, 60);
-/// Samples without an answer after which something is stalled.
+/// Samples without a completion that count as a stall.
 const STALL_SAMPLES: u64 = 3;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,27 +26,27 @@ pub struct WatchKey {
     pub subject: Name,
 }
 
-/// Sums and counts are those since boot.
+/// One reading of a signal. Sums and counts are totals since boot.
 #[derive(Clone, Copy, Debug)]
 pub enum SignalReading {
     Level {
         used: u64,
         limit: u64,
     },
-    /// The same of a program, which begins anew when it is started again.
+    /// A program's level, whose trend is reset when the program restarts.
     Run {
         used: u64,
         limit: u64,
         started: Instant,
     },
-    /// A period with fewer than `count_min` counts as 0.
+    /// The mean over a period; 0 if it has fewer than `count_min` values.
     Mean {
         sum: u64,
         count: u64,
         count_min: u64,
         limit: u64,
     },
-    /// A leaky bucket that forgets in about `samples`.
+    /// A leaky bucket that drains in about `samples` samples.
     Events {
         count: u64,
         limit: u64,
@@ -86,7 +86,7 @@ pub struct Watch {
     /// When its warning began.
     pub warned_at: Option<Instant>,
     pub(super) read_at: Instant,
-    /// What the last measure has counted.
+    /// The totals of the previous reading.
     previous: Option<(u64, u64)>,
     /// Events in the bucket, or samples without progress.
     accumulated: u64,
@@ -114,7 +114,7 @@ impl Watch {
         self.confidence = match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => ONE,
             (Some(weights), Some(features)) => trend::confidence(weights, &features),
-            // What has no model is over only when it is well below its limit.
+            // Without a model, a warning ends only well below the limit.
             (None, _) if self.is_warning() && self.trend.newest() > ONE / 2 => ONE,
             _ => 0,
         };
@@ -163,7 +163,7 @@ impl Watch {
                 let (events, _) = self.deltas(count, 0);
                 self.bucket(events, (limit, samples))
             }
-            // One that was never up has no cable.
+            // A link that was never up is assumed to have no cable.
             SignalReading::Link { is_up: false, .. } if self.previous.is_none() => (0, 1),
             SignalReading::Link { is_up, changed } => {
                 let changes = self.deltas(changed.as_nanos(), 0).0.min(1);
@@ -202,7 +202,7 @@ impl Watch {
         })
     }
 
-    /// A container may live with all of its memory; it fails only when it wants more.
+    /// Whether the limit is reached. A container may use all of its memory; it fails only when it requests more.
     fn has_failed(&self) -> bool {
         match self.key.signal.family() {
             None => self.trend.newest() >= ONE,
@@ -214,7 +214,7 @@ impl Watch {
         self.warned_at.is_some()
     }
 
-    /// Until its limit, at the pace of the last two minutes.
+    /// Time until the limit, at the slope of the last two minutes.
     pub fn time_left(&self) -> Option<Duration> {
         let samples = match self.has_failed() {
             true => 0,
@@ -234,7 +234,7 @@ impl Watch {
         }
     }
 
-    /// The features that weigh most in its confidence.
+    /// Names the features that contribute most to the confidence.
     pub fn explanation(&self) -> impl fmt::Display {
         fmt::from_fn(|f| match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => f.write_str("at its limit"),

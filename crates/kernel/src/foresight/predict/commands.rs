@@ -59,7 +59,7 @@ fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// The series with samples that a call asks for, each with its resource and scale.
+/// The non-empty series that a call selects, each with its resource and scale.
 fn selected_series<'a>(
     call: &'a Call<'_>,
     predictor: &'a Predictor,

@@ -1,6 +1,6 @@
 //! Forecasts one series, and scores every forecast against what happened.
 //!
-//! All models forecast at every sample. The one with the least recent error is used, and "as now" unless another is
+//! All models forecast at every sample. The naive model (`Now`) is used unless the one with the lowest recent error is
 //! clearly better. All arithmetic is in integers, because the kernel has no floating-point unit.
 //!
 //! Invariant: an error is always that of a forecast made before its sample was known.
@@ -8,21 +8,21 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Bits behind the point.
+/// Fractional bits of fixed-point values.
 const FRACTION_BITS: u32 = 8;
-/// Larger samples are cut, so that no sum overflows.
+/// Larger samples are clamped, so that no sum overflows.
 const VALUE_MAX: u64 = 1 << 42;
-/// Samples through which the linear model draws its line.
+/// Number of samples that the linear model is fitted to.
 const LINE_SAMPLES: usize = 24;
-/// Errors are means over about so many forecasts.
+/// Approximate number of forecasts over which errors are averaged.
 const ERROR_WINDOW: i64 = 128;
-/// Forecasts that must have been scored before an error is shown, or another model than "as now" is used.
+/// Scored forecasts needed before an error is shown, or a model other than `Now` is used.
 const SCORED_MIN: u64 = 12;
-/// The same before a sample can be an anomaly.
+/// Scored forecasts needed before anomalies are reported.
 const ANOMALY_SCORED_MIN: u64 = 48;
-/// An anomaly misses its forecast by so many times the median miss.
+/// The anomaly threshold, as a multiple of the median residual.
 const ANOMALY_SCORE: u64 = 10;
-/// The interval's half width in 1/256 of the mean error, at first and at most.
+/// The initial and maximum half-width of the interval, in 1/256 of the mean error.
 const WIDTH_INITIAL: i64 = 640;
 const WIDTH_MAX: i64 = 16 * 256;
 
@@ -64,7 +64,7 @@ impl Model {
     }
 }
 
-/// All in samples; `0 < horizon < season < kept`.
+/// Lengths in samples; `0 < horizon < season < retained`.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesLengths {
     pub horizon: usize,
@@ -76,14 +76,14 @@ pub struct SeriesLengths {
 pub struct Forecast {
     pub model: Model,
     pub value: u64,
-    /// Meant to hold nine of ten outcomes; `None` until enough forecasts were scored.
+    /// The 90% prediction interval; `None` until enough forecasts were scored.
     pub interval: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Anomaly {
     pub expected: u64,
-    /// The miss as a multiple of the median miss.
+    /// The residual as a multiple of the median residual.
     pub score: u64,
 }
 
@@ -103,13 +103,13 @@ pub struct Forecaster {
     pending: VecDeque<Pending>,
     scored: u64,
     errors: [i64; Model::ALL.len()],
-    /// Of the forecasts that were used, whichever model made them.
+    /// Mean error of the forecasts that were used, whichever model made them.
     error: i64,
     median_residual: i64,
     width: i64,
     /// A bit for each recent sample that was far from its forecast, the newest one lowest.
     outliers: u128,
-    /// Intervals that held their sample, and all that were scored.
+    /// The number of intervals that contained their sample, and the number scored.
     pub covered: (u64, u64),
 }
 
@@ -132,7 +132,7 @@ impl Forecaster {
         }
     }
 
-    /// Takes the next sample. A miss of `noise` is ordinary even in a series that has never moved.
+    /// Adds a sample. A residual of `noise` is normal even in a constant series.
     pub fn push(&mut self, value: u64, noise: u64) -> Option<Anomaly> {
         let value = to_fixed(value);
         let mut anomaly = None;
@@ -159,7 +159,7 @@ impl Forecaster {
         anomaly
     }
 
-    /// For `horizon` samples after the last one.
+    /// The forecast for `horizon` samples after the last one.
     pub fn forecast(&self) -> Option<Forecast> {
         let newest = self.pending.back()?;
         let value = newest.values[newest.model as usize];
@@ -202,7 +202,7 @@ impl Forecaster {
         let residual = (value - expected).abs();
         let usual = self.median_residual.max(noise).max(expected / 100).max(1);
         let score = (residual / usual) as u64;
-        // A step of fixed relative size towards each miss settles at their median.
+        // Stepping by a fixed fraction towards each residual converges on their median.
         self.median_residual = match self.scored < SCORED_MIN {
             true => self.error,
             false => {
@@ -249,7 +249,7 @@ impl Forecaster {
             .unwrap_or(Model::Now)
     }
 
-    /// `None` while the model lacks samples; it then forecasts "as now".
+    /// A model's forecast; `None` while it lacks samples, in which case the last sample is used.
     fn predict(&self, model: Model) -> Option<i64> {
         let SeriesLengths {
             horizon, season, ..
@@ -270,7 +270,7 @@ impl Forecaster {
         self.samples.iter().rev().nth(steps).copied()
     }
 
-    /// Its value at the last sample, and its slope.
+    /// The least-squares line: its value at the last sample, and its slope.
     fn line(&self) -> Option<(i64, i64)> {
         let count = self.samples.len().min(LINE_SAMPLES) as i64;
         let (mut sum, mut moment) = (0, 0);

@@ -28,12 +28,12 @@ limits! {
 
 pub struct Scale {
     pub name: &'static str,
-    /// A sample is the mean of so many periods.
+    /// Number of periods averaged into one sample.
     periods: u64,
     pub lengths: SeriesLengths,
 }
 
-/// The short season fits whatever repeats every 1 or 5 minutes; the long one is a day.
+/// The short season fits patterns that repeat every 1 or 5 minutes; the long one is a day.
 pub const SCALES: [Scale; 2] = [Scale::new("1m", 1, 12, 60), Scale::new("2h", 360, 4, 48)];
 
 impl Scale {
@@ -68,7 +68,7 @@ counters! {
 /// One resource on one scale.
 struct Series {
     forecaster: Forecaster,
-    /// Of the periods since its last sample.
+    /// Sum over the periods since the last sample.
     sum: u64,
     periods: u64,
 }
@@ -83,7 +83,7 @@ pub struct AnomalyRecord {
 
 #[derive(Default)]
 pub struct Predictor {
-    /// From the first sample of a resource on.
+    /// Allocated at the first sample of each resource.
     series: [Option<Box<[Series; SCALES.len()]>>; RESOURCES_MAX],
     before: Option<(Instant, Totals)>,
     pub anomalies: VecDeque<AnomalyRecord>,
@@ -137,7 +137,7 @@ impl Predictor {
         Some(&self.series[resource].as_ref()?[scale].forecaster)
     }
 
-    /// From the last sample to the top of the highest interval; 0 before there is one.
+    /// Forecast growth from the last sample to the highest upper bound; 0 until there is a prediction interval.
     pub fn growth(&self, resource: usize) -> u64 {
         let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
         let highest = (0..SCALES.len()).filter_map(top).max();

@@ -12,17 +12,17 @@ enum Form {
     PerSecond,
     /// Time spent, in percent of one core.
     Percent,
-    /// The mean of what was timed, in microseconds.
+    /// Mean duration, in microseconds.
     Latency,
 }
 
 pub struct Resource {
-    /// With its unit last.
+    /// Ends with the unit.
     pub name: &'static str,
-    /// All of that name are added up; empty for those of `Totals::of_machine`.
+    /// Name of the measurements to sum; empty if the value comes from `Totals::of_machine`.
     measurement: &'static str,
     form: Form,
-    /// A change of this size is never remarkable.
+    /// A change of this size is never an anomaly.
     pub noise: u64,
 }
 
@@ -81,7 +81,7 @@ impl Resource {
     }
 }
 
-/// For each resource that the node has: its level or its total since boot, and how many things were timed.
+/// For each resource that the node has: its level or its total since boot, and the number of timed operations.
 #[derive(Default)]
 pub struct Totals(pub(super) [Option<(u64, u64)>; RESOURCES_MAX]);
 
@@ -110,7 +110,7 @@ impl Totals {
         *total = (total.0.saturating_add(amount), total.1 + count);
     }
 
-    /// The sample of a resource; `None` if it has not been there all the time, or nothing was timed.
+    /// The sample of a resource; `None` if either snapshot lacks it, or nothing was timed.
     pub fn since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
         let (now, before) = (self.0[index]?, before.0[index]?);
         let delta = now.0.saturating_sub(before.0);
@@ -122,7 +122,7 @@ impl Totals {
         }
     }
 
-    /// What stands for a missing sample, so that seasons stay aligned.
+    /// The substitute for a missing sample, which keeps seasons aligned.
     pub fn filler(index: usize, last: u64) -> u64 {
         match RESOURCES[index].form {
             Form::Latency => last,

@@ -20,7 +20,7 @@ use rayos_drivers::pci::address::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Containers keep an eighth of their share.
+/// Containers keep at least an eighth of their share.
 const HALVINGS_MAX: u32 = 3;
 /// For how long the CPU time of throttled containers is measured.
 const THROTTLE_CHECK: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ pub const fn takes_target(strategy: RecoveryStrategy) -> bool {
     )
 }
 
-/// Can this machine do it at all?
+/// Checks that this machine supports the strategy.
 pub fn availability(strategy: RecoveryStrategy, cx: &KernelContext) -> Result<(), &'static str> {
     match strategy {
         Defragment => control().map(drop),
@@ -46,7 +46,7 @@ pub fn availability(strategy: RecoveryStrategy, cx: &KernelContext) -> Result<()
     }
 }
 
-/// Is there something for it to do now?
+/// Checks that the strategy's preconditions hold now.
 pub fn check(
     strategy: RecoveryStrategy,
     target: &str,
@@ -86,7 +86,7 @@ pub fn check(
     })
 }
 
-/// Ends well only if the effect was seen.
+/// Runs a strategy; succeeds only if its effect is observed.
 pub async fn run(
     cx: &mut TaskContext,
     strategy: RecoveryStrategy,
@@ -96,7 +96,7 @@ pub async fn run(
         Defragment => defragment(cx).await,
         FlushCaches => flush_caches(cx).await,
         Throttle => throttle(cx).await,
-        // Nothing can be seen of it before the next container is refused.
+        // There is no observable effect until the next container is refused.
         Degrade => cx.with(|kernel, _| {
             kernel.get_mut::<Containers>().throttle.is_closed = true;
             Ok(())
@@ -242,7 +242,7 @@ fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<
         .collect()
 }
 
-/// What a strategy acts on: its target, or the devices that it resets without one.
+/// The strategy's target or, without one, the devices that it resets.
 pub fn subjects(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> String {
     if !target.is_empty() || !matches!(strategy, ResetNetwork | ResetDisplay) {
         return target.into();
@@ -257,7 +257,7 @@ fn is_listening(cx: &KernelContext, port: u16) -> bool {
     listeners.any(|it| it.port == port)
 }
 
-/// One that does not let its clients go in time is replaced all the same.
+/// Restarts a service, even if it does not close its connections in time.
 async fn restart_service(cx: &mut TaskContext, (index, port): (usize, u16)) -> Result<(), Failure> {
     cx.with(|kernel, _| kernel.retire(index));
     cx.until(|kernel| kernel.is_idle(index)).await;

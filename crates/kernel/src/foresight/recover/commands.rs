@@ -1,4 +1,4 @@
-//! `recover`: strategies, what they have done, and which are automatic.
+//! `recover`: lists, runs and enables recovery strategies.
 
 use super::table::{cool_down, effect, remedies};
 use super::{Outcome, actions};

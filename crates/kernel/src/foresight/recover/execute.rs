@@ -1,4 +1,4 @@
-//! Carries out what recovery has decided.
+//! Executes recovery decisions.
 
 use super::{ATTEMPTS_MAX, Decision, Outcome, actions};
 use crate::config::foresight::RecoveryStrategy;
@@ -44,7 +44,7 @@ impl Foresight {
         }
     }
 
-    /// As a task of its own, so that Ctrl-C cannot end it half-way.
+    /// Runs the action in its own task, so that Ctrl-C cannot interrupt it.
     pub(super) fn start_action(
         &mut self,
         kernel: &mut KernelContext,
@@ -85,7 +85,7 @@ impl Foresight {
     }
 }
 
-/// Whom a strategy is used on for a warning; `None` if nobody is to blame.
+/// Chooses the target of a strategy for a warning; `None` if there is no culprit.
 fn target(
     strategy: RecoveryStrategy,
     watch: &Watch,

@@ -1,7 +1,7 @@
-//! Decides what is done about warnings, and checks whether it has helped.
+//! Chooses recovery actions for warnings, and checks their effect.
 //!
-//! Limits: one action at a time, `ATTEMPTS_MAX` for a trouble, and the last `RECOVERIES_MAX` of them.
-//! Invariant: only enabled strategies are decided on.
+//! Limits: one action at a time, `ATTEMPTS_MAX` per incident, and a history of `RECOVERIES_MAX`.
+//! Invariant: only enabled strategies are chosen.
 
 mod actions;
 pub mod commands;
@@ -30,9 +30,10 @@ limits! {
     RECOVERIES_MAX = 64;
 }
 
-/// An action has not helped if its signal is no better after the first of these, or still warns after the second.
+/// An action is ineffective if its signal is worse or at its limit after the first timeout, or still warns after the
+/// second.
 const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
-/// A warning that comes back sooner is the same trouble; restraints stay for so long after it.
+/// A warning that recurs within this time belongs to the same incident. Restrictions stay this long after a warning.
 const QUIET_PERIOD: Duration = Duration::from_secs(300);
 
 counters! {
@@ -52,7 +53,7 @@ counters! {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Running,
-    /// Its effect was verified.
+    /// The action's effect was verified.
     Done,
     Failed(String),
     /// The warning has ended afterwards.
@@ -64,7 +65,7 @@ pub struct Attempt {
     pub at: Instant,
     pub strategy: RecoveryStrategy,
     pub target: Name,
-    /// `None` for a command.
+    /// `None` if started by a command.
     pub cause: Option<WatchKey>,
     /// From the decision until the effect was verified.
     pub took: Option<Duration>,
@@ -75,11 +76,11 @@ pub struct RecoveryIncident {
     pub key: WatchKey,
     pub attempts: usize,
     pub is_escalated: bool,
-    /// The place in its remedies that is tried next.
+    /// Index of the next remedy to try.
     next: usize,
-    /// When the last action began, and the level then, until it is judged.
+    /// Start time of the last action and the level at that time, until the action is evaluated.
     evaluation: Option<(Instant, i64)>,
-    /// When it last warned, or was near its limit.
+    /// When the signal last warned, or was near its limit.
     seen_at: Instant,
     has_restricted: bool,
 }
@@ -99,9 +100,9 @@ pub struct Recovery {
     pub incidents: Vec<RecoveryIncident>,
     pub history: VecDeque<Attempt>,
     pub counters: Counters,
-    /// It has throttled, shed or degraded by itself.
+    /// Whether an automatic action has throttled, shed or degraded containers.
     has_restricted: bool,
-    /// Its first step.
+    /// Time of the first step.
     started: Option<Instant>,
 }
 
@@ -117,7 +118,7 @@ impl Recovery {
         }
     }
 
-    /// After each sample of `health`. `finish` must follow an `Act`.
+    /// Call after each sample of `health`. `finish` must follow an `Act`.
     pub fn step(
         &mut self,
         now: Instant,
@@ -141,7 +142,7 @@ impl Recovery {
         })
     }
 
-    /// Notes new troubles, judges trials, and forgets what is over.
+    /// Opens new incidents, evaluates actions, and drops expired incidents.
     fn update_incidents(&mut self, now: Instant, health: &Health) {
         for watch in health.warnings() {
             if !self.incidents.iter().any(|it| it.key == watch.key) {
@@ -160,7 +161,7 @@ impl Recovery {
             let watch = health.watch(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
             let is_warning = watch.is_some_and(Watch::is_warning);
-            // A restraint that only keeps the level from rising has to stay.
+            // A restriction that only keeps the level from rising has to stay.
             if is_warning || incident.has_restricted && level > ONE / 2 {
                 incident.seen_at = now;
             }
@@ -262,7 +263,7 @@ impl Recovery {
         push_bounded(&mut self.history, RECOVERIES_MAX, attempt);
     }
 
-    /// The running action has had its effect, or has not.
+    /// Records the result of the running action.
     pub fn finish(&mut self, now: Instant, result: Result<(), String>) -> Option<&Attempt> {
         let attempt = self.history.back_mut()?;
         self.counters.failed += u64::from(result.is_err());

@@ -4,7 +4,8 @@ use crate::config::foresight::RecoveryStrategy::{self, *};
 use crate::foresight::health::signals::Signal;
 use rayos_base::time::Duration;
 
-/// One that ends the node stands last, and is used only in an emergency that the others have not ended.
+/// The strategies to try for a signal. A reboot or shutdown comes last, and is used only in an emergency that the
+/// others have not resolved.
 pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
     match signal {
         Signal::ContainerMemory => &[RestartContainer],
@@ -28,7 +29,7 @@ pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
     }
 }
 
-/// Between two uses on the same target; for those that end the node, since it has started.
+/// Minimum time between two uses on the same target; for reboot and shutdown, also since the node started.
 pub const fn cool_down(strategy: RecoveryStrategy) -> Duration {
     Duration::from_secs(match strategy {
         Throttle | Degrade | ShedLoad | Shutdown => 30,

@@ -1,4 +1,4 @@
-//! The decision table row by row, over troubles that nothing cures.
+//! Tests each row of the decision table against persistent faults.
 
 use super::{Decision, Outcome, Recovery};
 use crate::config::foresight::StrategySet;
@@ -8,7 +8,7 @@ use crate::foresight::health::watch::{SignalReading, WatchKey};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 
-/// Each decision with its second, while the signal has that level in percent.
+/// Returns each decision and its time in seconds; `level` maps the time to the signal's percentage.
 fn decided(
     signal: Signal,
     enabled: &str,

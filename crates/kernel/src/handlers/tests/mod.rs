@@ -1,4 +1,4 @@
-//! What the device handlers promise.
+//! Tests of the device handlers' quotas and audit.
 
 mod capabilities;
 
@@ -11,7 +11,7 @@ use std::string::ToString;
 const FIRST: Tenant = Tenant::new(1).unwrap();
 const SECOND: Tenant = Tenant::new(2).unwrap();
 
-/// Handlers whose tenants hold everything, for only quotas are looked at.
+/// Handlers whose tenants hold all capabilities, so that only quotas apply.
 fn handlers() -> DeviceHandlers {
     let mut handlers = DeviceHandlers::new();
     for tenant in Tenant::all() {
@@ -23,7 +23,7 @@ fn handlers() -> DeviceHandlers {
     handlers
 }
 
-/// What a quota says that refuses.
+/// Expects a quota to deny the operation, and returns the error.
 fn over_quota(
     handlers: &mut DeviceHandlers,
     now: Instant,
@@ -121,7 +121,7 @@ fn denies_disk_access_beyond_the_space_quota() {
         let write = Operation::BlockWrite { sector, sectors };
         assert!(handlers.admit(at_ms(0), FIRST, write).is_err());
     }
-    // What was refused holds nothing.
+    // Denied operations hold no resources.
     assert_eq!(
         quota(&handlers, FIRST, Resource::BlockRequests).used,
         Some(1)
@@ -296,7 +296,7 @@ fn any_operation(prng: &mut Prng) -> Operation {
     }
 }
 
-/// Two tenants take turns at one device that does `CAPACITY` bytes a second.
+/// Two tenants share a device that carries `CAPACITY` bytes per second.
 #[test]
 fn a_tenant_at_ten_times_its_quota_does_not_slow_the_next_one() {
     let alone = throughput(0);
@@ -308,7 +308,7 @@ fn a_tenant_at_ten_times_its_quota_does_not_slow_the_next_one() {
 /// Bytes a second of the second tenant, which sends at half its quota, while the first
 /// one sends at `flood` times its own.
 fn throughput(flood: u64) -> u64 {
-    /// Of the wire: both quotas together, and a little.
+    /// Link capacity: slightly more than both quotas together.
     const CAPACITY: u64 = 26_000_000;
     const SECONDS: u64 = 4;
     let mut handlers = handlers();

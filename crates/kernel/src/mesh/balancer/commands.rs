@@ -113,7 +113,7 @@ fn create(
     Ok(CommandOutcome::Done)
 }
 
-/// The number, and the defaults of its protocol.
+/// Parses `PORT[/tcp|/udp]` into the number and the protocol's default settings.
 fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
     let (number, settings) = match word.strip_suffix("/udp") {
         Some(number) => (number, ProxySettings::of_udp()),
@@ -232,7 +232,7 @@ fn set_admin_state(
     Ok(CommandOutcome::Done)
 }
 
-/// The names of a balancer and of a server.
+/// Parses the `NAME ADDRESS:PORT` arguments.
 fn server<'a>(call: &Call<'a>) -> Result<(&'a str, Endpoint), Failure> {
     let word = call.text(1).unwrap_or_default();
     let end = endpoint(word).ok_or_else(|| invalid_address(word))?;

@@ -1,7 +1,7 @@
 //! UDP through a load balancer: each client has a socket towards its back end.
 //!
-//! Limits: `UDP_FLOWS_MAX`; the flow that was silent longest makes room.
-//! Invariant: a client gets datagrams only from the back end that it was given to.
+//! Limits: `UDP_FLOWS_MAX`; the longest-idle flow is evicted.
+//! Invariant: a client receives datagrams only from its assigned back end.
 
 use super::{Balancer, UDP_FLOWS_MAX};
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use rayos_proxy::backend::BackendId;
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 
-/// A server has failed if it does not answer a new client by then.
+/// A server has failed if it does not respond to a new client within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -30,9 +30,9 @@ struct Flow {
     backend: BackendId,
     active_at: Instant,
     expires_at: Instant,
-    /// Since when an answer is due.
+    /// When the oldest unanswered datagram was sent.
     requested_at: Option<Instant>,
-    /// When its first answer is overdue; `None` once it has come, and for protocols without answers.
+    /// Deadline of the first response; `None` once it has arrived, and for one-way protocols.
     response_deadline: Option<Instant>,
 }
 
@@ -118,7 +118,7 @@ impl Flow {
             return None;
         };
         group.get(backend)?.counters.connections += 1;
-        // Silence is no failure where no server ever answers, as with syslog.
+        // Silence is not a failure if no server ever responds, as with syslog.
         let expects_response = group
             .backends()
             .iter()
@@ -156,7 +156,7 @@ impl Flow {
         backend.rate.add(now);
     }
 
-    /// Passes answers on to the client; says whether the flow goes on.
+    /// Forwards responses to the client. Returns whether the flow stays open.
     fn step(
         &mut self,
         now: Instant,
@@ -207,7 +207,7 @@ impl Flow {
     }
 }
 
-/// Copies the next datagram to `payload`; says who sent it.
+/// Copies the next datagram to `payload` and returns its sender.
 fn receive(
     socket: SocketId,
     payload: &mut Vec<u8>,

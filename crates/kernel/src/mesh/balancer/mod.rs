@@ -1,8 +1,8 @@
 //! Load balancers: ports whose connections go to one of several back ends.
 //!
-//! Limits: `BALANCERS_MAX`, `BACKENDS_MAX` of each, and TCP's connections: a client takes two.
-//! Invariants: a connection that a back end does not take goes to another one; what the receiver does not take, the
-//! sender has to keep.
+//! Limits: `BALANCERS_MAX`, `BACKENDS_MAX` for each, and TCP's connections, of which a client uses two.
+//! Invariants: a connection that a back end refuses is retried on another; a slow receiver applies backpressure to the
+//! sender.
 
 mod commands;
 mod flows;
@@ -36,11 +36,11 @@ limits! {
     UDP_FLOWS_MAX = 256;
 }
 
-/// The list of events that TCP keeps for load balancers.
+/// The TCP event queue of the load balancers.
 const SOCKET_OWNER: SocketOwner = 1;
 /// Connections that may wait until the next tick.
 const BACKLOG: usize = 1024;
-/// New connections of one balancer in a tick, so that the old ones are served as well.
+/// New connections per balancer and tick; bounded so that existing ones are not starved.
 const ACCEPTS_PER_STEP: usize = 256;
 
 counters! {
@@ -56,16 +56,16 @@ counters! {
 }
 
 pub struct Balancer {
-    /// No other one has the same, even after it was deleted.
+    /// Never reused, even after deletion.
     id: u32,
     pub name: Name,
     pub port: u16,
-    /// Where a balancer for UDP listens.
+    /// The listening socket of a UDP balancer.
     socket: Option<UdpSocket>,
     pub settings: ProxySettings,
     pub group: BackendGroup,
     pub counters: Counters,
-    /// Its connections are closed, and then it is gone.
+    /// The next step removes the balancer and closes its connections.
     is_deleted: bool,
 }
 
@@ -138,7 +138,7 @@ impl Balancers {
         Ok(())
     }
 
-    /// Its connections are closed in the next step.
+    /// Deletes a balancer; its connections are closed in the next step.
     fn delete(&mut self, name: &str, cx: &mut KernelContext) -> Result<(), &'static str> {
         let balancer = self.find(name)?;
         balancer.is_deleted = true;
@@ -216,7 +216,6 @@ impl Balancers {
         checks.chain(others.into_iter().flatten()).min()
     }
 
-    /// Is there nothing to do for it?
     fn is_idle(&self) -> bool {
         self.all.is_empty() && self.sessions.len() == 0
     }

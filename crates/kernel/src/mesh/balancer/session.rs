@@ -1,4 +1,4 @@
-//! A client of a load balancer, joined to a back end that takes it.
+//! Proxies one client connection of a load balancer to a back end.
 
 use super::Balancer;
 use alloc::vec::Vec;
@@ -11,20 +11,20 @@ use rayos_proxy::sessions::{self, SessionPoll};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
-/// A SYN that was lost is sent once more by then.
+/// Long enough for one retransmission of the SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client is waited for that has its whole answer and does not close.
+/// Time to wait for the client to close after it has received the whole response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Session {
-    /// The balancer's.
+    /// Id of the balancer.
     pub balancer: u32,
     client: StreamId,
-    /// Stands for the client's address.
+    /// Hash of the client's address.
     key: u64,
     stage: Stage,
     active_at: Instant,
-    /// Who did not take the connection.
+    /// Back ends that failed to accept the connection.
     tried: Vec<BackendId>,
 }
 
@@ -42,10 +42,10 @@ struct Upstream {
 
 struct Exchange {
     pipe: Pipe,
-    /// What goes in front of the client's bytes.
+    /// PROXY protocol header, sent before the client's bytes.
     header: ProxyHeader,
     header_sent: usize,
-    /// Since when an answer is due.
+    /// When the unanswered request began.
     requested_at: Option<Instant>,
 }
 
@@ -113,7 +113,7 @@ impl Session {
             Err(ConnectError::Unreachable) => {
                 self.try_another(now, backend, "network is unreachable", balancer);
             }
-            // Another back end would be of no help.
+            // The limit is local, so another back end would not help.
             Err(ConnectError::Full) => {
                 group.get(backend)?.on_end();
                 balancer.counters.refused += 1;
@@ -247,7 +247,7 @@ impl Session {
         }
     }
 
-    /// Closes both connections, whatever is on its way.
+    /// Aborts both connections, discarding data in transit.
     pub fn abort(&mut self, streams: &mut dyn Streams) -> SessionPoll {
         if let Some(server) = sessions::Session::server(self) {
             streams.abort(server);

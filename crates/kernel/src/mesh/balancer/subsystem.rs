@@ -1,4 +1,4 @@
-//! The load balancers' turn in a tick, and their entry in the roster.
+//! The load balancer subsystem and its registry entry.
 
 use super::{BALANCERS_MAX, Balancers};
 use crate::mesh::overview::BackendGroups;
@@ -20,7 +20,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 impl Balancers {
-    /// Says what has become of back ends.
+    /// Logs state changes of back ends.
     fn log_changes(&mut self, cx: &KernelContext) {
         let now = cx.now();
         for balancer in &mut self.all {

@@ -318,14 +318,14 @@ fn name(call: &Call<'_>) -> Result<settings::Name, Failure> {
     settings::name(word).ok_or_else(|| settings::invalid_name(word))
 }
 
-/// The field of an instance.
+/// The name of the store field for the instance in the arguments.
 fn instance(call: &Call<'_>) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
     let address = endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
     Ok(alloc::format!("instance {name} {address}"))
 }
 
-/// Sets a field of the mesh in the store, or removes it, on all nodes.
+/// Sets or removes a field of the mesh's table in the replicated store.
 fn write(field: &str, value: Option<&str>, done: String) -> CommandOutcome {
     let update = TableUpdate::new(super::TABLE);
     let update = match value {

@@ -1,4 +1,4 @@
-//! The mesh's turn in a tick, and its entry in the roster.
+//! The mesh subsystem and its registry entry.
 
 mod commands;
 mod names;
@@ -32,11 +32,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
 
-/// Connections that say nothing are kept for so long.
+/// Idle client connections are closed after this time.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The table of the system keyspace that holds services, instances and routes.
 const TABLE: &str = "mesh";
-/// The list of events that TCP keeps for the mesh.
+/// The TCP event queue of the mesh.
 const SOCKET_OWNER: SocketOwner = 2;
 
 /// Connects the gateway to this node's ports and to the services in the store.
@@ -45,7 +45,7 @@ pub struct Mesh {
     names: NameServer,
     ports: ServicePorts,
     is_open: bool,
-    /// The last changes of the store and of the directory that it knows of.
+    /// The last seen versions of the store and of the directory.
     version: (u64, u64),
 }
 
@@ -64,7 +64,7 @@ impl Mesh {
         !self.is_open && !self.gateway.has_connections()
     }
 
-    /// Learns what has changed in the store. While that cannot be read, all stays as it was.
+    /// Reloads the registry after a change. It stays as it is while the store is unreadable.
     fn reload(&mut self, cx: &KernelContext) {
         let Some((version, hash)) = cx.get::<Database>().table(TABLE) else {
             return;
@@ -88,7 +88,7 @@ impl Mesh {
         self.gateway.registry.reload(texts.chain(listed));
     }
 
-    /// Takes requests as soon as there is a service for them.
+    /// Keeps the ports open exactly while there are services.
     fn maybe_open(&mut self, cx: &mut KernelContext) {
         let is_wanted = !self.gateway.registry.services.is_empty();
         if is_wanted == self.is_open {
@@ -116,7 +116,7 @@ impl Mesh {
     }
 }
 
-/// Servers that have registered themselves, as the store would have them.
+/// Converts self-registered servers to store fields.
 fn fields_of(listings: &ServiceListings) -> Vec<(String, String)> {
     let mut fields = Vec::new();
     for (name, servers) in listings {

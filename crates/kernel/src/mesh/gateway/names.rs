@@ -1,7 +1,7 @@
-//! Answers DNS queries for `SERVICE.mesh` with the address that was asked.
+//! Answers DNS queries for `SERVICE.mesh` with this node's own address.
 //!
-//! Every node is an entrance to all services, and the client has just reached this one. Other names are refused: the
-//! node is no resolver for others.
+//! Every node is a gateway to all services, so the answer is the address that the query reached. Other domains are
+//! refused: the node is not a recursive resolver.
 
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
@@ -14,7 +14,7 @@ use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::DOMAIN;
 
 const DNS_PORT: u16 = 53;
-/// Clients soon turn to another node when this one is gone.
+/// Short, so that clients soon fail over to another node.
 const TTL_SECS: u32 = 5;
 
 counters! {

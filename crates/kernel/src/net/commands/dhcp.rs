@@ -25,7 +25,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-/// How long a request may take to be sent.
+/// Timeout for sending a request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 const SENT: &str = "request sent; see dhcp history";
 
@@ -154,7 +154,7 @@ fn selected_interface(call: &Call<'_>, cx: &KernelContext) -> Result<Option<usiz
     Ok(interface.filter(|_| call.text(0).is_some()))
 }
 
-/// Every client that is meant; an error when there is none.
+/// Visits the selected clients; fails if there are none.
 fn visit(
     call: &Call<'_>,
     cx: &KernelContext,
@@ -246,7 +246,7 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         );
 }
 
-/// The time to a deadline; what has none never comes.
+/// The time until a deadline, or "never".
 fn until(at: Option<Instant>, now: Instant) -> Value<'static> {
     at.map_or(Value::Text("never"), |at| at.since(now).into())
 }

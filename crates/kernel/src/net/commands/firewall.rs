@@ -1,4 +1,4 @@
-//! `firewall`: the rules for packets, and the flows that are followed.
+//! `firewall`: packet rules and tracked flows.
 
 use crate::net::network::Network;
 use crate::subsystem::*;
@@ -83,7 +83,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .value("followed", flows.used())
         .value("capacity", flows.capacity())
         .counters(&counts)
-        // Nobody is refused any more, because old flows give way. Programs read these keys.
+        // Always zero now that old flows are evicted; programs still read these keys.
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", &["stage", "flows", "time_out_ns"]);
@@ -92,9 +92,9 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
     }
 }
 
-/// Flows that one answer lists; the longest silent ones.
+/// Maximum flows listed, longest idle first.
 const FLOWS_SHOWN: usize = 100;
-/// Remote addresses that are listed with the number of their flows.
+/// Maximum remote addresses listed with their flow counts.
 const REMOTES_SHOWN: usize = 10;
 
 fn flows(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -234,7 +234,7 @@ fn test(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
         parse_packet(arguments).map_err(|error| explain(error, RuleSyntax::Packet, arguments))?;
     let (now, firewall) = (cx.now(), cx.get::<Network>().firewall());
     if !arguments.contains(&"interface") {
-        // Most questions are about packets from outside.
+        // Default to an external interface, the common case.
         let mut interfaces = 0..INTERFACES_SEARCHED;
         let outside = interfaces.find(|interface| !firewall.is_loopback(*interface));
         facts.interface = outside.unwrap_or_default();
@@ -257,17 +257,17 @@ fn test(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-/// More than a machine has.
+/// An upper bound on the number of interfaces.
 const INTERFACES_SEARCHED: usize = 64;
 
-/// Says what is wrong, and what may have been meant.
+/// Describes a parse error, with a suggestion if a keyword is similar.
 fn explain(error: RuleParseError, form: RuleSyntax, arguments: &[&str]) -> Failure {
     let wrong = error.unknown_word();
     let suggestion = wrong.and_then(|wrong| {
         let index = arguments.iter().position(|word| *word == wrong)?;
         let mut keywords = rayos_base::fixed::Vec::<&'static str, 16>::new();
         complete(form, &arguments[..index], &mut |word| {
-            // There are fewer words than places.
+            // The capacity exceeds the number of keywords.
             let _ = keywords.push(word);
         });
         closest(wrong, keywords.iter().copied())

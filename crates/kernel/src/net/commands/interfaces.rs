@@ -95,7 +95,7 @@ fn addresses(network: NetworkView<'_>, report: &mut Report) {
     }
 }
 
-/// A value, or the word for there being none.
+/// Displays the value, or a placeholder for `None`.
 struct Or<T>(Option<T>, &'static str);
 
 impl<T: fmt::Display> fmt::Display for Or<T> {

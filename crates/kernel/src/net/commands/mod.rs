@@ -1,4 +1,4 @@
-//! The commands of `net`, each with its row.
+//! The command table of the network subsystem.
 
 pub mod dhcp;
 pub mod firewall;

@@ -22,7 +22,7 @@ const COLUMNS: &[&str] = columns![
     ignored last_bytes last_sum
 ];
 
-/// Offers one more, or none.
+/// Starts one more service, or stops all.
 fn serve(
     call: &Call<'_>,
     cx: &mut KernelContext,

@@ -19,7 +19,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// Rows that a person reads; a filter finds the others.
+/// Maximum rows shown; a filter finds the others.
 const CONNECTIONS_SHOWN: usize = 100;
 const PEERS_SHOWN: usize = 10;
 
@@ -113,7 +113,7 @@ fn states(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut
     }
 }
 
-/// Who has most connections, the greediest first.
+/// Lists the peers with the most connections, in descending order.
 fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
     let mut table = report.table("tcp peers", &["address", "connections"]);
     let mut addresses: Vec<IpAddr> = Vec::new();
@@ -167,7 +167,7 @@ fn parse_filter(word: &str) -> Result<ConnectionFilter, Failure> {
     })
 }
 
-/// An address, or the word for all of them.
+/// Displays the address, or "any" for `None`.
 struct OrAny(Option<IpAddr>);
 
 impl fmt::Display for OrAny {

@@ -1,7 +1,6 @@
-//! The hardware addresses that a switch has learned at its uplinks.
+//! The MAC addresses that a switch has learned on its uplinks.
 //!
-//! Limits: `PORT_ADDRESSES_MAX` for each uplink. Nothing is evicted, so a flood of new addresses
-//! takes nothing from the known ones.
+//! Limits: `PORT_ADDRESSES_MAX` per uplink. Nothing is evicted, so MAC flooding cannot displace known addresses.
 
 use super::PORT_ADDRESSES_MAX;
 use super::headers::Mac;
@@ -19,7 +18,7 @@ pub struct MacTable {
 }
 
 impl MacTable {
-    /// Says whether the address was somewhere else before.
+    /// Returns whether the address has moved.
     pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
         let has_moved = match self.entries.get_mut(&key) {
             Some((known, seen)) if *known == at => {

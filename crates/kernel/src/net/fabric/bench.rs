@@ -1,4 +1,4 @@
-//! `netio bench`: times the data path between two cards that are only memory.
+//! `netio bench`: times the data path between two in-memory NICs.
 
 use super::handoff::FabricPool;
 use super::headers::{FrameHeaders, Mac};
@@ -25,7 +25,7 @@ const FRAME_BYTES: usize = 1514;
 const SENDER: Mac = Mac(0x0200_0000_0001);
 const RECEIVER: Mac = Mac(0x0200_0000_0002);
 
-/// Both cards: what is sent comes home and is received again.
+/// Acts as both NICs: sent frames are recycled and received again.
 #[derive(Default)]
 struct LoopbackNic {
     ready: Vec<Frame>,
@@ -84,7 +84,7 @@ impl Nics for LoopbackNic {
     }
 }
 
-/// The median time of a batch for each of its packets; `None` if the clock stands still.
+/// The median time per packet; `None` if the clock does not advance.
 fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
     let mut times = [(); ROUNDS].map(|()| {
         let start = clock();
@@ -112,7 +112,7 @@ fn bridge(cx: &KernelContext) -> Box<Fabric> {
     fabric
 }
 
-/// Times parsing, the look-up, and a way through the queues.
+/// Times parsing, flow look-up and queueing.
 fn time_steps(
     clock: &Clock,
     fabric: &mut Fabric,
@@ -148,7 +148,7 @@ fn time_steps(
     [parse, look_up, queue]
 }
 
-/// `None` without memory for the frames.
+/// Returns `None` if the frames cannot be allocated.
 pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -> Option<()> {
     let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
     // RFC 2544 reserves these addresses.

@@ -1,4 +1,4 @@
-//! The messages of the spanning tree (IEEE 802.1D-2004, clause 9).
+//! Spanning tree BPDUs (IEEE 802.1D-2004, clause 9).
 
 use super::headers::{Mac, array_at, word_at};
 use super::rewrite::{put, set_macs};
@@ -15,7 +15,7 @@ pub const FORWARDING: u8 = 0x20;
 pub const AGREEMENT: u8 = 0x40;
 pub const TOPOLOGY_CHANGE_ACK: u8 = 0x80;
 
-/// A way to the root; the lower one is the better one.
+/// A path to the root bridge; lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct PriorityVector {
     pub root: u64,
@@ -24,7 +24,7 @@ pub struct PriorityVector {
     pub port: u16,
 }
 
-/// In seconds.
+/// Timer values, in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StpTimes {
     pub age: u8,
@@ -37,7 +37,7 @@ pub struct StpTimes {
 pub enum BpduKind {
     Classic,
     Rapid,
-    /// A classic bridge says that the topology has changed, and nothing else.
+    /// A topology change notification of classic STP; it carries no other data.
     #[default]
     Tcn,
 }

@@ -1,16 +1,16 @@
-//! Classes of traffic, their queues, and the pace of a limited rate.
+//! Traffic classes, their queues, and rate limiting.
 
 use rayos_base::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-/// Queues of a port; higher ones go first. The classes have 1 to 6.
+/// Queues per port; a higher index has higher priority. The classes use 1 to 6.
 pub const PORT_QUEUES: usize = 8;
-/// Frames for an address that the switch does not know.
+/// The queue for unknown unicast frames.
 pub const UNKNOWN_UNICAST_QUEUE: u8 = 0;
-/// The spanning tree's messages, which no sender can crowd out.
+/// The queue for BPDUs, which other traffic cannot starve.
 pub const BPDU_QUEUE: u8 = 7;
 
-/// What each queue carries: its name, its DSCP (RFC 4594), and its priority in a VLAN tag.
+/// Name, DSCP (RFC 4594) and VLAN priority of each queue.
 pub const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
     ("unknown address", 0, 0),
     ("background", 8, 1),
@@ -71,12 +71,12 @@ impl TrafficClass {
     }
 }
 
-/// A tick that comes so much too late loses nothing of a rate.
+/// A tick may be this late without reducing the achieved rate.
 const CATCH_UP: Duration = Duration::from_millis(4);
 /// How far a sender may be ahead of its limit before frames are dropped.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A rate. Unlike a token bucket it lets a frame of any size pass, and pays for it afterwards.
+/// A rate limiter. Unlike a token bucket it admits a frame of any size and charges for it afterwards.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct RateShaper {
     /// `None` is unlimited; never 0.
@@ -101,7 +101,7 @@ impl RateShaper {
         )
     }
 
-    /// When no more than `debt_bytes` are unpaid.
+    /// The time at which the debt falls to `debt_bytes`.
     #[inline]
     pub fn ready_at(&self, debt_bytes: usize) -> Instant {
         Instant::from_nanos(

@@ -4,7 +4,7 @@ use rayos_base::time::{Duration, Instant};
 
 const TARGET: Duration = Duration::from_millis(5);
 const INTERVAL: Duration = Duration::from_millis(100);
-/// A queue that fills again so soon is dropped from at the rate that worked last time.
+/// If dropping resumes within this time, it starts at the previous drop rate.
 const RESUME_WINDOW: Duration = Duration::from_millis(1600);
 
 #[derive(Clone, Copy, Default)]
@@ -17,7 +17,7 @@ pub struct Codel {
 }
 
 impl Codel {
-    /// Is the packet that has just left the queue to be dropped?
+    /// Whether to drop the packet that was just dequeued.
     pub fn should_drop(&mut self, now: Instant, sojourn: Duration, is_last: bool) -> bool {
         if sojourn < TARGET || is_last {
             (self.above_since, self.is_dropping) = (None, false);

@@ -1,6 +1,6 @@
-//! Routed connections, and what their addresses and ports are translated to.
+//! Connection tracking and NAT for routed traffic.
 //!
-//! Limits: a port may open as many connections as it leaves free, so half of them at most.
+//! Limits: a switch port may own as many entries as remain free, so at most half the table.
 //! Invariant: `replies` has exactly one entry for each connection.
 
 use super::drop_reason::FabricDrop;
@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
 use rayos_socket::packet::protocol::TCP;
 
-/// Translated ports lie between this one and those of the node's own connections.
+/// NAT ports range from here up to the node's own ephemeral ports.
 const NAT_PORT_FIRST: u16 = 16_384;
 const NAT_PORT_TRIES: usize = 32;
 
@@ -33,15 +33,15 @@ impl NatTuple {
     }
 }
 
-/// An interface, and the ends that packets have there.
+/// An interface, and the tuple that packets have on it.
 pub type InterfaceTuple = (u8, NatTuple);
 
 pub struct RoutedConnection {
     pub egress: InterfaceTuple,
-    /// The port that has opened it.
+    /// The switch port that opened the connection.
     owner: u8,
     has_seen_reply: bool,
-    /// Whether the opener has closed it, and the other side.
+    /// Whether a FIN was seen from the initiator and from the responder.
     is_closed: [bool; 2],
     pub expires: Instant,
 }
@@ -57,9 +57,9 @@ impl RoutedConnection {
         let timeout_s = match self.is_closed {
             [true, true] => 5,
             _ if is_tcp && flags & RST != 0 => 5,
-            // A handshake from a false address gets an answer too, but nothing follows.
+            // A spoofed SYN gets a SYN-ACK too, so keep the timeout short.
             _ if !self.has_seen_reply || is_tcp && flags & SYN != 0 => 30,
-            // RFC 5382 and RFC 4787 ask for these.
+            // Minimum timeouts from RFC 5382 and RFC 4787.
             [false, false] if is_tcp => 7440,
             _ => 120,
         };
@@ -68,7 +68,7 @@ impl RoutedConnection {
 }
 
 pub struct Conntrack {
-    /// By how their first packet arrived.
+    /// Keyed by the ingress tuple of the first packet.
     pub entries: BTreeMap<InterfaceTuple, RoutedConnection>,
     replies: BTreeMap<InterfaceTuple, InterfaceTuple>,
     owned: [u16; 1 << u8::BITS],
@@ -85,13 +85,13 @@ impl Conntrack {
         }
     }
 
-    /// How a packet of either direction leaves.
+    /// The egress tuple for a packet in either direction, without refreshing the entry.
     pub fn peek(&self, ingress: InterfaceTuple) -> Option<InterfaceTuple> {
         let reply = self.replies.get(&ingress).map(|it| reversed(*it));
         reply.or_else(|| Some(self.entries.get(&ingress)?.egress))
     }
 
-    /// How a packet leaves, if it is a reply.
+    /// Tracks a reply and returns its egress tuple; `None` if the packet is not a reply.
     pub fn on_reply(
         &mut self,
         now: Instant,
@@ -103,7 +103,7 @@ impl Conntrack {
         Some(reversed(*first))
     }
 
-    /// The ends with which a packet of the opener leaves. With `random`, its port is chosen.
+    /// Tracks a packet from the initiator and returns its egress tuple. With `random`, a NAT source port is allocated.
     pub fn on_request(
         &mut self,
         now: Instant,

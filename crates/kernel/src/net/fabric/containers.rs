@@ -1,6 +1,7 @@
 //! Gives containers an address and a name in a network.
 //!
-//! They use sockets of the node and send no frames, so their addresses are further ones of the gateway's interface.
+//! Containers use the node's sockets and send no frames, so their addresses are secondary addresses of the gateway's
+//! interface.
 
 use super::names::DOMAIN;
 use super::setup::{NO_NETWORK, refuse_if};
@@ -17,7 +18,7 @@ use rayos_tcp::ServicePorts;
 /// An address outlasts its container, so that its last bytes are still sent.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// A container's place in a network, which cannot be deleted meanwhile.
+/// A container's attachment to a network; it prevents the network's deletion.
 pub struct NetworkAttachment {
     network: usize,
     pub address: Ipv4Addr,
@@ -98,8 +99,8 @@ impl Network {
         gateway.leases.as_ref()?.find(host).map(IpAddr::from)
     }
 
-    /// Is it a host of that network, or a port of a container there? The node's services, which listen at all of its
-    /// addresses, are neither.
+    /// Whether `to` is a host of the network or a container's port in it. The node's own services, which listen on all
+    /// addresses, do not count.
     pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
         let is_inside = self
             .switch_of(attachment)

@@ -1,6 +1,6 @@
-//! The loop starts forwarding cores, and decides for them.
+//! Forwarding cores; the control loop starts them and handles their misses.
 //!
-//! Invariant: when the loop's work on the path ends, no core has a verdict that the loop has invalidated.
+//! Invariant: once the control loop leaves the data path, no core holds an invalidated verdict.
 
 use super::decide::FlowVerdict;
 use super::drop_reason::FabricDrop;
@@ -25,22 +25,22 @@ use rayos_base::time::Clock;
 struct Shared {
     fast_path: IrqLock<FastPath>,
     has_missed: AtomicBool,
-    /// The loop waits for the lock, which the core would otherwise take again at once.
+    /// Set while the control loop waits for the lock, which the core would otherwise retake at once.
     is_contended: AtomicBool,
 }
 
-/// Its thread ends when this is dropped.
+/// A handle to a forwarding thread, which exits when the handle is dropped.
 pub struct ForwardingCore {
     shared: Arc<Shared>,
     config: FastPathConfig,
     /// Frames that the core has sent, as of the last sweep.
     forwarded: u64,
-    /// Frames that the loop has taken over.
+    /// Frames handed over to the control loop.
     pub handed_over: u64,
 }
 
 impl ForwardingCore {
-    /// `rank` counts the forwarding cores.
+    /// `rank` is the index among the forwarding cores.
     pub fn start(
         machine: &mut dyn Machine,
         rank: usize,
@@ -72,7 +72,7 @@ impl ForwardingCore {
         self.with(|it| it.pairs[nic] = Some(pair));
     }
 
-    /// The cards of which it has a pair of queues.
+    /// The NICs on which this core has a queue pair.
     pub fn nics(&self) -> impl Iterator<Item = usize> {
         let has = self.with(|it| it.pairs.each_ref().map(Option::is_some));
         (0..NICS).filter(move |nic| has[*nic])
@@ -103,13 +103,13 @@ fn poll(shared: &Weak<Shared>, clock: &Clock) -> PollOutcome {
 }
 
 impl Fabric {
-    /// Before a rule changes, so that it is in force on all cores when its command answers.
+    /// Call before a rule changes, so that the change applies on all cores when the command returns.
     pub(in crate::net) fn invalidate_verdicts(&mut self) {
         self.flows.invalidate();
         self.sync_cores();
     }
 
-    /// Tells the cores what has changed.
+    /// Publishes the configuration to the cores and invalidates their caches, if the epoch has changed.
     pub(super) fn sync_cores(&mut self) {
         if self.cores.is_empty() || self.cores_epoch == self.flows.epoch() {
             return;
@@ -149,7 +149,7 @@ impl Fabric {
         fast_path_config
     }
 
-    /// Adds what the cores have counted to the counters of the ports.
+    /// Merges the cores' counters into the port counters.
     pub(super) fn collect_core_counters(&mut self) {
         for core in &mut self.cores {
             let counts = core.with(|it| take(&mut it.counters));
@@ -166,7 +166,7 @@ impl Fabric {
 }
 
 impl DataPath<'_> {
-    /// Decides about the frames that a core has missed.
+    /// Computes verdicts for the frames that missed a core's fast path.
     pub(super) fn handle_misses(&mut self, index: usize) {
         if !self.fabric.cores[index]
             .shared
@@ -194,11 +194,11 @@ impl DataPath<'_> {
                 }
                 match tag.is_cached() || as_of != epoch {
                     true => retry.push(packet),
-                    // Its cache is full of busy flows.
+                    // The core's cache is full of active flows.
                     false => core.missed.push((packet, FastPathMiss::Unsupported)),
                 }
             }
-            // Those that have come meanwhile must not be overtaken.
+            // Frames that missed in the meantime must not be overtaken.
             let later = core
                 .missed
                 .extract_if(.., |it| it.1 == FastPathMiss::NoVerdict);
@@ -209,7 +209,7 @@ impl DataPath<'_> {
         self.flush();
     }
 
-    /// Sends a copy of the frame on its way, unless the core can do so with the verdict that is returned.
+    /// Returns a verdict if the core can apply it; otherwise forwards a copy of the frame here.
     fn handle_miss(
         &mut self,
         core: usize,

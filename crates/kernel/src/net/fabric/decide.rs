@@ -1,4 +1,4 @@
-//! The slow path: decides what becomes of the frames of a flow.
+//! The slow path: computes the verdict for a flow.
 
 use super::bpdu::BRIDGE_GROUP;
 use super::classes::{TrafficClass, UNKNOWN_UNICAST_QUEUE};
@@ -18,34 +18,34 @@ use rayos_socket::packet::Direction;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlowAction {
     Drop(FabricDrop),
-    /// Out of a port of a switch.
+    /// Send on a switch port.
     Port(PortPeer),
-    /// Out of all ports that this one leads to.
+    /// Send on all ports reachable from this ingress port.
     Flood(u8),
-    /// Out of a card, whether or not it belongs to a switch.
+    /// Send on a NIC, whether or not it belongs to a switch.
     Wire(u8),
-    /// To the node's interfaces on a card.
+    /// Deliver to the node's interfaces on this NIC.
     Stack(u8),
-    /// To the spanning tree, the DHCP server or the name server of the network.
+    /// Deliver to the network's spanning tree, DHCP server or DNS server.
     Service,
-    /// Out of its tunnel.
+    /// Remove the tunnel headers.
     Decapsulate,
-    /// To a next hop whose hardware address the stack has to ask for.
+    /// Pass to the stack, which must resolve the next hop's MAC address.
     Resolve,
 }
 
 #[derive(Clone, Copy)]
 pub struct FlowVerdict {
     pub action: FlowAction,
-    /// The VLAN in which it leaves; 0 if it meets no switch.
+    /// The egress VLAN; 0 if the frame crosses no switch.
     pub vlan: u16,
     pub queue: u8,
-    /// The class that its DSCP is set to.
+    /// The class to which the DSCP is rewritten.
     pub mark: Option<TrafficClass>,
     pub hop: Option<NextHop>,
-    /// A frame for a group on a card: the wire and the node each get what the other one sends.
+    /// A multicast frame on a NIC, which must reach both the wire and the node.
     pub is_shared: bool,
-    /// It holds for this packet only.
+    /// The verdict applies to this packet only.
     pub is_uncacheable: bool,
 }
 
@@ -125,7 +125,7 @@ impl DataPath<'_> {
         let (key, from) = (&headers.key, headers.key.origin.index());
         let port = &self.fabric.ports[from];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
-        // Without a tree of its own, a switch passes on that of others, so that they see loops.
+        // A switch without STP forwards BPDUs, so that other bridges detect loops.
         match (
             key.to == BRIDGE_GROUP && port.is_uplink(),
             &self.fabric.switches[network].tree,
@@ -149,7 +149,7 @@ impl DataPath<'_> {
         self.switch(network, from, key.to, verdict)
     }
 
-    /// Checks the sender's address and its port, and learns where it is.
+    /// Validates the source address and the port state, and learns the address.
     fn admit(&mut self, network: usize, key: &FrameKey, vlan: u16) -> Result<(), FabricDrop> {
         let (fabric, from) = (&mut *self.fabric, key.origin.index());
         let is_uplink = fabric.ports[from].is_uplink();
@@ -223,7 +223,7 @@ impl DataPath<'_> {
             .or(Some(own)))
     }
 
-    /// The way from a port to a hardware address in the verdict's VLAN.
+    /// The action for a frame from port `from` to `to` in the verdict's VLAN.
     pub(super) fn switch(
         &self,
         network: usize,
@@ -245,7 +245,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Would the node take this frame if it were on the wire of that port?
+    /// Whether the node would accept this frame from that port's wire.
     pub(super) fn is_for_node(&self, index: usize, vlan: u16, to: Mac) -> bool {
         let port = &self.fabric.ports[index];
         port.kind == PortKind::Nic
@@ -280,7 +280,7 @@ impl DataPath<'_> {
     }
 }
 
-/// What rules see of an IP packet that comes in there.
+/// The firewall tuple of an IP packet that arrives on `interface`.
 pub fn tuple_of(key: &FrameKey, interface: usize) -> Option<Tuple> {
     key.addresses().map(|[source, destination]| Tuple {
         direction: Direction::In,

@@ -1,7 +1,7 @@
-//! The way out of a port: tags, flooding, what the port cannot do, queues.
+//! Egress: VLAN tagging, flooding, software offloads and queueing.
 //!
-//! Invariant: a card lends only a part of its buffers, so that a slow port never stops it from
-//! receiving. Beyond that, the longest queue loses its oldest packet.
+//! Invariant: a NIC lends only some of its buffers, so that a slow port never stops it from receiving. At that limit,
+//! the longest queue drops its oldest packet.
 
 use super::classes::QUEUE_MARKS;
 use super::drop_reason::FabricDrop;
@@ -20,17 +20,17 @@ use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::protocol::TCP;
 
-/// Frames that a device has at a time; the rest waits where a scheduler can choose.
+/// Maximum frames in a device; the rest wait in the scheduler's queues.
 const IN_FLIGHT_MAX: usize = 128;
-/// A busy device is looked at again after as long as it has been silent, within these bounds.
+/// A busy device is polled again after as long as it has been stalled, within these bounds.
 const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
-/// A row of segments that takes a shaped port longer is cut, so that others get in between.
+/// A TSO frame that would occupy a shaped port for longer is segmented, so that other frames can interleave.
 const TSO_DURATION_MAX: Duration = Duration::from_micros(250);
 /// As in Linux; smaller segments only serve to multiply frames.
 const SEGMENT_BYTES_MIN: u16 = 48;
 
 impl DataPath<'_> {
-    /// Sends a frame without a tag out of a port of its switch.
+    /// Sends an untagged frame on a switch port, tagging it if the port requires that.
     #[inline]
     pub(super) fn emit(&mut self, to: PortPeer, vlan: u16, mut packet: FabricPacket) {
         packet.metadata.peer = to.peer;
@@ -43,7 +43,7 @@ impl DataPath<'_> {
         self.send(to.index(), packet);
     }
 
-    /// The last port gets the frame itself.
+    /// Floods a frame in its VLAN. The last port gets the original, the others copies.
     pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: FabricPacket) {
         self.fabric.counters.flooded += 1;
         let to = Mac::of(array_at(packet.frame.bytes(), 0).unwrap_or_default());
@@ -91,7 +91,7 @@ impl DataPath<'_> {
             Offload::Segments { segment_bytes, .. }
                 if bytes > port.capabilities.segments_bytes_max
                     || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX
-// The pool has too few large buffers to let them wait.
+// The pool has too few large buffers to queue them.
 || port.is_shaped && usize::from(packet.owner) == POOL =>
             {
                 return match self.send_segments(index, &packet, segment_bytes) {
@@ -111,7 +111,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Does what a card with TSO would.
+    /// Performs TCP segmentation in software.
     #[inline(never)]
     fn send_segments(
         &mut self,
@@ -271,7 +271,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Sends what the queues of a port may send now; says when there is more.
+    /// Sends the queued packets that are due; returns when to call again.
     fn serve_queues(&mut self, index: usize) -> Option<Instant> {
         while self.fabric.ports[index].queues.count > 0 {
             if self.is_busy(index) {
@@ -297,7 +297,7 @@ impl DataPath<'_> {
         None
     }
 
-    /// Ends a batch: serves the queues, and tells the devices.
+    /// Ends a batch: serves the queues and notifies the devices.
     pub(super) fn flush(&mut self) {
         self.drain_stack_frames();
         self.fabric.serve_at = None;
@@ -338,7 +338,7 @@ impl DataPath<'_> {
                 .flows
                 .on_sent(metadata.flow, now.since(metadata.arrived_at));
             let sent = match &mut port {
-                // The card wakes the stack when one of its own send buffers is free again.
+                // The NIC wakes the stack when one of its own send buffers is free again.
                 Some(port) if metadata.is_own && usize::from(owner) == index => {
                     let offload = frame.pending;
                     port.transmit(frame, offload);
@@ -363,7 +363,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Brings the memory of sent frames home.
+    /// Returns the buffers of sent frames to their owners.
     fn reclaim_buffers(&mut self) {
         let (fabric, tx) = (&mut *self.fabric, &mut self.rx.tx);
         for (index, nic) in fabric.nics.iter_mut().enumerate() {
@@ -380,7 +380,7 @@ impl DataPath<'_> {
             let lent = &mut fabric.lent[usize::from(owner)];
             *lent -= 1;
             tx.recycle_frame(owner.into(), frame);
-            // Its neighbours are mostly of the same card, which is then looked up once.
+            // Adjacent frames mostly belong to the same NIC, so look it up only once.
             if let Some(port) = tx.nics.port(owner.into()) {
                 while let Some((_, frame)) = fabric.returned.pop_if(|it| it.0 == owner) {
                     *lent -= 1;

@@ -1,8 +1,8 @@
-//! A forwarding core passes frames from card to card, by given verdicts.
+//! A forwarding core's fast path: NIC to NIC, by cached verdicts only.
 //!
-//! It decides nothing. Frames without a verdict wait for the control loop, which hands them back with one,
-//! or takes them over. While too many wait, the core leaves new ones in the rings.
-//! Invariant: the frames of a flow that the core forwards keep their order.
+//! Frames without a verdict wait for the control loop, which returns them with one or forwards them itself. While too
+//! many wait, the core stops reading the receive rings.
+//! Invariant: the core never reorders the frames of a flow.
 
 use super::classes::QUEUE_MARKS;
 use super::decide::{FlowAction, FlowVerdict};
@@ -17,10 +17,10 @@ use core::mem::take;
 use rayos_base::network_port::{Frame, Offload, QueuePair};
 use rayos_base::time::Instant;
 
-/// The cards as a core sees them.
+/// A core's snapshot of the NIC configuration.
 #[derive(Clone, Copy, Default)]
 pub struct FastPathConfig {
-    /// `None` where frames must leave through the loop: the card is down or shaped.
+    /// `None` if frames must leave through the control loop, because the NIC is down or shaped.
     pub egress: [Option<EgressConfig>; NICS],
     pub ingress: [IngressMode; NICS],
     /// Networks with a mirror port or a limit.
@@ -35,16 +35,16 @@ pub struct EgressConfig {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum IngressMode {
-    /// The loop must see each frame.
+    /// The control loop must see each frame.
     #[default]
     SlowPath,
     ByVerdict,
-    /// All frames leave by that card, unread.
+    /// All frames leave on that NIC, unparsed.
     Direct(usize),
 }
 
 impl FastPathConfig {
-    /// The card by which a core may send such a flow.
+    /// The egress NIC, if a core can apply this verdict.
     #[inline]
     pub fn egress_nic(&self, verdict: &FlowVerdict) -> Option<usize> {
         let nic = match verdict.action {
@@ -61,7 +61,7 @@ impl FastPathConfig {
 }
 
 impl EgressConfig {
-    /// Can the card send it as it is, once it is `growth` bytes longer?
+    /// Whether the NIC can send the packet, grown by `growth` bytes, without software offloads.
     #[inline]
     fn accepts(&self, packet: &FabricPacket, growth: usize) -> bool {
         let capabilities = &self.capabilities;
@@ -76,15 +76,15 @@ impl EgressConfig {
     }
 }
 
-/// Why a frame waits for the loop.
+/// Why a frame waits for the control loop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FastPathMiss {
     NoVerdict,
-    /// No verdict would let the core send this one.
+    /// The core cannot send this frame, whatever the verdict.
     Unsupported,
 }
 
-/// Frames of each card since the loop has last taken the counts.
+/// Frames per NIC since the control loop last collected the counts.
 #[derive(Default)]
 pub struct FastPathCounters {
     pub received: [u64; NICS],
@@ -146,7 +146,7 @@ impl FastPath {
         self.recycle_returned();
     }
 
-    /// Rewrites a frame for the card that it returns; a frame that is refused is unchanged.
+    /// Rewrites a frame and returns its egress NIC. On a miss the frame is unchanged.
     #[inline]
     fn prepare(&mut self, now: Instant, packet: &mut FabricPacket) -> Result<usize, FastPathMiss> {
         let (from, config) = (usize::from(packet.owner), &self.config);

@@ -1,8 +1,8 @@
 //! The flow cache: a verdict is decided once, and then looked up.
 //!
-//! A verdict lasts a second. Deciding it again keeps addresses, connections and neighbours
-//! fresh, so that cached packets touch none of their tables.
-//! Invariant: no verdict outlives `invalidate`; a busy flow never loses its slot to a new one.
+//! A verdict expires after a second. Recomputing it refreshes the MAC, connection and neighbour tables, so cache hits
+//! touch none of them.
+//! Invariant: no verdict outlives `invalidate`; an active flow is never evicted.
 
 use super::CACHED_FLOWS_MAX;
 use super::decide::FlowVerdict;
@@ -16,7 +16,7 @@ const IDLE_AFTER: Duration = Duration::from_millis(250);
 const BUCKETS: usize = 4 * CACHED_FLOWS_MAX;
 const NO_SLOT: u16 = u16::MAX;
 
-/// Leads from a packet to its flow, if that is cached.
+/// A packet's flow hash, and its cache slot if the flow is cached.
 #[derive(Clone, Copy)]
 pub struct FlowTag {
     pub hash: u32,
@@ -45,7 +45,7 @@ pub struct CachedFlow {
     pub seen_at: Instant,
     pub packets: u64,
     pub bytes: u64,
-    /// Frames that have left, their time on the data path, and the longest.
+    /// Frames sent; the next two fields are their latency on the data path.
     pub sent: u64,
     pub total_latency: Duration,
     pub max_latency: Duration,
@@ -56,7 +56,7 @@ pub struct FlowCache {
     buckets: Vec<u16>,
     pub entries: Vec<CachedFlow>,
     epoch: u64,
-    /// The next candidate for making room.
+    /// The clock hand: the next eviction candidate.
     hand: usize,
 }
 
@@ -121,7 +121,7 @@ impl FlowCache {
         }
     }
 
-    /// Keeps the verdict about a packet of so many bytes, if there is room; 0 counts no packet.
+    /// Caches a verdict if a slot is available. A new entry counts one packet, unless `bytes` is 0.
     pub fn insert(
         &mut self,
         now: Instant,

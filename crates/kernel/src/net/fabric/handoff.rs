@@ -1,4 +1,4 @@
-//! What the stack shares with the data path: buffers, and its outgoing frames.
+//! Buffers and outgoing frames that the stack shares with the data path.
 
 use super::packet::FabricPacket;
 use super::{NICS, PACKET_BUFFERS_MAX};
@@ -8,9 +8,9 @@ use rayos_base::buffer::Buffer;
 use rayos_base::network_port::{FRAME_START, Frame, Offload};
 use rayos_platform::memory::{allocate_buffer, release_buffer};
 
-/// For jumbo frames and rows of segments.
+/// For jumbo and TSO frames.
 const LARGE_BUFFERS: usize = 32;
-/// Sizes of buffers, and how many there may be of each.
+/// Size and maximum count of each buffer class.
 const SIZES: [(usize, usize); 2] = [
     (4 << 10, PACKET_BUFFERS_MAX - LARGE_BUFFERS),
     (68 << 10, LARGE_BUFFERS),
@@ -19,14 +19,14 @@ const SIZES: [(usize, usize); 2] = [
 #[derive(Default)]
 pub struct FabricHandoff {
     pub pool: FabricPool,
-    /// Cards whose outgoing frames take the data path.
+    /// NICs whose outgoing frames take the data path.
     pub(super) is_switched: [bool; NICS],
-    /// Frames of the node with the stack's number of their port; as many as there are buffers.
+    /// The node's frames, with the stack's port index; bounded by the number of buffers.
     pub(super) waiting: VecDeque<(usize, FabricPacket)>,
 }
 
 impl FabricHandoff {
-    /// Must a frame for this port, in memory of `home`, take the data path?
+    /// Whether a frame for `port` in a buffer of `owner` must take the data path.
     pub fn intercepts(&self, port: usize, owner: usize) -> bool {
         port != owner || self.is_switched.get(port).is_none_or(|it| *it)
     }
@@ -38,7 +38,7 @@ impl FabricHandoff {
     }
 }
 
-/// Memory that cards can reach, allocated when it is first needed.
+/// DMA-capable buffers, allocated on demand.
 #[derive(Default)]
 pub struct FabricPool {
     free: [Vec<Buffer>; SIZES.len()],
@@ -70,10 +70,10 @@ impl FabricPool {
         self.used.iter().sum()
     }
 
-    /// Gives free buffers back to the machine.
+    /// Returns free buffers to the allocator.
     pub fn shrink(&mut self) {
         for buffer in self.free.iter_mut().flat_map(core::mem::take) {
-            // It only refuses what is not a whole buffer.
+            // Fails only for partial buffers.
             let _ = release_buffer(buffer);
         }
     }

@@ -1,4 +1,4 @@
-//! The headers of a frame, read once: all that a verdict may depend on.
+//! Parses a frame's headers once; verdicts may depend only on the result.
 
 use super::conntrack::NatTuple;
 use super::drop_reason::FabricDrop;
@@ -56,7 +56,7 @@ impl fmt::Display for Mac {
 /// Frames with the same key are one flow.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct FrameKey {
-    /// An echo request has its identifier as the source's port, a reply as the destination's.
+    /// The ICMP identifier is the source port of an echo request and the destination port of a reply.
     pub ports: [u16; 2],
     pub origin: PortPeer,
     pub to: Mac,
@@ -107,7 +107,7 @@ impl FrameKey {
         }
     }
 
-    /// The destination's port of a whole UDP datagram over IPv4.
+    /// The destination port of an unfragmented UDP datagram over IPv4.
     pub fn udp_port(&self) -> Option<u16> {
         (self.ether_type == IPV4 && self.protocol == UDP && !self.is_fragment)
             .then_some(self.ports[1])
@@ -118,13 +118,13 @@ impl FrameKey {
 #[derive(Default)]
 pub struct FrameHeaders {
     pub key: FrameKey,
-    /// Where the IP header begins, the next one, and where the packet ends.
+    /// Offsets of the IP header, the transport header and the end of the packet.
     pub ip: usize,
     pub transport: usize,
     pub end: usize,
-    /// The flags of TCP, or the type of ICMP.
+    /// TCP flags, or the ICMP type.
     pub flags: u8,
-    /// It opens or closes a connection, or is an ICMP error, so the router must see it.
+    /// The packet opens or closes a connection or is an ICMP error, so the router must see it.
     pub bypasses_cache: bool,
 }
 
@@ -139,7 +139,7 @@ pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 }
 
 impl FrameHeaders {
-    /// Fills headers that were empty.
+    /// Parses `frame` into default-initialised headers.
     #[inline]
     pub fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
         self.key.origin = origin;
@@ -149,7 +149,7 @@ impl FrameHeaders {
         if matches!(self.key.ether_type, VLAN_TAG | SERVICE_TAG) {
             return Err(FabricDrop::StackedTags);
         }
-        // A checksum stored over addresses or ports would change them behind the firewall.
+        // An offloaded checksum written over addresses or ports would change them after the firewall check.
         let is_harmless =
             |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
         frame
@@ -184,7 +184,7 @@ impl FrameHeaders {
         }
     }
 
-    /// Says whether the transport header is in this fragment.
+    /// Returns whether the transport header is in this fragment.
     #[inline]
     fn read_ipv4(&mut self, bytes: &[u8]) -> Option<bool> {
         let ip: &[u8; 20] = bytes.get(self.ip..)?.first_chunk()?;
@@ -232,7 +232,7 @@ impl FrameHeaders {
         Some(())
     }
 
-    /// What follows a header of UDP or ICMP.
+    /// The payload after the UDP or ICMP header.
     pub fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
         frame
             .bytes()

@@ -1,7 +1,6 @@
 //! The DHCP server of a network (RFC 2131).
 //!
-//! Limits: 253 leases. Hosts behind uplinks leave some to workloads, and an offer that is not
-//! taken lasts ten seconds.
+//! Limits: 253 leases, some of which are reserved for workloads. An unanswered offer expires after ten seconds.
 
 use super::SWITCH_PORTS_MAX;
 use super::drop_reason::FabricDrop;
@@ -43,9 +42,9 @@ const SERVER_ID: u8 = 54;
 const END: u8 = 255;
 
 pub struct ServerLease {
-    /// Nobody's if a client has found the address in use.
+    /// Zero if a client has declined the address.
     pub mac: Mac,
-    /// Empty if it has none.
+    /// The host name; may be empty.
     pub name: String,
     pub is_bound: bool,
     pub expires: Instant,
@@ -54,7 +53,7 @@ pub struct ServerLease {
 pub struct LeasePool {
     server: Ipv4Addr,
     range: Range<u32>,
-    /// What every client is told.
+    /// The encoded options sent to every client.
     options: Vec<u8>,
     pub entries: BTreeMap<Ipv4Addr, ServerLease>,
 }
@@ -65,7 +64,7 @@ fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
 }
 
 impl LeasePool {
-    /// It leases from the block of 256 addresses with that number in the server's subnet.
+    /// Leases addresses from the `block`th /24 of the server's subnet.
     pub fn new((server, length): (Ipv4Addr, u8), block: u8, network: &str, mtu: usize) -> Self {
         let hosts = u32::MAX >> length;
         let first = (server.to_bits() & !hosts) + (u32::from(block) << 8);
@@ -111,7 +110,7 @@ impl LeasePool {
         )
     }
 
-    /// The answer to a message, and its destination. A workload's name is not the client's choice.
+    /// Returns the destination and the reply, if any. `workload` overrides the client's host name option.
     pub fn respond(
         &mut self,
         now: Instant,
@@ -178,16 +177,16 @@ impl LeasePool {
         Ok(Some((to, self.reply(message, kind, address))))
     }
 
-    /// A lease from before a reboot; its host may use it for up to a whole term.
+    /// Restores a saved lease for a full term, since its host may use it for that long.
     pub fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
             self.bind(now, (address, mac), None, None);
         }
     }
 
-    /// A lease without an end, for a container.
+    /// Reserves a permanent lease for a container.
     pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
-        // The same at each start; a group's address, so that no client can have it.
+        // Stable across restarts, and multicast so that no client can have it.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let mac = Mac::of([3, a, b, c, d, e]);
         let address = self
@@ -250,7 +249,7 @@ impl LeasePool {
             reply.extend(&self.options);
         }
         reply.push(END);
-        // Old clients take nothing shorter (RFC 1542, 2.1).
+        // Old clients reject shorter messages (RFC 1542, 2.1).
         reply.resize(reply.len().max(300), 0);
         reply
     }

@@ -1,4 +1,4 @@
-//! What follows from changed settings and links, and from time passing.
+//! Applies changed settings and link states, and expires old entries.
 
 use super::NICS;
 use super::path::DataPath;
@@ -9,7 +9,7 @@ use rayos_base::time::Duration;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DataPath<'_> {
-    /// Must run before a frame is taken.
+    /// Applies pending changes; must run before any frame is processed.
     pub(super) fn reconfigure(&mut self) {
         let version = self.rx.tx.stack.firewall.version();
         if core::mem::replace(&mut self.fabric.firewall_version, version) != version {
@@ -141,7 +141,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Forgets what has expired.
+    /// Removes expired connections, MAC addresses and leases.
     pub(super) fn sweep(&mut self) {
         let (fabric, now) = (&mut *self.fabric, self.now);
         fabric.sweep_at = now + SWEEP_INTERVAL;

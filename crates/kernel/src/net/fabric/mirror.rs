@@ -7,13 +7,13 @@ use rayos_base::wall_clock::WallClock;
 
 pub const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
-/// What is kept of one frame: all of it, but for jumbo frames and rows of segments.
+/// The snapshot length; only jumbo and TSO frames are truncated.
 const SNAP_BYTES: usize = 1600;
 /// Times in nanoseconds, version 2.4, no time zone, Ethernet.
 const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 pub struct MirrorRing {
-    /// The time and the whole length of each.
+    /// Timestamp and original length of each frame.
     frames: VecDeque<(Instant, usize)>,
     bytes: VecDeque<u8>,
 }
@@ -26,7 +26,7 @@ impl MirrorRing {
         }
     }
 
-    /// Says how many bytes it has kept.
+    /// Returns the number of bytes captured.
     pub fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
         let captured = &frame[..frame.len().min(SNAP_BYTES)];
         while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)
@@ -39,7 +39,7 @@ impl MirrorRing {
         captured.len()
     }
 
-    /// Without a date, times count from the boot.
+    /// Exports a pcap file. Timestamps count from boot if the wall clock is not set.
     pub fn pcap(&self, clock: &WallClock) -> Vec<u8> {
         let mut file = FILE_HEADER.map(u32::to_le_bytes).concat();
         let mut bytes = self.bytes.iter();

@@ -1,9 +1,9 @@
 //! Virtual networks: switches, a router, tunnels and queues on one data path.
 //!
-//! `path` takes frames in batches and looks up their flow; `decide` and `router` find the verdict
-//! of a flow that has none; `egress` carries it out. Nothing of this exists until it is used.
+//! `path` receives frames in batches and looks up their flow; on a cache miss `decide` and `router` compute the
+//! verdict; `egress` applies it. Nothing is allocated until first use.
 //!
-//! Invariant: a packet has one owner, and its memory returns to the card or pool that it came from.
+//! Invariant: a packet has one owner, and its memory returns to the NIC or pool that it came from.
 
 mod addresses;
 mod bench;
@@ -78,9 +78,9 @@ limits! {
     OVERLAY_PEERS_MAX = 64;
 }
 
-/// The first ports are the node's cards. For the stack, the gateway of network `n` is port `CARDS + n`.
+/// The first ports are the node's NICs. To the stack, the gateway of network `n` is port `NICS + n`.
 pub const NICS: usize = rayos_base::limits::NETWORK_PORTS_MAX;
-/// The home of memory that belongs to no card.
+/// The owner index of buffers that belong to no NIC.
 pub const POOL: usize = NICS;
 
 const _: () = assert!(NICS + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
@@ -101,16 +101,16 @@ counters! {
     }
 }
 
-/// What the data path knows of a card besides its port.
+/// Per-NIC state of the data path.
 #[derive(Default)]
 struct NicState {
-    /// For the device, at the end of the batch.
+    /// Passed to the device at the end of the batch.
     outbox: Vec<FabricPacket>,
     /// Frames in the outbox, and borrowed ones in the device.
     in_flight: usize,
-    /// How many lent frames the driver knows of.
+    /// The number of lent frames last reported to the driver.
     reported_lent: usize,
-    /// Since when the device has been full without sending anything.
+    /// When the device became full and stopped sending.
     busy_since: Option<Instant>,
     is_polled: bool,
 }
@@ -121,27 +121,27 @@ pub struct Fabric {
     nics: [NicState; NICS],
     store: PacketStore,
     cores: Vec<cores::ForwardingCore>,
-    /// The epoch of the flow cache that the cores know.
+    /// The flow cache epoch last published to the cores.
     cores_epoch: u64,
     flows: FlowCache,
     connections: Conntrack,
     forwards: Vec<PortForward>,
     /// Pairs of interfaces between which packets are routed, the lower one first.
     routes: Vec<(usize, usize)>,
-    /// Answers the names that no network knows.
+    /// The upstream DNS server, for names outside the virtual networks.
     name_server: Option<Ipv4Addr>,
-    /// Frames of each home that wait in queues or in cards, and how many may.
+    /// Frames held in queues or NICs, by owner; `lendable` is the limit.
     lent: [usize; POOL + 1],
     lendable: [usize; POOL + 1],
     /// Empty between batches.
     batch: Vec<Frame>,
     returned: Vec<(u8, Frame)>,
-    /// For the latency of flows, and the end of a turn.
+    /// Measures flow latency and the time budget of a tick.
     clock: Clock,
     firewall_version: u64,
-    /// Is there a network, a forwarding core, or a card that is shaped or polled?
+    /// Whether there is a network, a forwarding core, or a shaped or polled NIC.
     is_configured: bool,
-    /// Settings or links have changed, and `Path::settle` has not run yet.
+    /// Settings or links have changed, and `DataPath::reconfigure` has not run yet.
     is_changed: bool,
     /// Leases may have changed since the last tick.
     leases_changed: bool,

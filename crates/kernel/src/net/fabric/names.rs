@@ -49,7 +49,7 @@ impl<'a> NameQuery<'a> {
         })
     }
 
-    /// Is it a name that no server outside should be asked for?
+    /// Whether the name must not be forwarded to an upstream server.
     pub fn is_local(&self) -> bool {
         self.labels.len() == 1
             || self
@@ -65,7 +65,7 @@ impl<'a> NameQuery<'a> {
             None => REFUSED,
         };
         let mut answer = self.bytes.to_vec();
-        // An authoritative answer of a server that recurses.
+        // Flags: response, authoritative, recursion available.
         (answer[2], answer[3]) = (answer[2] & 1 | 0x84, 0x80 | code);
         answer[6..HEADER_BYTES].fill(0);
         if let Some(address) = found.filter(|_| self.bytes.ends_with(&TYPE_A_IN)) {

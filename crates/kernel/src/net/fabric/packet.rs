@@ -1,4 +1,4 @@
-//! A frame on the data path, and the store in which it waits under an id.
+//! Packets on the data path, and the slab that holds queued ones.
 
 use super::PACKET_BUFFERS_MAX;
 use super::classes::TrafficClass;
@@ -10,22 +10,22 @@ use rayos_socket::packet_buffer::PacketBuffer;
 
 pub struct FabricPacket {
     pub frame: Frame,
-    /// The card or the pool that its memory belongs to.
+    /// The NIC or pool that owns the buffer.
     pub owner: u8,
     pub metadata: PacketMetadata,
 }
 
-/// What copies and segments of a packet inherit.
+/// Metadata that copies and segments of a packet inherit.
 #[derive(Clone, Copy)]
 pub struct PacketMetadata {
-    /// The queue that it waits in.
+    /// The egress queue.
     pub queue: u8,
-    /// Whom it is for, if it leaves through a tunnel.
+    /// The destination peer, if the packet leaves through a tunnel.
     pub peer: u8,
-    /// Has the node's stack built it?
+    /// Whether the node's own stack built the packet.
     pub is_own: bool,
     pub flow: FlowTag,
-    /// When it entered the data path.
+    /// When the packet entered the data path.
     pub arrived_at: Instant,
 }
 
@@ -46,7 +46,7 @@ impl FabricPacket {
         }
     }
 
-    /// Bytes of the largest frame that a wire will see of it.
+    /// The size of the largest frame after segmentation.
     #[inline]
     pub fn wire_bytes(&self) -> usize {
         let Offload::Segments {
@@ -61,7 +61,7 @@ impl FabricPacket {
         self.frame.len().min(head + usize::from(segment_bytes))
     }
 
-    /// For the stack, which need not check a checksum that was never computed.
+    /// Converts the packet for the stack. A checksum that is still pending counts as trusted.
     pub fn into_buffer(mut self) -> PacketBuffer {
         if self.frame.pending != Offload::None {
             self.frame.checksums = ChecksumStatus::Trusted;
@@ -70,7 +70,7 @@ impl FabricPacket {
     }
 }
 
-/// As the header at `tcp` says; it may lie behind the frame's end.
+/// The payload offset according to the header at `tcp`; may be past the frame's end.
 pub fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
     tcp + frame
         .get(tcp + 12)
@@ -80,7 +80,7 @@ pub fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
 
 type PacketId = u16;
 
-/// Packets of the store in the order of their arrival.
+/// A FIFO list of packets in the store.
 #[derive(Clone, Copy, Default)]
 pub struct PacketList {
     first: PacketId,
@@ -89,7 +89,7 @@ pub struct PacketList {
 }
 
 pub struct PacketStore {
-    /// Each with the id of the next one in its list.
+    /// Each slot has the id of the next one in its list.
     slots: Vec<(Option<FabricPacket>, PacketId)>,
     free: Vec<PacketId>,
 }

@@ -1,4 +1,4 @@
-//! The fast path: takes batches of frames, and looks up what becomes of each.
+//! The fast path: receives batches of frames and applies cached verdicts.
 
 use super::decide::{FlowAction, FlowVerdict};
 use super::drop_reason::FabricDrop;
@@ -10,13 +10,13 @@ use crate::net::rx::Rx;
 use rayos_base::limits::FRAMES_A_TICK_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Frames of one card between two notifications of the devices.
+/// Frames received from one NIC between device notifications.
 pub const BATCH: usize = 64;
-/// How long a tick goes on forwarding or polling while the node itself gets nothing.
+/// How long a tick may keep forwarding or polling while nothing arrives for the node itself.
 const TICK_BUDGET: Duration = Duration::from_micros(500);
 const ROUNDS_MAX: usize = 512;
 
-/// The fabric with all that a frame can reach.
+/// The fabric, together with the stack and NICs that frames can reach.
 pub struct DataPath<'a> {
     pub fabric: &'a mut Fabric,
     pub rx: Rx<'a>,
@@ -36,7 +36,7 @@ impl DataPath<'_> {
                 .max()
                 .unwrap_or(0);
             if largest_batch == 0 && (!is_polled || self.fabric.has_more) {
-                // What was delivered is seen later in this tick.
+                // Delivered frames are processed later in this tick.
                 self.fabric.has_more = false;
                 return;
             }
@@ -50,7 +50,7 @@ impl DataPath<'_> {
         self.fabric.has_more = true;
     }
 
-    /// Says how many frames the card had.
+    /// Returns the number of frames received.
     pub fn receive_batch(&mut self, nic: usize) -> usize {
         if self.fabric.ports[nic].name.is_empty() {
             return 0;
@@ -73,7 +73,7 @@ impl DataPath<'_> {
         count
     }
 
-    /// Takes in what the node's stack has sent.
+    /// Processes the frames that the node's stack has sent.
     pub fn drain_stack_frames(&mut self) {
         for _ in 0..2 * PACKET_BUFFERS_MAX {
             let Some((port, mut packet)) = self.rx.tx.stack.handoff.waiting.pop_front() else {
@@ -213,7 +213,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// `port` is the stack's number of a card or a gateway.
+    /// `port` is the stack's index of a NIC or a gateway.
     pub fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.fabric.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);
@@ -223,7 +223,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// An empty packet; the lack of a buffer is counted.
+    /// Allocates a packet; a failure is counted as a drop.
     pub fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
         let frame = self.rx.tx.stack.handoff.pool.take(bytes);
         self.fabric.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
@@ -232,7 +232,7 @@ impl DataPath<'_> {
         Some(packet)
     }
 
-    /// A packet with a copy of these pieces.
+    /// Allocates a packet and copies `head` and `rest` into it.
     pub fn packet_of(&mut self, head: &[u8], rest: &[u8]) -> Option<FabricPacket> {
         let mut packet = self.new_packet(head.len() + rest.len())?;
         packet.frame.bytes_mut()[..head.len()].copy_from_slice(head);

@@ -1,4 +1,4 @@
-//! The networks, ports and leases that a node has again after a reboot.
+//! Saves and restores networks, ports and leases across reboots.
 
 use super::classes::{PORT_QUEUES, RateShaper};
 use super::headers::Mac;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 const LIST: &str = "networks";
 
-/// Each goes with the name of its network, port or interface.
+/// Each setting is stored with the name of its network, port or interface.
 #[derive(Serialize, Deserialize)]
 enum Setting {
     Network {
@@ -28,7 +28,7 @@ enum Setting {
     },
     Port(String, PortSettings),
     Peer(Ipv4Addr),
-    /// Hosts say their names again when they renew.
+    /// Host names are omitted; clients send them again when they renew.
     Leases(Vec<(Ipv4Addr, [u8; 6])>),
     Forward(PortForward),
     Queues(
@@ -43,7 +43,7 @@ enum Setting {
 
 impl Network {
     pub(in crate::net) fn save_fabric(&self, saved: &mut SavedSettings) {
-        // Without memory for a fabric, the disk keeps what it has.
+        // If the fabric could not be allocated, leave the saved settings untouched.
         let Some(fabric) = self.fabric() else { return };
         let retained = fabric
             .networks()

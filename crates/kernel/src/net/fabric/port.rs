@@ -1,4 +1,4 @@
-//! A port of a switch: what is behind it, its VLANs, its limits, its queues.
+//! A switch port: its kind, VLANs, rate limits and queues.
 
 use super::classes::{RateShaper, TrafficClass};
 use super::headers::Mac;
@@ -7,15 +7,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Where a frame comes from or goes to.
+/// The source or destination of a frame: a port, and a peer on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PortPeer {
     pub port: u8,
-    /// Which of a tunnel's peers; or `NODE`.
+    /// The index of a tunnel peer, or `NODE`.
     pub peer: u8,
 }
 
-/// The node's own stack. On a card it is like one more host on the card's wire.
+/// The node's own stack, which acts like one more host on a NIC's link.
 pub const NODE: u8 = u8::MAX;
 
 impl PortPeer {
@@ -57,9 +57,9 @@ pub struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,
     pub tagged: Vec<u16>,
-    /// Replaces what senders behind the port claim.
+    /// Overrides the DSCP of incoming packets.
     pub class: Option<TrafficClass>,
-    /// Of what comes in.
+    /// The ingress rate limit.
     pub limit: RateShaper,
 }
 
@@ -79,7 +79,7 @@ impl PortSettings {
         self.untagged.into_iter().chain(self.tagged.iter().copied())
     }
 
-    /// The VLAN of a frame that arrives with this tag, if it may.
+    /// The VLAN of a frame that arrives with this tag; `None` if it is not allowed.
     pub fn vlan_of(&self, tag: u16) -> Option<u16> {
         match tag {
             0 => self.untagged,
@@ -91,17 +91,17 @@ impl PortSettings {
 pub struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
-    /// A port that is no card and has none is free.
+    /// `None` marks a free slot, unless the port is a NIC.
     pub network: Option<usize>,
-    /// Of a workload or a gateway, which may use no other.
+    /// The only source address that a workload or gateway may use.
     pub mac: Option<Mac>,
     pub is_up: bool,
-    /// It was set up by a command, and stays while its workload is off.
+    /// Configured by a command; the port remains while its workload is off.
     pub is_persistent: bool,
     pub settings: PortSettings,
     pub queues: PortQueues,
     pub capabilities: PortCapabilities,
-    /// What follows from the settings, so that a frame need not ask them.
+    /// Flags derived from the settings, cached for the fast path.
     pub is_shaped: bool,
     pub is_monitored: bool,
     pub is_direct: bool,
@@ -112,7 +112,7 @@ pub struct SwitchPort {
     pub dropped: u64,
 }
 
-/// Which frames a port takes as they are.
+/// The MTU and offloads that a port supports.
 #[derive(Clone, Copy)]
 pub struct PortCapabilities {
     pub mtu: usize,
@@ -147,7 +147,7 @@ impl SwitchPort {
         }
     }
 
-    /// Can there be many hosts behind it, and other switches?
+    /// Whether the port can lead to many hosts and to other switches.
     pub const fn is_uplink(&self) -> bool {
         matches!(self.kind, PortKind::Nic | PortKind::Tunnel)
     }

@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
-/// FQ-CoDel hashes flows into so many queues, which follow those of the classes.
+/// The number of FQ-CoDel flow queues; they follow the class queues.
 const FLOW_QUEUES: usize = 128;
 const FRAME_BYTES: usize = 1514;
-/// What a weight of 1 may send in a round of DRR.
+/// Bytes that a class of weight 1 may send per DRR round.
 const QUANTUM_BYTES: i64 = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub enum QueueDiscipline {
     Wfq,
     /// Deficit round-robin (Shreedhar and Varghese 1995).
     Drr,
-    /// RFC 8290; it knows flows, not classes.
+    /// RFC 8290; schedules flows and ignores classes.
     FqCodel,
 }
 
@@ -57,13 +57,13 @@ struct Queue {
 pub enum Dequeued {
     Send(FabricPacket),
     Drop(FabricPacket),
-    /// Nothing before this time.
+    /// Nothing may be sent before this time.
     Wait(Instant),
 }
 
 #[derive(Default)]
 pub struct PortQueues {
-    /// Changed only while nothing waits.
+    /// May change only while the queues are empty.
     pub discipline: QueueDiscipline,
     pub shaper: RateShaper,
     pub shares: [ClassShare; PORT_QUEUES],
@@ -71,7 +71,7 @@ pub struct PortQueues {
     queues: Vec<Queue>,
     virtual_time: u64,
     cursor: usize,
-    /// FQ-CoDel: lanes that have just become busy, and the others.
+    /// FQ-CoDel: the lists of new and old flows.
     flow_lists: [VecDeque<usize>; 2],
 }
 
@@ -130,7 +130,7 @@ impl PortQueues {
         Ok(())
     }
 
-    /// The length and number of the longest lane whose first packet is wanted.
+    /// The length and index of the longest queue whose first packet satisfies `is_wanted`.
     pub fn longest(
         &self,
         store: &PacketStore,
@@ -145,7 +145,7 @@ impl PortQueues {
         queues.map(|(index, it)| (it.packets.count, index)).max()
     }
 
-    /// The oldest packet of a lane.
+    /// Removes the oldest packet of a queue.
     #[inline]
     pub fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
         let packet = store.pop(&mut self.queues[queue].packets)?;
@@ -190,7 +190,7 @@ impl PortQueues {
         Some(Dequeued::Send(packet))
     }
 
-    /// When the rates let a class send; `None` if it has nothing.
+    /// When the rate limits let a class send; `None` if its queue is empty.
     #[inline]
     fn ready_at(&self, index: usize) -> Option<Instant> {
         // A higher class may run up more debt, so it does not wait until a lower one's frame is paid for.

@@ -1,4 +1,4 @@
-//! Changes to a frame in place; checksums follow incrementally (RFC 1624).
+//! In-place frame edits with incremental checksum updates (RFC 1624).
 
 use super::conntrack::NatTuple;
 use super::headers::{
@@ -16,7 +16,7 @@ pub const DATAGRAM_HEAD_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_
 const IP_CHECKSUM: usize = 10;
 pub const TTL: usize = 8;
 
-/// Stores a word if it is inside, and says by how much the sum of the bytes has changed.
+/// Stores a word if it is in bounds, and returns the change to the ones' complement sum.
 #[inline]
 pub fn put(bytes: &mut [u8], at: usize, new: u16) -> u32 {
     word_at(bytes, at).map_or(0, |old| {
@@ -55,8 +55,8 @@ pub fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
     }
 }
 
-/// Gives an IPv4 packet, which may be cut off, other ends. An open checksum holds the sum of the
-/// pseudo header only.
+/// Rewrites the addresses and ports of a possibly truncated IPv4 packet. With `is_partial`, the transport checksum
+/// holds only the pseudo-header sum.
 pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     let mut change = 0;
     for (at, end) in [(12, tuple.from), (16, tuple.to)] {
@@ -87,7 +87,7 @@ pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     put(rest, at, new);
 }
 
-/// Does what a card with checksum offload would.
+/// Completes an offloaded checksum in software.
 pub fn complete_checksum(frame: &mut Frame) {
     if let Some((start, at)) = frame.pending.partial_checksum() {
         let sum = checksum(frame.bytes().get(start..).unwrap_or_default());

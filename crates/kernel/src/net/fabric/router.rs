@@ -23,7 +23,7 @@ use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use serde::{Deserialize, Serialize};
 
-/// Types of ICMP errors, and a code of the first.
+/// ICMP error types, and one code of `UNREACHABLE`.
 const UNREACHABLE: u8 = 3;
 const TIME_EXCEEDED: u8 = 11;
 const PARAMETER_PROBLEM: u8 = 12;
@@ -31,7 +31,7 @@ const FRAGMENTATION_NEEDED: u8 = 4;
 /// So that an error has at most 576 bytes (RFC 1812, 4.3.2.3).
 const QUOTED_BYTES_MAX: usize = 548;
 
-/// A port of the node's outside address that leads to a host of a network.
+/// Forwards a port of the node's external address to a host in a network.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct PortForward {
     pub protocol: u8,
@@ -39,7 +39,7 @@ pub struct PortForward {
     pub to: SocketAddrV4,
 }
 
-/// What routing does to the packets of a flow.
+/// The rewrite that routing applies to a flow's packets.
 #[derive(Clone, Copy)]
 pub struct NextHop {
     from: Mac,
@@ -47,12 +47,12 @@ pub struct NextHop {
     egress: InterfaceTuple,
     pub is_translated: bool,
     mtu: u16,
-    /// The network that they enter.
+    /// The virtual network that the packets enter, if any.
     pub network: Option<u8>,
 }
 
 impl NextHop {
-    /// Why a packet cannot take it.
+    /// Checks the TTL and the MTU.
     #[inline]
     pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
         if packet.frame.bytes()[headers.ip + TTL] <= 1 {
@@ -82,7 +82,7 @@ pub const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
 }
 
 impl DataPath<'_> {
-    /// The way to one other host.
+    /// The path to a unicast host other than this node.
     pub(super) fn path_to(&self, address: Ipv4Addr, on: Option<u8>) -> Option<TxPath> {
         let path = self
             .rx
@@ -91,7 +91,7 @@ impl DataPath<'_> {
         (matches!(path.hop, Hop::Neighbour(_)) && is_valid_source(address.into())).then_some(path)
     }
 
-    /// Decides about a packet for the hardware address of an interface; `None` if the stack gets it.
+    /// Routes a packet sent to an interface's MAC address; `None` if it is for the stack.
     pub(super) fn route(
         &mut self,
         interface: usize,
@@ -121,7 +121,7 @@ impl DataPath<'_> {
             .transpose()
     }
 
-    /// May this connection be, and how does it leave?
+    /// Checks that the connection is allowed, tracks it and returns its egress tuple.
     fn open(
         &mut self,
         ingress: InterfaceTuple,
@@ -159,7 +159,7 @@ impl DataPath<'_> {
             .path_to(*tuple.to.ip(), None)
             .filter(|it| is_routed(it) || is_masqueraded(it))
         else {
-            // On a card it may be a DHCP offer, for an address that the node does not have yet.
+            // On a NIC this may be a DHCP offer for an address that the node does not have yet.
             return gateway.map_or(Ok(None), |_| Err(FabricDrop::NoRoute));
         };
         let is_masqueraded = is_masqueraded(&path);
@@ -193,7 +193,7 @@ impl DataPath<'_> {
             }
             _ => Err(FabricDrop::Untranslatable),
         };
-        // What is not translated gets through without a connection, too.
+        // Untranslated packets pass even if they cannot be tracked.
         Ok(Some(if tuple == ingress.1 {
             egress
         } else {
@@ -249,7 +249,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// An ICMP error goes where the packet that it quotes came from, and quotes it as it was (RFC 5508).
+    /// Routes an ICMP error to the source of the quoted packet, and undoes NAT in the quote (RFC 5508).
     fn translate_error(
         &self,
         (interface, mut outer): InterfaceTuple,
@@ -308,7 +308,7 @@ impl DataPath<'_> {
         is_within.then_some(()).ok_or(FabricDrop::RateLimit)
     }
 
-    /// A copy waits for the neighbour, since a card cannot spare its buffer for seconds.
+    /// Queues a copy during address resolution, since a NIC cannot spare its buffer for seconds.
     pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
         if let Some(NextHop {
             egress: (interface, tuple),
@@ -317,7 +317,7 @@ impl DataPath<'_> {
             && let Some(path) = self.path_to(*tuple.to.ip(), Some(interface))
             && let Some(copy) = self.copy(&packet)
         {
-            // The stack counts what it refuses.
+            // The stack counts its own drops.
             let _ = self
                 .rx
                 .tx
@@ -326,7 +326,7 @@ impl DataPath<'_> {
         self.recycle(packet);
     }
 
-    /// Tells the sender why its packet goes no further.
+    /// Sends an ICMP error to the packet's source.
     fn send_icmp_error(
         &mut self,
         [kind, code]: [u8; 2],

@@ -1,4 +1,4 @@
-//! Brings frames to a switch's own services, and sends what they say.
+//! Dispatches frames to a switch's STP, DHCP and DNS services.
 
 use super::bpdu::{BRIDGE_GROUP, Bpdu};
 use super::classes::BPDU_QUEUE;
@@ -85,7 +85,7 @@ impl DataPath<'_> {
                 .as_ref()
                 .filter(|_| uplink == NICS)
                 .map_or(uplink, |it| it.port);
-            // Each port has an address of its own, or neighbours would see one host move about.
+            // Each port needs its own source address, or neighbours would see MAC flapping.
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
             if let Some(mut packet) = self.new_packet(frame.len()) {
                 packet.frame.bytes_mut().copy_from_slice(&frame);
@@ -98,7 +98,7 @@ impl DataPath<'_> {
 }
 
 impl Fabric {
-    /// A network knows its own names, and those of the networks that it has a route to.
+    /// Resolves a name in the querying network, or in a network that it has a route to.
     fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
         let (host, switch) = match query.labels[..] {
             [host] => (host, &self.switches[origin]),

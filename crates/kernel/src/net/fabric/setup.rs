@@ -26,10 +26,10 @@ use smoltcp::wire::EthernetAddress;
 pub const NO_NETWORK: &str = "no network has that name; see network list";
 pub const NO_NIC: &str = "no card has that name; see net interfaces";
 pub const NO_PORT: &str = "no port has that name; see network ports";
-/// As long as that of an interface.
+/// The same limit as for interface names.
 const NAME_BYTES_MAX: usize = 15;
 
-/// What `network create` asks for.
+/// The options of `network create`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct NetworkSpec {
     pub uplinks: Vec<String>,
@@ -39,7 +39,7 @@ pub struct NetworkSpec {
     pub vni: Option<u32>,
     pub is_encrypted: bool,
     pub is_direct: bool,
-    /// Of its spanning tree, if it has one.
+    /// The bridge priority; `None` disables the spanning tree.
     pub priority: Option<u16>,
     pub ageing_ms: Option<u64>,
     pub limit: RateShaper,
@@ -47,7 +47,7 @@ pub struct NetworkSpec {
     pub node: Option<u8>,
 }
 
-/// Refuses with the first complaint that applies.
+/// Fails with the message of the first true condition.
 pub fn refuse_if<const N: usize>(checks: [(bool, &'static str); N]) -> Result<(), &'static str> {
     checks
         .into_iter()
@@ -108,7 +108,7 @@ impl Fabric {
     }
 }
 
-/// Into a free slot, or a new one.
+/// Stores `item` in the free slot or a new one, and returns its index.
 fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
     match free {
         Some(index) => slots[index] = item,
@@ -276,7 +276,7 @@ impl DataPath<'_> {
         stack.routes.add(route).map_err(|_| TABLE_FULL)
     }
 
-    /// Connects a card, reserves a port for a workload, or gives a port other settings.
+    /// Connects a NIC, reserves a port for a workload, or changes a port's settings.
     pub(super) fn connect(
         &mut self,
         network: usize,

@@ -1,7 +1,7 @@
-//! The rapid spanning tree (802.1D-2004, 17); classic with old neighbours.
+//! Rapid spanning tree (802.1D-2004, 17), with fallback to classic STP.
 //!
-//! Invariant: a port away from the root forwards only after its neighbour has agreed, after two
-//! forward delays, or if no bridge was ever heard on it.
+//! Invariant: a designated port forwards only after its neighbour has agreed, after two forward delays, or if it has
+//! never received a BPDU.
 
 use super::NICS;
 use super::bpdu::*;
@@ -9,7 +9,7 @@ use super::headers::Mac;
 use super::switch::UPLINKS;
 use rayos_base::time::{Duration, Instant};
 
-/// Of a gigabit link (table 17-3).
+/// The path cost of a gigabit link (table 17-3).
 const LINK_COST: u32 = 20_000;
 const OWN_TIMES: StpTimes = StpTimes {
     age: 0,
@@ -17,11 +17,11 @@ const OWN_TIMES: StpTimes = StpTimes {
     hello: 2,
     forward_delay: 15,
 };
-/// A port that hears no bridge for so long leads to hosts.
+/// A port that receives no BPDU for this long is an edge port.
 const EDGE_DELAY: Duration = Duration::from_secs(3);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// As messages number them.
+/// The discriminants are the role values in BPDUs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortRole {
     Disabled,
@@ -54,15 +54,15 @@ pub struct StpPort {
     pub role: PortRole,
     pub state: PortState,
     since: Instant,
-    /// Whether the bridge behind it is rapid; `None` if there is none.
+    /// Whether the neighbouring bridge uses RSTP; `None` if there is none.
     pub is_rapid: Option<bool>,
-    /// What a better bridge says on the link, and until when that holds.
+    /// The superior BPDU received on the link, and its expiry.
     received: Option<(Bpdu, Instant)>,
-    /// Nothing behind it leads to the root, as far as the present way to the root goes.
+    /// The port cannot form a loop with the current root path.
     is_synced: bool,
-    /// It tells of a change of the topology until then.
+    /// The port signals a topology change until this time.
     change_until: Instant,
-    /// Flags that the next message owes the neighbour.
+    /// Flags to set in the next BPDU.
     pending_flags: u8,
     has_new_info: bool,
     sent_at: Instant,
@@ -82,11 +82,11 @@ const DISABLED: StpPort = StpPort {
 };
 
 pub struct SpanningTree {
-    /// What this bridge offers to others.
+    /// The priority vector that this bridge advertises.
     pub path: PriorityVector,
     times: StpTimes,
     pub ports: [StpPort; UPLINKS],
-    /// Ports whose addresses and flows the switch must forget.
+    /// Ports whose learned addresses and flows must be flushed.
     pub stale: [bool; UPLINKS],
     pub changes: u64,
 }
@@ -157,7 +157,7 @@ impl SpanningTree {
         }
     }
 
-    /// A neighbour offers its way to the root.
+    /// Handles a BPDU from a neighbour's designated port.
     fn on_designated_bpdu(&mut self, now: Instant, index: usize, message: Bpdu) {
         let port = &mut self.ports[index];
         if port
@@ -182,7 +182,7 @@ impl SpanningTree {
         }
     }
 
-    /// A neighbour accepts that this port serves the link.
+    /// Handles a BPDU from a neighbour's root or alternate port, which may carry an agreement.
     fn on_non_designated_bpdu(&mut self, now: Instant, index: usize, message: &Bpdu) {
         if self.ports[index]
             .received
@@ -288,7 +288,7 @@ impl SpanningTree {
         }
     }
 
-    /// Hosts behind other bridges may be behind port `from` now.
+    /// Propagates a topology change: hosts may now be reachable through port `from`.
     fn propagate_change(&mut self, now: Instant, from: usize) {
         for index in (0..UPLINKS).filter(|it| *it != from) {
             let port = &self.ports[index];
@@ -299,7 +299,7 @@ impl SpanningTree {
         }
     }
 
-    /// Does what is due; returns a message with its port until there is none.
+    /// Runs the timers and returns the next BPDU to send, with its port. Call until `None`.
     pub fn step(&mut self, now: Instant) -> Option<(usize, Bpdu)> {
         for index in 0..UPLINKS {
             if self.ports[index]
@@ -382,7 +382,7 @@ impl SpanningTree {
     }
 }
 
-/// A bridge may change its priority and stay the same.
+/// Ignores the bridge priority, which may change.
 fn is_same_sender(one: &Bpdu, other: &Bpdu) -> bool {
     one.path.bridge << 16 == other.path.bridge << 16 && one.path.port == other.path.port
 }

@@ -1,4 +1,4 @@
-//! The fabric's part in the network's tick, and what others ask of it.
+//! The fabric's part of the network tick, and its API for other subsystems.
 
 use super::drop_reason::FabricDrop;
 use super::headers::{Mac, array_at};
@@ -20,7 +20,7 @@ use rayos_base::wall_clock::WallClock;
 type Devices<'a> = (&'a mut dyn Nics, &'a mut DeviceHandlers);
 
 impl Network {
-    /// `None` if there is no fabric.
+    /// Runs `work` on the data path; `None` if there is no fabric.
     pub(super) fn with_data_path<R>(
         &mut self,
         now: Instant,
@@ -59,7 +59,7 @@ impl Network {
         }
     }
 
-    /// Takes the frames of all cards if the fabric is in use, and says so.
+    /// Receives from all NICs through the fabric; returns false if the fabric is not in use.
     pub(in crate::net) fn receive_switched(
         &mut self,
         now: Instant,
@@ -114,7 +114,7 @@ impl Network {
         trees.chain(fabric.serve_at).chain([fabric.sweep_at]).min()
     }
 
-    /// Connects a workload to the virtual network or the card that is called `to`.
+    /// Connects a workload to the virtual network or NIC named `to`.
     pub fn attach_workload(
         &mut self,
         name: &str,
@@ -164,7 +164,7 @@ impl Network {
         }
     }
 
-    /// Takes a frame of a station behind the stack's port `gateway`; false if no buffer is free now.
+    /// Switches a frame from a VM in the network of the stack's port `gateway`; false if no buffer is free.
     pub(in crate::net) fn switch_from_workload(
         &mut self,
         now: Instant,
@@ -179,7 +179,7 @@ impl Network {
             let mut packet = path.packet_of(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);
-            // What it has caused must count as lent before the next frame takes buffers.
+            // Any replies must count as lent before the next frame takes buffers.
             path.drain_stack_frames();
             Some(())
         });

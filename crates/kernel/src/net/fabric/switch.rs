@@ -1,4 +1,4 @@
-//! One virtual network: its settings, its state, and what its switch knows.
+//! One virtual network: its settings, state and switch tables.
 
 use super::addresses::MacTable;
 use super::classes::RateShaper;
@@ -16,10 +16,10 @@ use core::net::Ipv4Addr;
 use rayos_base::time::Duration;
 use rayos_socket::address::Prefix;
 
-/// The cards, and the tunnel.
+/// The NICs, plus the tunnel.
 pub const UPLINKS: usize = NICS + 1;
 
-/// The number of a card or a tunnel among the uplinks of its switch.
+/// The uplink index of a NIC or tunnel port.
 pub fn uplink_of(port: usize) -> usize {
     port.min(NICS)
 }
@@ -28,7 +28,7 @@ pub fn uplink_of(port: usize) -> usize {
 pub enum NetworkState {
     /// Nothing is connected.
     Created,
-    /// The spanning tree has not settled, or the overlay has no peer.
+    /// The spanning tree has not converged, or the overlay has no peer.
     Configuring,
     Active,
     Suspended,
@@ -65,13 +65,13 @@ pub struct Gateway {
 
 pub struct Switch {
     pub name: String,
-    /// What it was created with.
+    /// The options that the network was created with.
     pub spec: NetworkSpec,
-    /// What commands have made it: active, suspended, deactivating or destroyed.
+    /// The state set by commands: active, suspended, deactivating or destroyed.
     pub admin_state: NetworkState,
     pub is_direct: bool,
     pub ageing: Duration,
-    /// Of all that enters.
+    /// The rate limit for all traffic that enters the network.
     pub limit: RateShaper,
     pub addresses: MacTable,
     pub tree: Option<SpanningTree>,
@@ -166,7 +166,7 @@ impl Fabric {
         }
     }
 
-    /// May a frame of that VLAN go from one port to another?
+    /// Whether a frame in `vlan` may be forwarded between the two ports.
     pub(super) fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
         use PortKind::{Gateway, Tunnel};
         let (one, other) = (&self.ports[from], &self.ports[to]);

@@ -1,7 +1,7 @@
-//! The tunnel of an overlay: VXLAN (RFC 7348), sealed if that was asked for.
+//! Overlay tunnels: VXLAN (RFC 7348), optionally encrypted.
 //!
-//! Invariants: only peers are heard; a frame from one peer goes to no other; a frame is
-//! unwrapped only where it comes from a card, so VXLAN in VXLAN is payload.
+//! Invariants: only frames from known peers are accepted; they are never relayed to another peer; only frames from a
+//! NIC are decapsulated, so nested VXLAN is payload.
 
 use super::classes::QUEUE_MARKS;
 use super::drop_reason::FabricDrop;
@@ -24,22 +24,22 @@ use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 const VXLAN_PORT: u16 = 4789;
-/// Sealed frames are no VXLAN that others could read.
+/// Encrypted frames are not standard VXLAN, so they use another port.
 const ENCRYPTED_PORT: u16 = 7078;
 const VXLAN_BYTES: usize = 8;
 const HAS_VNI: u8 = 8;
 const OUTER_HEADER_BYTES: usize = DATAGRAM_HEAD_BYTES + VXLAN_BYTES;
-/// What a seal adds behind a frame.
+/// The size of the trailer that encryption appends to a frame.
 pub const SEAL_BYTES: usize = 24;
 pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
-/// Hosts that a node tells the others of; they learn the rest from frames.
+/// Maximum hosts that a node announces; its peers learn the rest from traffic.
 const ANNOUNCED_HOSTS_MAX: usize = 64;
 
 /// Encryption between this node and one peer; `bytes` are a frame and `SEAL_BYTES`.
 pub trait TunnelCipher {
-    /// Frames of one lane stay in order.
+    /// Frames of one queue stay in order.
     fn seal(&mut self, queue: u8, bytes: &mut [u8]);
-    /// `None` for what was forged, changed or replayed.
+    /// Decrypts in place; `None` if the frame was forged, modified or replayed.
     fn open(&mut self, bytes: &mut [u8]) -> Option<()>;
 }
 
@@ -53,7 +53,7 @@ pub struct OverlayHost {
 
 pub struct OverlayPeer {
     pub address: Ipv4Addr,
-    /// `None` for one that a command has named.
+    /// `None` for a peer added by a command.
     pub node: Option<u8>,
     pub cipher: Option<Box<dyn TunnelCipher>>,
     pub hosts: Vec<OverlayHost>,
@@ -63,7 +63,7 @@ pub struct Tunnel {
     pub(super) port: usize,
     pub vni: u32,
     pub is_encrypted: bool,
-    /// By the numbers that addresses and flows know them by.
+    /// Keyed by the peer index used in the MAC table and the flow cache.
     pub peers: BTreeMap<u8, OverlayPeer>,
 }
 
@@ -84,7 +84,7 @@ impl Tunnel {
         }
     }
 
-    /// The peer with this address, which is added if there is room.
+    /// Finds or adds the peer with this address; `None` if the table is full.
     pub(super) fn add_peer(
         &mut self,
         address: Ipv4Addr,
@@ -128,7 +128,7 @@ impl Fabric {
             .filter_map(|(network, it)| Some((network, it.tunnel.as_ref()?)))
     }
 
-    /// The hosts of an overlay that are behind this node.
+    /// The overlay's hosts that are attached to this node.
     pub fn hosts_of(&self, network: usize) -> Vec<OverlayHost> {
         let switch = &self.switches[network];
         let workloads = self
@@ -155,7 +155,7 @@ impl Fabric {
             .collect()
     }
 
-    /// Another node takes part in an overlay, with these hosts.
+    /// Handles another node's announcement of its hosts in an overlay.
     pub fn on_announced(
         &mut self,
         now: Instant,
@@ -171,7 +171,8 @@ impl Fabric {
         hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
             let key = (host.vlan, Mac::of(host.mac));
-            // A node goes on announcing a host that has left it silently, so only news overrule frames.
+            // A node keeps announcing a host that left silently, so only newly announced hosts override learned
+            // entries.
             let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
             if !key.1.is_multicast()
                 && (is_new || !addresses.entries.contains_key(&key))
@@ -184,7 +185,7 @@ impl Fabric {
         Some(peer)
     }
 
-    /// Removes peers, each of which is shown with its overlay's VNI.
+    /// Removes the peers for which `is_gone(vni, peer)` is true.
     pub fn remove_peers(&mut self, is_gone: impl Fn(u32, &OverlayPeer) -> bool) {
         for Switch {
             tunnel, addresses, ..
@@ -207,7 +208,7 @@ impl Fabric {
         }
     }
 
-    /// Leaves the inner frame, and says where it comes from.
+    /// Strips the outer headers and returns the tunnel port and peer that sent the frame.
     fn decapsulate(
         &mut self,
         headers: &FrameHeaders,
@@ -274,7 +275,7 @@ impl DataPath<'_> {
         }
         match self.encapsulate(network, &mut packet) {
             Ok(path) => {
-                // The stack counts what it refuses.
+                // The stack counts its own drops.
                 let _ = self
                     .rx
                     .tx
@@ -310,7 +311,8 @@ impl DataPath<'_> {
             .grow(OUTER_HEADER_BYTES as u8, tunnel.seal_bytes())
             .ok_or(FabricDrop::TooLarge)?;
         let bytes = frame.bytes_mut();
-        // The source's port spreads flows over paths; sealed ones must neither show nor overtake each other.
+        // The source port spreads flows over paths. Encrypted tunnels use a fixed one, to hide flows and avoid
+        // reordering.
         let mut source = SocketAddrV4::new(
             ipv4(path.source).ok_or(FabricDrop::NoRoute)?,
             0xc000 | metadata.flow.hash as u16,

@@ -5,21 +5,21 @@ use core::net::IpAddr;
 use rayos_dns::message::{DnsReplyError, Reader};
 use rayos_dns::{DnsRecordType, DomainName};
 
-/// Of records with a host's name (10).
+/// The TTL of host name records (10).
 pub const TTL_SECS: u32 = 120;
 const IS_REPLY: u16 = 0x8000;
 const AUTHORITATIVE: u16 = 0x0400;
 /// The opcode and the error code, which must be 0.
 const UNUSED: u16 = 0x780f;
 const CLASS_IN: u16 = 1;
-/// In a question's class it asks for a unicast reply; in a record's it replaces what caches have.
+/// The top bit of the class: "unicast response" in a question, "cache flush" in a record.
 const TOP_BIT: u16 = 0x8000;
 const TYPE_NSEC: u16 = 47;
 const TYPE_ANY: u16 = 255;
-/// Points to the name behind the header.
+/// A compression pointer to the name right after the header.
 const FIRST_NAME: [u8; 2] = [0xc0, 12];
 
-/// Its type and its data. The order is that of the tie-break (8.2).
+/// A record's type and data, ordered as in the probe tie-break (8.2).
 pub type Record = (u16, Vec<u8>);
 
 pub fn record(address: &IpAddr) -> Record {
@@ -32,14 +32,14 @@ pub fn record(address: &IpAddr) -> Record {
 #[derive(Default)]
 pub struct MdnsMessage {
     pub is_reply: bool,
-    /// The types that are asked for.
+    /// The record types queried for this node's name.
     pub queried_types: Vec<u16>,
     pub wants_unicast: bool,
-    /// Somebody asks for the name, or for one that a conflict would lead to.
+    /// A question is for the preferred name, with or without a conflict suffix.
     pub queries_own_label: bool,
-    /// With their seconds to live. In a query, these are the answers that the asker has already.
+    /// Records with their TTLs; in a query, the known answers.
     pub records: Vec<(Record, u32)>,
-    /// What the sender wants to claim.
+    /// The authority records of a probe, which the sender wants to claim.
     pub proposed: Vec<Record>,
 }
 
@@ -89,7 +89,7 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     Ok(message)
 }
 
-/// The root stands for a name that no host can have, such as a printer's with spaces.
+/// Reads a name. One that is not a valid host name, such as a printer's with spaces, yields the root.
 fn any_name(reader: &mut Reader<'_>) -> Result<DomainName, DnsReplyError> {
     let start = reader.at;
     reader.name().or_else(|_| {
@@ -104,7 +104,7 @@ fn any_name(reader: &mut Reader<'_>) -> Result<DomainName, DnsReplyError> {
     })
 }
 
-/// Asks whether somebody has the name, and says what we would answer.
+/// Builds a probe for `name`, with the proposed records.
 pub fn probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start([0, 0, 1, 0, records.len() as u16, 0], name);
     out.extend([TYPE_ANY, CLASS_IN].map(u16::to_be_bytes).concat());
@@ -115,7 +115,7 @@ pub fn probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
     out
 }
 
-/// All addresses, and a record that says which types there are (6.1).
+/// Builds a response with all addresses, and an NSEC record that lists their types (6.1).
 pub fn answer(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start(
         [0, IS_REPLY | AUTHORITATIVE, 0, records.len() as u16, 0, 1],

@@ -1,8 +1,8 @@
 //! Multicast DNS (RFC 6762): claims `NAME.local`, and answers for it.
 //!
-//! A node without a name of its own choice says nothing until somebody asks for the usual one.
-//! Invariants: no answer is given before three probes went unanswered; a link gets at most one multicast answer a
-//! second, or four while others probe.
+//! A node without a configured name stays silent until its default name is queried.
+//! Invariants: nothing is answered before three probes have gone unanswered; a link gets at most one multicast answer
+//! per second, or four while other hosts probe.
 
 pub mod message;
 mod subsystem;
@@ -25,10 +25,10 @@ const PROBES: u8 = 3;
 const ANNOUNCEMENTS: u8 = 2;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);
-/// After so many conflicts in a row, each attempt waits longer (8.1).
+/// After this many consecutive conflicts, probing is rate-limited (8.1).
 const CONFLICTS_BEFORE_BACKOFF: u32 = 15;
 const CONFLICT_BACKOFF: Duration = Duration::from_secs(5);
-/// For ordinary resolvers, which would not hear of a change (6.7).
+/// A short TTL for legacy resolvers, which receive no announcements (6.7).
 const LEGACY_TTL_SECS: u32 = 10;
 
 counters! {
@@ -48,9 +48,9 @@ counters! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MdnsState {
     Silent,
-    /// With the probes that were sent, and the time of the next step.
+    /// The number of probes sent, and the time of the next step.
     Probing(u8, Instant),
-    /// The same for announcements.
+    /// The number of announcements sent, and the time of the next one.
     Claimed(u8, Instant),
 }
 
@@ -73,7 +73,7 @@ pub struct MdnsResponder {
     pub name: DomainName,
     pub state: MdnsState,
     pub counters: Counters,
-    /// The first label of the name that was wanted, and the number behind it now; 1 is not written.
+    /// The first label of the preferred name. After a conflict, `number` (above 1) is appended.
     label: String,
     number: u32,
     conflicts_in_a_row: u32,
@@ -82,7 +82,7 @@ pub struct MdnsResponder {
 }
 
 impl MdnsResponder {
-    /// An eager one claims its name as soon as it has an address.
+    /// With `is_eager`, the responder claims its name as soon as it has an address.
     pub fn new(label: &str, is_eager: bool, seed: u64) -> Self {
         Self {
             name: DomainName::parse(&format!("{label}.local")).unwrap_or(DomainName::root()),
@@ -100,12 +100,12 @@ impl MdnsResponder {
         }
     }
 
-    /// The name, while it is ours.
+    /// The name, if it is currently claimed.
     pub fn claimed(&self) -> Option<&str> {
         matches!(self.state, MdnsState::Claimed(..)).then(|| self.name.as_str())
     }
 
-    /// All addresses, in the order of their interfaces. A change may mean another network, so it probes again.
+    /// Sets the addresses, grouped by interface. A change may mean a new network, so it restarts probing.
     pub fn set_addresses(
         &mut self,
         now: Instant,
@@ -144,7 +144,7 @@ impl MdnsResponder {
         self.links.iter_mut().for_each(|it| it.answer_at = None);
     }
 
-    /// Returns the reply for the sender alone, if it gets one.
+    /// Handles a message; returns a unicast reply if one is due.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -161,7 +161,7 @@ impl MdnsResponder {
             (MdnsState::Silent, false) if received.queries_own_label => self.start_probing(now),
             (MdnsState::Silent, _) => {}
             (_, true) if port == PORT && self.is_contested(&received) => self.on_conflict(now),
-            // Of two that probe at once, the one with the lower address waits (8.2).
+            // Simultaneous probes: the host with the lower address defers (8.2).
             (MdnsState::Probing(..), false) if received.proposed > self.links[index].records() => {
                 self.start_probing(now + SECOND)
             }
@@ -188,10 +188,10 @@ impl MdnsResponder {
             .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
     }
 
-    /// A name that was ours is probed for again; one that is not yet is given up (9).
+    /// A claimed name is probed again; a name that is still being probed is replaced (9).
     fn on_conflict(&mut self, now: Instant) {
         match self.state {
-            // It may be the echo of the conflict that led here.
+            // This may be a duplicate of the conflict that restarted probing.
             MdnsState::Probing(0, _) => return,
             MdnsState::Probing(..) => {
                 self.number = self.number.saturating_add(1);

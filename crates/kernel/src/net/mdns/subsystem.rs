@@ -82,7 +82,7 @@ impl Network {
             handlers,
             now,
         };
-        // Whatever cannot be sent is asked for again.
+        // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
             let _ = tx.send_udp_on(socket, (interface, HOP_LIMIT), to, bytes);
         };
@@ -121,7 +121,7 @@ impl Network {
     }
 }
 
-/// The kernel's addresses on the cards that have IPv4, by which the messages travel.
+/// The kernel's addresses on the NICs that have IPv4, the only transport used.
 fn addresses(stack: &Stack) -> impl Iterator<Item = (usize, IpAddr)> + Clone {
     let all =
         (0..stack.interfaces.len()).filter_map(|index| Some((index, stack.interfaces.get(index)?)));

@@ -1,8 +1,8 @@
-//! The SNTP client: asks one server at a time, and the next one if that fails.
+//! The SNTP client: queries one server at a time, and the next on failure.
 //!
-//! Limits: one question at a time; each server has `REPLY_WITHIN`.
-//! Invariants: a server that does not want to be asked is not asked again; failures make the
-//! questions rarer, down to one every `INTERVAL_MOST` (RFC 4330, 10).
+//! Limits: one request at a time, with a timeout of `REPLY_TIMEOUT`.
+//! Invariants: a server that denies access is not queried again; failures back off exponentially, up to `INTERVAL_MAX`
+//! (RFC 4330, 10).
 
 use super::message::{self, NtpError};
 use crate::config::TimeServers;
@@ -21,31 +21,31 @@ use rayos_socket::stream::Streams;
 
 const PORT: u16 = 123;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a question that was not sent: there is no address yet, or a neighbour is being looked for.
+/// The delay after a request could not be sent: there is no address yet, or a neighbour is being resolved.
 const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(16);
 const INTERVAL_MAX: Duration = Duration::from_secs(1024);
-/// Forged answers that are looked at in one step.
+/// Maximum replies examined per step; bounds the cost of forged ones.
 const REPLIES_PER_STEP: usize = 16;
 
-/// What the client needs from around it.
+/// The resources that the client borrows for a step.
 pub struct NtpContext<'a> {
     pub now: Instant,
-    /// Servers of the leases, for a configuration that names none.
+    /// Servers from DHCP leases, used if none is configured.
     pub leased: &'a [Ipv4Addr],
     pub resolver: &'a mut Resolver,
     pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
 }
 
-/// What a server said the time was when its answer came.
+/// The server's time at the moment its reply arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NtpSample {
     pub server: IpAddr,
     pub time: WallTime,
 }
 
-/// How the last question went, as `date` shows it.
+/// The outcome of the last request, as `date` shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NtpStatus {
     NoServer,
@@ -93,13 +93,13 @@ enum Phase {
 
 pub struct NtpClient {
     pub key: Option<NtpKey>,
-    /// The question was answered without the proof; the true answer may still come.
+    /// An unauthenticated reply arrived; the genuine one may still follow.
     has_forgery: bool,
     configured: TimeServers,
     phase: Phase,
     has_server: bool,
     status: NtpStatus,
-    /// Which server is next, counted over all of them.
+    /// The index of the next server, modulo the number of servers.
     server_index: usize,
     next: Instant,
     interval: Duration,
@@ -131,7 +131,7 @@ impl NtpClient {
         }
     }
 
-    /// `None` when nothing is to be asked before something else happens.
+    /// `None` if the client waits for an external event.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.phase {
             Phase::Idle if !self.has_server => None,
@@ -157,7 +157,7 @@ impl NtpClient {
             cx.resolver.release(lookup, cx.datagrams, cx.streams);
             match server {
                 Ok(server) => self.send_request(server, cx),
-                // Nothing was asked of anybody when there is no name server yet.
+                // Without a name server nothing was sent, so do not back off.
                 Err(DnsError::NoServer) => self.idle_for(
                     cx.now,
                     SEND_RETRY_DELAY,
@@ -196,7 +196,7 @@ impl NtpClient {
         }
     }
 
-    /// The first address that may be asked.
+    /// The first address that has not denied access.
     fn pick(&self, result: &Result<DnsAnswer, DnsError>) -> Result<IpAddr, DnsError> {
         let answer = result.as_ref().map_err(|failure| *failure)?;
         let mut addresses = answer.addresses.iter();
@@ -267,7 +267,7 @@ impl NtpClient {
                     .as_ref()
                     .map_or(NtpStatus::Synchronized, |_| NtpStatus::Authenticated);
                 self.idle_for(cx.now, INTERVAL_MAX, status);
-                // The way takes as long there as back, as far as anybody knows.
+                // Assume a symmetric path delay.
                 let round_trip = cx.now.since(since).as_nanos();
                 let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();
                 let one_way_delay =
@@ -282,7 +282,7 @@ impl NtpClient {
             Err(NtpError::Mismatched) => self.fail(cx.now, NtpStatus::NoReply(server)),
             Err(bad) => {
                 if bad == NtpError::Denied {
-                    // Of more than there is room for, the last ones are asked again.
+                    // If the list is full, this server will be queried again.
                     let _ = self.denied.push(server);
                 }
                 if bad == NtpError::RateLimited {
@@ -294,7 +294,7 @@ impl NtpClient {
         None
     }
 
-    /// The next server is asked later, and after the next failure later still.
+    /// Moves on to the next server, with exponential back-off.
     fn fail(&mut self, now: Instant, status: NtpStatus) {
         self.server_index = self.server_index.wrapping_add(1);
         self.idle_for(now, self.interval, status);

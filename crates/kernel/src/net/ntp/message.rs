@@ -14,37 +14,36 @@ const UNSYNCHRONIZED: u8 = 3;
 const STRATUM_MAX: u8 = 15;
 /// 1900 to 1970.
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
-/// 16 s, in 1/65536 s: a server that is further away from its reference clock knows nothing
-/// (RFC 5905, MAXDISP).
+/// 16 s in units of 1/65536 s; a server with a larger root distance is unusable (RFC 5905, MAXDISP).
 const ROOT_DISTANCE_MAX: u64 = 16 << 16;
 
-/// What a synchronized server answers.
+/// The reply of a synchronized server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NtpReply {
     pub stratum: u8,
-    /// When the question reached the server, by its clock.
+    /// When the server received the request, by its clock.
     pub received: WallTime,
-    /// When the answer left it.
+    /// When the server sent the reply.
     pub sent: WallTime,
 }
 
-/// Why an answer is of no use.
+/// Why a reply was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NtpError {
-    /// It is no answer to this question: perhaps somebody else's work.
+    /// Not a reply to this request; possibly forged.
     Mismatched,
-    /// The server has no time itself, or one that cannot be right.
+    /// The server is unsynchronized, or its time is implausible.
     Unsynchronized,
-    /// The server wants to be asked less often (a kiss-o'-death, 7.4).
+    /// A `RATE` kiss-o'-death (7.4).
     RateLimited,
-    /// The server does not want to be asked at all.
+    /// Any other kiss-o'-death: the server denies access.
     Denied,
-    /// It does not prove our key.
+    /// The MAC is missing or wrong.
     Unauthenticated,
 }
 
-/// A question. Where its time would stand there is a random number, which the answer must
-/// repeat: so nobody can forge one without seeing the question.
+/// Builds a request. Its transmit timestamp is a random cookie that the reply must echo, which prevents off-path
+/// forgery.
 pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
     let mut message = [0; MESSAGE_BYTES];
     message[0] = VERSION << 3 | CLIENT;
@@ -52,7 +51,7 @@ pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
     message
 }
 
-/// A message with the key's number and its proof behind it (RFC 8573).
+/// Appends the key id and the AES-CMAC, if there is a key (RFC 8573).
 pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
     let mut bytes = message.to_vec();
     if let Some(key) = key {
@@ -62,7 +61,7 @@ pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
     bytes
 }
 
-/// With a key, not even a refusal counts without its proof.
+/// With a key, even a kiss-o'-death must be authenticated.
 pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<NtpReply, NtpError> {
     let is_authentic =
         |message| key.is_none() || Secret::constant_time_eq(&signed(message, key), bytes);
@@ -107,8 +106,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     })
 }
 
-/// Seconds since 1900 with 32 bits behind the point. In 2036 they begin anew; before that the
-/// first bit is 1 (RFC 4330, 3).
+/// Converts 32.32 fixed-point seconds since 1900. They wrap in 2036; until then the top bit is 1 (RFC 4330, 3).
 fn wall_time(timestamp: u64) -> WallTime {
     let (secs, fraction) = (timestamp >> 32, timestamp & 0xffff_ffff);
     let era = if secs >> 31 == 1 { 0 } else { 1 << 32 };
@@ -121,7 +119,7 @@ fn wall_time(timestamp: u64) -> WallTime {
 pub mod tests {
     use super::*;
 
-    /// What a server answers at `time`, which it needs a second for.
+    /// A reply sent at `time`, one second after the request was received.
     pub fn reply(cookie: u64, time: WallTime) -> [u8; MESSAGE_BYTES] {
         let mut bytes = [0; MESSAGE_BYTES];
         bytes[..2].copy_from_slice(&[VERSION << 3 | SERVER, 2]);

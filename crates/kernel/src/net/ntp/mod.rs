@@ -15,12 +15,12 @@ use rayos_base::wall_clock::{ClockAdjustment, TimeSource, WallClock};
 pub struct TimeKeeper {
     clock: WallClock,
     client: NtpClient,
-    /// The last setting that nobody has heard of.
+    /// The latest clock adjustment that has not been reported yet.
     adjustment: Option<ClockAdjustment>,
 }
 
 impl TimeKeeper {
-    /// `seed` is something that nobody can guess.
+    /// `seed` must be unpredictable.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut clock = WallClock::default();
         let mut client = NtpClient::new(seed, boot.config.time_servers.clone());
@@ -57,7 +57,7 @@ impl TimeKeeper {
         self.client.status()
     }
 
-    /// How the clock was set, once.
+    /// Takes the latest unreported clock adjustment.
     pub const fn take_adjustment(&mut self) -> Option<ClockAdjustment> {
         self.adjustment.take()
     }

@@ -1,4 +1,4 @@
-//! The client against servers that a test plays.
+//! Tests the client against simulated servers.
 
 use super::client::{NtpClient, NtpContext, NtpSample, NtpStatus};
 use super::message::tests::reply;
@@ -27,7 +27,7 @@ struct Rig {
     streams: MemoryStreams,
 }
 
-/// A question that was sent: the socket, the server, the number that the answer must repeat.
+/// A sent request: socket, server and cookie.
 type SentRequest = (SocketId, IpAddr, u64);
 
 impl Rig {
@@ -52,7 +52,7 @@ impl Rig {
         })
     }
 
-    /// Goes from deadline to deadline until a question is sent; how long that took.
+    /// Advances time until a request is sent; also returns the time elapsed.
     fn next_request(&mut self) -> (SentRequest, Duration) {
         let start = self.now;
         loop {

@@ -1,4 +1,4 @@
-//! The services on a network: their open doors and the way through.
+//! Connects the test services to TCP, UDP and the firewall.
 
 use super::{DatagramReply, DatagramResponder, PortBinder, ServiceView, TestServices};
 use crate::config::service::{TestService, TestServiceSet};
@@ -22,7 +22,7 @@ pub struct ServiceHost {
     services: TestServices,
     listeners: ServicePorts,
     sockets: Sockets,
-    /// What is to be offered; `None` once that was tried.
+    /// The services to enable in the first step; `None` afterwards.
     wanted: Option<TestServiceSet>,
     has_more: bool,
 }
@@ -38,7 +38,7 @@ impl ServiceHost {
         }
     }
 
-    /// Offers what is wanted and nothing else.
+    /// Enables exactly the `wanted` services.
     pub fn offer(
         &mut self,
         wanted: TestServiceSet,
@@ -76,7 +76,7 @@ impl ServiceHost {
         self.has_more = self.services.step(streams, datagrams);
     }
 
-    /// Did the last step leave something undone that can be done at once?
+    /// Whether more work is ready now.
     pub const fn has_more(&self) -> bool {
         self.has_more || self.wanted.is_some()
     }
@@ -124,7 +124,7 @@ impl PortBinder for NetworkBinder<'_, '_> {
             return Err("all services are already running");
         }
         for number in [protocol::TCP, protocol::UDP] {
-            // Without a place among the offers the firewall's rules decide alone.
+            // If the firewall's table of open ports is full, its rules alone decide.
             let _ = self.firewall().open_port(Tenant::KERNEL, number, port);
         }
         Ok(())
@@ -165,7 +165,7 @@ impl DatagramResponder for NetworkDatagrams<'_, '_> {
             DatagramReply::Generated => Some(generated),
         };
         if let Some(bytes) = reply {
-            // An answer that cannot go out is a lost datagram, as on any network.
+            // A failed send counts as ordinary datagram loss.
             let _ = self.tx.send_udp(socket, datagram.remote, bytes);
         }
         self.tx.release_udp(datagram);

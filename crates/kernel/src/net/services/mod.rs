@@ -1,9 +1,8 @@
-//! Echo, discard, character generator (RFC 862, 863, 864) for measuring.
+//! Echo, discard and chargen (RFC 862, 863, 864), for tests and benchmarks.
 //!
-//! Off by default: they answer everyone. Datagrams from well-known ports are not answered,
-//! or two such services would talk to each other for ever.
-//! Limits: `SERVICE_CONNECTIONS_MAX` connections of all services together; the client with
-//! most of them makes room for others.
+//! Off by default, since they answer anyone. Datagrams from well-known ports are ignored, or two such services could
+//! loop for ever.
+//! Limits: `SERVICE_CONNECTIONS_MAX` connections in total; at the limit, the client with the most loses one.
 
 mod host;
 mod pattern;
@@ -25,28 +24,28 @@ use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Bytes that one connection moves in one step, so that others get their turn.
+/// Bytes transferred per connection and step, for fairness.
 const STEP_BYTES: usize = 256 * 1024;
 /// Datagrams that one service takes in one step.
 const STEP_DATAGRAMS: usize = 256;
-/// Echoed bytes are held here between reading and writing.
+/// The size of echo's bounce buffer.
 const BOUNCE_BYTES: usize = 4096;
-/// Payload of an answer of the character generator (RFC 864 allows so many).
+/// The payload of a chargen reply; the maximum that RFC 864 allows.
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
-/// Services of others listen below; an answer to one may be answered again.
+/// Lower ports belong to services, which might answer a reply and cause a loop.
 const WELL_KNOWN_PORTS_END: u16 = 1024;
 
-/// What the services need of the network to be heard.
+/// Opens and closes the services' ports.
 pub trait PortBinder {
-    /// Opens the port for connections and datagrams; says why when it cannot.
+    /// Opens the port for TCP and UDP.
     fn open(&mut self, port: u16) -> Result<(), &'static str>;
     fn close(&mut self, port: u16);
 }
 
-/// Datagrams that have come to open ports.
+/// The datagrams received on the open ports.
 pub trait DatagramResponder {
-    /// Shows `judge` the oldest datagram for the port, and sends what it decides, if
-    /// anything: the datagram itself, or `generated`. False when none waits.
+    /// Passes the port's oldest datagram to `decide` and sends the chosen reply: none, the datagram itself, or
+    /// `generated`. Returns false if none is queued.
     fn answer(
         &mut self,
         port: u16,
@@ -88,7 +87,7 @@ impl TestServices {
         }
     }
 
-    /// Offers what is wanted and nothing else. Connections of a service that ends go on.
+    /// Enables exactly the `wanted` services. Connections of a disabled service continue.
     pub fn offer(
         &mut self,
         wanted: TestServiceSet,
@@ -113,7 +112,7 @@ impl TestServices {
         result
     }
 
-    /// Nothing is offered and nobody is served.
+    /// Whether no service is enabled and no connection is open.
     pub fn is_idle(&self) -> bool {
         self.offered == TestServiceSet::NONE && self.connections.is_empty()
     }
@@ -122,7 +121,7 @@ impl TestServices {
         self.offered
     }
 
-    /// Serves what has arrived. Is there more to do at once?
+    /// Serves pending input; returns whether more work is ready.
     pub fn step(
         &mut self,
         streams: &mut dyn Streams,
@@ -176,7 +175,7 @@ impl TestServices {
         }
     }
 
-    /// Drops the oldest connection of the client that has most, if that is not the newcomer.
+    /// Aborts the oldest connection of the client with the most, if that is fair towards the incoming one.
     fn evict_for(&mut self, incoming: StreamId, streams: &mut dyn Streams) {
         let client = |id| {
             streams
@@ -264,7 +263,7 @@ impl Default for TestServices {
 }
 
 impl Connection {
-    /// Moves what can be moved and says how many bytes that were.
+    /// Transfers data within the step's budget; returns the number of bytes.
     fn move_bytes(
         &mut self,
         streams: &mut dyn Streams,
@@ -322,7 +321,7 @@ impl Connection {
         written
     }
 
-    /// Has the other side said all, and was all of it served?
+    /// Whether the peer has closed the connection and all its data was processed.
     fn is_finished(&self, streams: &dyn Streams) -> bool {
         match streams.state(self.id) {
             StreamState::Connecting | StreamState::Open => false,

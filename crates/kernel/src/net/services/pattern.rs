@@ -1,7 +1,6 @@
-//! What the character generator sends: noise that both ends know.
+//! The chargen stream: pseudo-random bytes that both ends can compute.
 //!
-//! It repeats after a prime number of bytes, so no mistake about a segment, a page or a
-//! buffer lands on the same bytes by chance.
+//! The period is prime, so an offset error of a segment, page or buffer size cannot yield the same bytes.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -9,7 +8,7 @@ use rayos_base::prng::Prng;
 
 /// The largest prime below 32 KiB.
 const PERIOD_BYTES: usize = 32_749;
-/// What a piece of the stream is at most.
+/// The length of the slice that `chunk` returns.
 pub const CHUNK_BYTES: usize = 16 * 1024;
 const SEED: u64 = 864;
 
@@ -24,7 +23,7 @@ impl Pattern {
             bytes.extend_from_slice(&prng.next_u64().to_le_bytes());
         }
         bytes.truncate(PERIOD_BYTES);
-        // The beginning once more, so that every piece lies in one run.
+        // Repeat the beginning, so that every chunk is contiguous.
         bytes.extend_from_within(..CHUNK_BYTES);
         Self(bytes.into_boxed_slice())
     }

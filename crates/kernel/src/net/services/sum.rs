@@ -1,8 +1,8 @@
 //! A sum over a stream of bytes that both ends of a transfer can compare.
 //!
-//! Two running sums over little-endian words, as Fletcher's: the second one depends on
-//! the order, so bytes that are lost, doubled or moved change it. Two additions for eight
-//! bytes, so that a measurement measures the network. It finds accidents and no forgers.
+//! Fletcher-style: two running sums over little-endian words. The second depends on the order, so lost, duplicated or
+//! reordered bytes change it. It costs two additions per eight bytes, so benchmarks measure the network. It detects
+//! accidents, not tampering.
 
 const WORD_BYTES: usize = 8;
 
@@ -10,7 +10,7 @@ const WORD_BYTES: usize = 8;
 pub struct StreamSum {
     plain: u64,
     ordered: u64,
-    /// The bytes behind the last whole word.
+    /// The bytes after the last whole word.
     rest: [u8; WORD_BYTES],
     bytes: u64,
 }
@@ -20,7 +20,7 @@ impl StreamSum {
         Self::default()
     }
 
-    /// How the stream was cut into pieces makes no difference.
+    /// The result does not depend on how the stream is split across calls.
     pub fn add(&mut self, mut bytes: &[u8]) {
         let held = self.held();
         self.bytes += bytes.len() as u64;
@@ -49,7 +49,7 @@ impl StreamSum {
         let mut last = self.clone();
         last.rest[held..].fill(0);
         last.add_word(last.rest);
-        // The length tells a stream from one that ends with more zeroes.
+        // The length distinguishes streams that differ only in trailing zeroes.
         last.plain.rotate_left(32) ^ last.ordered ^ self.bytes
     }
 

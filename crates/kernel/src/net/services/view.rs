@@ -1,4 +1,4 @@
-//! What the services tell of themselves.
+//! Status and counters of the test services.
 
 use super::TestService;
 
@@ -28,6 +28,6 @@ pub struct ServiceView {
     pub is_offered: bool,
     pub open: usize,
     pub counters: ServiceCounters,
-    /// Of the connection that ended last: bytes received and their sum.
+    /// Bytes received on the most recently closed connection, and their sum.
     pub last: Option<(u64, u64)>,
 }

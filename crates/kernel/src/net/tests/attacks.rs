@@ -1,4 +1,4 @@
-//! Hosts that lie: floods, spoofs and fragments that contradict each other.
+//! Hostile hosts: floods, spoofing and inconsistent fragments.
 
 use super::rig::{OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use rayos_base::prng::Prng;
@@ -32,12 +32,12 @@ fn an_arp_flood_does_not_disturb_neighbours_in_use() {
         if low > 2 {
             rig.inject(&arp(1, [0x66, 0, 0, 0, high, low], source, OWN_IP));
         }
-        // And one who says that he is our peer.
+        // An attacker also claims the peer's address.
         let claimed = rig.inject(&arp(1 + (low & 1), ATTACKER, PEER_IP, OWN_IP));
         assert!(claimed.len() <= 2);
         assert_eq!(peer_mac(&mut rig), PEER, "host {host}");
     }
-    // The peer defends itself as soon as it is asked.
+    // The real peer answers the probe.
     rig.run_for(Duration::from_secs(1));
     rig.inject(&arp(2, PEER, PEER_IP, OWN_IP));
     assert_eq!(peer_mac(&mut rig), PEER);
@@ -105,7 +105,7 @@ fn fragments_that_overlap_are_never_delivered() {
         "{:?}",
         rig.in_use()
     );
-    // The same in a new datagram is well.
+    // After the timeout, the same fragments reassemble normally.
     rig.inject(&fragment(0, 16, true));
     assert_eq!(rig.inject(&fragment(16, 32, false)).len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Flows that are too many or forgotten take the network from nobody.
+//! A full or flushed flow table must not interrupt traffic.
 
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
 use rayos_base::time::Duration;
@@ -10,7 +10,7 @@ const WHOLE: (u16, u16, bool) = (0, 0, false);
 const SYN: u8 = 2;
 const ACK: u8 = 16;
 
-/// A ping of its own, so that the firewall follows one more flow.
+/// An echo request; each identifier creates a new firewall flow.
 fn ping(source: [u8; 4], identifier: u16) -> Vec<u8> {
     let mut message = echo(8);
     message[4..6].copy_from_slice(&identifier.to_be_bytes());
@@ -34,7 +34,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
     let flows = rig.network.firewall().flows().capacity() as u16;
-    // Twice, so that they count as conversations.
+    // Twice, so that the flows count as established.
     for _ in 0..2 {
         for identifier in 0..2 * flows {
             assert_eq!(rig.inject(&ping(PEER_IP, identifier)).len(), 1);
@@ -43,7 +43,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     }
     rig.take_sent();
     let other = [10, 0, 0, 3];
-    // The answer waits for the hardware address, so the question for that leaves first.
+    // The reply waits for address resolution, so the ARP request is sent first.
     assert_eq!(rig.inject(&ping(other, 7)).len(), 1);
     let flows = rig.network.firewall().flows();
     assert!(

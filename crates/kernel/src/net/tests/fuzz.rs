@@ -1,4 +1,4 @@
-//! A hundred thousand frames that are nearly right.
+//! Mutation fuzzing of the receive path.
 
 use super::rig::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use core::net::{IpAddr, Ipv6Addr};
@@ -83,7 +83,7 @@ fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Changes one thing: a length, a few bits, the end, a piece of another frame.
+/// Applies one mutation: truncates, extends, changes a byte or splices in another frame.
 fn mutate(frame: &mut Vec<u8>, others: &[Vec<u8>], prng: &mut Prng) {
     let length = frame.len() as u64;
     match prng.below(8) {
@@ -148,7 +148,7 @@ fn repair(frame: &mut [u8]) {
     frame[at..at + 2].copy_from_slice(&sum.checksum().to_be_bytes());
 }
 
-/// What arrives without a look at checksums reaches deepest; both ways are gone.
+/// Runs with and without checksum verification, since unverified frames reach the deepest code.
 #[test]
 fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     let seeds = seeds();

@@ -57,7 +57,7 @@ fn a_large_echo_is_reassembled_and_answered_in_fragments() {
         .collect();
     parts.swap(0, 2);
     assert!(rig.inject(&parts[0]).is_empty() && rig.inject(&parts[1]).is_empty());
-    // A copy made on the way spoils nothing.
+    // A duplicate fragment is harmless.
     assert!(rig.inject(&parts[1]).is_empty());
     let sent = rig.inject(&parts[2]);
     assert_eq!(sent.len(), 3);
@@ -87,7 +87,7 @@ fn a_datagram_to_a_closed_port_gets_port_unreachable() {
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0][34..36], [3, 3]);
     assert_eq!(sent[0][42..], frame[14..]);
-    // Never about what was meant for all.
+    // No error is sent for a broadcast.
     let mut to_all = frame;
     to_all[..6].fill(0xff);
     assert!(rig.inject(&to_all).is_empty());

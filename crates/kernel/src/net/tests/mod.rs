@@ -1,4 +1,4 @@
-//! The network with both hands on its ports: what goes in, what comes out.
+//! Tests that inject frames into the stack and check what it sends.
 
 mod attacks;
 mod flows;
@@ -13,7 +13,7 @@ use super::network::Network;
 
 #[test]
 fn a_network_fits_on_the_stack_that_builds_it() {
-    // It passes through a few frames of functions on its way to the heap.
+    // The value passes through a few stack frames before it is boxed.
     assert!(
         size_of::<Network>() <= 12 * 1024,
         "{}",

@@ -1,4 +1,4 @@
-//! A network on a port whose both ends the test holds.
+//! A network stack on an in-memory NIC that the test controls.
 
 use crate::config::AddressSource;
 use crate::config::service::TestServiceSet;
@@ -21,7 +21,7 @@ pub const PEER: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
 pub const OWN_IP: [u8; 4] = [10, 0, 0, 1];
 pub const PEER_IP: [u8; 4] = [10, 0, 0, 2];
 
-/// Frames of the port; as many as a device has.
+/// The NIC's buffer count, similar to a real device's.
 const FRAMES: usize = 600;
 const FRAME_BYTES: usize = 2048;
 
@@ -52,7 +52,7 @@ impl TestPort {
         }
     }
 
-    /// All frames are on their way.
+    /// Simulates buffer exhaustion.
     pub fn drain_frames(&mut self) {
         self.free.clear();
     }
@@ -114,7 +114,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// A network at 10.0.0.1 whose IPv6 address has been checked, in front of an open firewall.
+    /// A stack at 10.0.0.1 that has finished IPv6 DAD, with an open firewall.
     pub fn new() -> Self {
         Self::with(|_| {})
     }
@@ -190,7 +190,7 @@ impl Rig {
         self.tick();
     }
 
-    /// Gives a frame to the port and hears what comes of it.
+    /// Receives a frame, runs a tick and returns the frames sent.
     pub fn inject(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
         self.port.incoming.push_back(frame.to_vec());
         self.tick();
@@ -207,13 +207,13 @@ impl Rig {
         self.network.tx(now, &mut self.port, &mut self.handlers)
     }
 
-    /// The peer has said who it is, as a host does before it speaks.
+    /// Adds the peer to the neighbour cache with an ARP request.
     pub fn introduce_peer(&mut self) {
         let request = arp(1, PEER, PEER_IP, OWN_IP);
         assert_eq!(self.inject(&request).len(), 1);
     }
 
-    /// What is in use of the pools that a frame can reach.
+    /// The usage of each pool that incoming frames can consume.
     pub fn in_use(&self) -> Vec<(&'static str, u64)> {
         let mut list = std::vec![("FRAMES", (FRAMES - self.port.free.len()) as u64)];
         self.network.visit_usages(&mut |usage: &Usage| {

@@ -1,4 +1,4 @@
-//! Router advertisements: true ones are believed, and others crowd nobody out.
+//! Router advertisements: valid ones apply, and forged ones evict nothing.
 
 use super::rig::{OWN, Rig, ethernet};
 use crate::net::routes::RouteSource;
@@ -11,7 +11,7 @@ use std::vec::Vec;
 
 const NODES: &str = "ff02::1";
 const REAL: &str = "fe80::1";
-/// On the link and for addresses.
+/// The on-link and autonomous flags.
 const BOTH: u8 = 0xc0;
 
 fn ip(text: &str) -> Ipv6Addr {
@@ -65,7 +65,7 @@ fn announce(rig: &mut Rig, router: &str, options: &[Vec<u8>]) {
     answer(rig, ip(REAL), sent);
 }
 
-/// Has a router answer when it is asked for; gives all frames that went out.
+/// Answers neighbour solicitations for `router`; returns all frames that the stack sent.
 fn answer(rig: &mut Rig, router: Ipv6Addr, sent: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut all = sent.clone();
     for sent in sent {
@@ -81,7 +81,7 @@ fn answer(rig: &mut Rig, router: Ipv6Addr, sent: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     all
 }
 
-/// Addresses beyond the link, in the order in which they came.
+/// Non-link-local addresses, in order of creation.
 fn addresses(rig: &Rig) -> Vec<String> {
     let (_, known) = rig.network.view().interfaces().nth(1).unwrap();
     let all = known.slaac.addresses().map(|own| own.address.to_string());
@@ -142,7 +142,7 @@ fn only_routable_autonomous_prefixes_create_addresses() {
         announce(&mut rig, REAL, std::slice::from_ref(&bad));
         assert!(addresses(&rig).is_empty(), "{bad:x?}");
         let mut routes = rig.network.view().routes();
-        // Nothing but a network of a size that a link can have is on the link.
+        // Only a prefix of plausible length becomes an on-link route.
         assert!(
             routes.all(|route| route.gateway.is_some()
                 || route.prefix.address.is_ipv4()
@@ -158,7 +158,7 @@ fn invalid_name_servers_are_ignored() {
     let advertised = ["::", "::1", "ff02::1", "fe80::1", "2001:db8::53"];
     announce(&mut rig, REAL, &[servers(&advertised)]);
     assert_eq!(name_servers(&rig), ["fe80::1", "2001:db8::53"]);
-    // An option of an impossible length says nothing.
+    // An option with an invalid length is ignored.
     let mut rig = Rig::new();
     let mut cut = servers(&["2001:db8::53"]);
     cut[1] = 4;
@@ -167,7 +167,7 @@ fn invalid_name_servers_are_ignored() {
     assert!(name_servers(&rig).is_empty());
 }
 
-/// As many prefixes and servers as a frame has room for, none of them true.
+/// Advertises forged routers, each with many prefixes and name servers.
 fn flood(rig: &mut Rig, routers: core::ops::Range<u16>) {
     for number in routers {
         let router = std::format!("fe80::bad:{number:x}");
@@ -197,7 +197,7 @@ fn forged_routers_do_not_displace_a_reachable_one() {
         assert!(addresses(&rig).iter().any(|known| known == own));
         assert!(addresses(&rig).len() <= 1 + (ROUTERS_MAX - 1) * ROUTER_PREFIXES_MAX);
         assert_eq!(name_servers(&rig)[0], "2001:db8::53");
-        // What leaves through the real router comes from the address that it gave.
+        // Packets through the real router use the address from its prefix.
         let to = "2001:bad:18f::7".parse().unwrap();
         let path = rig.tx().path(super::rig::TENANT, None, to, None);
         let source = path.map(|path| path.source.to_string());
@@ -218,7 +218,7 @@ fn an_unreachable_router_is_replaced_by_another() {
     let sent = rig.inject(&frame);
     answer(&mut rig, ip(other), sent);
     assert_eq!(default_router(&mut rig).as_deref(), Some(REAL));
-    // A packet is on its way, and nobody answers for the router.
+    // Traffic triggers probes, which the first router does not answer.
     let request = crate::net::ping::PingRequest::new("2001:db8:9::1".parse().unwrap());
     let ping = rig.network.start_ping(rig.now, request).unwrap();
     rig.run_for(Duration::from_secs(20));
@@ -239,7 +239,7 @@ fn the_lowest_valid_mtu_is_used() {
         announce(&mut rig, REAL, &[option(advertised)]);
         assert_eq!(mtu(&rig), expected, "{advertised}");
     }
-    // A lease may say less; the least for IPv6 stays.
+    // A lease may lower the MTU, but IPv6 keeps its minimum.
     let known = rig.network.stack.interfaces.get_mut(1).unwrap();
     known.leased_mtu = Some(600);
     assert_eq!(known.mtu(), 600);

@@ -1,4 +1,4 @@
-//! Hosts that cannot be reached: who asks for them is told why, and at once.
+//! Unreachable hosts are reported promptly, with the reason.
 
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
 use crate::net::ping::{PingRequest, PingView};
@@ -20,7 +20,7 @@ fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
     view
 }
 
-/// How a connection to that address has ended after the time.
+/// Connects, waits for `span` and returns why the connection ended, if it did.
 fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<TcpCloseReason> {
     let remote = Endpoint {
         address: to.into(),

@@ -1,4 +1,4 @@
-//! Virtual machines behind a port: who gets which frame.
+//! Frame delivery between bridged VMs, the node and the wire.
 
 use super::rig::{OWN, PEER, Rig};
 use crate::net::vm_nics::STATION_FRAMES_MAX;
@@ -34,7 +34,7 @@ fn waiting(rig: &mut Rig, mac: [u8; 6]) -> usize {
     core::iter::from_fn(|| rig.network.take_vm_frame(mac)).count()
 }
 
-/// Frames that found no room.
+/// Frames dropped because a VM's queue was full.
 fn dropped(rig: &Rig) -> u64 {
     let mut dropped = 0;
     rig.network.visit_usages(&mut |usage| {

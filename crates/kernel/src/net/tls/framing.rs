@@ -1,4 +1,4 @@
-//! Finds the ends of records, so that work is done for whole ones only.
+//! Finds record boundaries, so that only complete records are processed.
 
 use core::ops::RangeInclusive;
 
@@ -10,13 +10,13 @@ const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 
 #[derive(Default)]
 pub struct RecordFraming {
-    /// Bytes of the current record that have passed.
+    /// Bytes of the current record seen so far.
     seen: usize,
     body_bytes: usize,
 }
 
 impl RecordFraming {
-    /// How many of these bytes belong to the current record; `None` if that is no record.
+    /// Returns how many of the bytes belong to the current record, or `None` if its header is invalid.
     pub fn take(&mut self, bytes: &[u8]) -> Option<usize> {
         let header = bytes.len().min(HEADER_BYTES.saturating_sub(self.seen));
         for byte in &bytes[..header] {

@@ -1,7 +1,7 @@
 //! Handshakes: each flight of the peer is a job for a worker.
 //!
-//! Peers take turns by their address, so a flood from one of them delays another by a few jobs. Of one address the
-//! oldest connection goes first, so handshakes that have begun are finished before new ones.
+//! Addresses are served round-robin, so a flood from one delays another by only a few jobs. Within an address the
+//! oldest connection goes first, so handshakes in progress finish before new ones start.
 
 use super::link::{LinkStage, Reason};
 use super::{TLS_JOBS_MAX, Tls};
@@ -19,11 +19,11 @@ use rayos_socket::stream::StreamId;
 use rayos_tcp::{Tcp, TcpCloseReason, TcpState};
 use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
 
-/// About what a key exchange and a signature take.
+/// Approximate time for a key exchange and a signature.
 const COST: Duration = Duration::from_micros(300);
-/// A flight has fewer, unless it was cut into pieces.
+/// A TLS flight has fewer records, unless it is fragmented.
 const RECORDS_PER_JOB: usize = 8;
-/// What follows a handshake may be a long upload, which stays with TCP.
+/// A long upload may follow the handshake; it stays in TCP's buffer.
 const BYTES_PER_JOB: usize = 8 * 1024;
 
 pub type HandshakeQueueKey = (ClientKey, Instant, StreamId);
@@ -54,7 +54,7 @@ impl Handshakes {
 }
 
 impl Tls {
-    /// Does a handshake wait for a worker, or for certificates?
+    /// Whether a handshake is waiting for a worker or for certificates.
     pub fn has_waiting_handshakes(&self) -> bool {
         !self.handshakes.waiting.is_empty()
     }
@@ -77,7 +77,7 @@ impl Tls {
                 }
             }
         }
-        // A client that has left behind its hello is not worth a signature.
+        // Do not spend a signature on a client that closed after its ClientHello.
         if link.is_drained(tcp) && (is_new || !has_work) {
             let reason = status.end.and_then(TcpCloseReason::error);
             return Err(reason.unwrap_or("connection closed during the TLS handshake"));

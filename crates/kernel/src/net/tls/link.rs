@@ -19,11 +19,11 @@ use rayos_tls::{Buffers, Connection, Role, TlsError};
 
 /// rustls takes handshake messages of 64 KiB; the rest is for the headers of their records.
 const INCOMING_BYTES_MAX: usize = 96 * 1024;
-/// What a record costs besides its bytes, so that a flood of empty ones uses up a tick as well.
+/// Added per record, so that a flood of empty records also exhausts the tick's budget.
 const RECORD_COST_BYTES: usize = 512;
 /// An estimate of what rustls holds for a connection: keys, state, the peer's certificate.
 const STATE_BYTES: usize = 4096;
-/// What a connection may encrypt in a tick, and in a tick in which others have used up the budget.
+/// Bytes that a connection may encrypt per tick; `SMALL_SHARE_BYTES` once the tick's budget is spent.
 const SHARE_BYTES: usize = 64 * 1024;
 pub const SMALL_SHARE_BYTES: usize = 4096;
 
@@ -37,26 +37,26 @@ pub enum LinkStage {
     /// Between nodes: the client names a port, and the server says whether it is open.
     Forwarding(Box<Connection>),
     Open(Box<Connection>),
-    /// With a reason, unless it was aborted.
+    /// Holds the reason; `None` after an abort.
     Failed(Option<Reason>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum LinkOwner {
-    /// It is new or parked, and has nothing for its service yet.
+    /// New or parked, with no data for its service yet.
     Port,
-    /// It waits to be accepted.
+    /// Waiting to be accepted.
     Backlog,
     User(SocketOwner),
-    /// It was released, and its last record is not with TCP yet.
+    /// Released, but TCP has not yet taken the last record.
     Released,
 }
 
-/// Where a connection leads.
+/// The service that a connection is delivered to.
 #[derive(Clone, Copy, Default)]
 pub struct TlsService {
     pub port: u16,
-    /// Set for a server that speaks second: how long a silent client is kept.
+    /// Idle timeout, for services where the client sends first.
     pub timeout: Option<Duration>,
 }
 
@@ -72,15 +72,15 @@ pub struct TlsLink {
     /// When bytes were last read or written.
     pub active_at: Instant,
     pub deadline: Option<Instant>,
-    /// Its user has not taken the last news yet.
+    /// An event is queued that the user has not yet taken.
     pub has_event: bool,
-    /// TCP's connection is over; what it brought can still be read.
+    /// The TCP connection has closed; received data can still be read.
     pub is_tcp_closed: bool,
     pub is_finished: bool,
     framing: RecordFraming,
     /// Bytes of `buffers.plain` that were consumed.
     consumed: usize,
-    /// The number of a tick, and what may still be encrypted in it.
+    /// A tick number, and the bytes that may still be encrypted in that tick.
     share: (u64, usize),
 }
 
@@ -112,7 +112,7 @@ impl TlsLink {
         }
     }
 
-    /// Its place among those that wait for a worker.
+    /// Sort key in the queue of handshakes waiting for a worker.
     pub fn queue_key(&self) -> HandshakeQueueKey {
         (ClientKey::of(self.peer.address), self.began, self.id)
     }
@@ -152,7 +152,7 @@ impl TlsLink {
         }
     }
 
-    /// Takes bytes from TCP up to the end of a record. Has it reached that?
+    /// Reads from TCP up to the end of a record. Returns whether the record is complete.
     pub fn pull(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
         loop {
             let bytes = tcp.readable(self.id);
@@ -175,18 +175,18 @@ impl TlsLink {
         }
     }
 
-    /// Has TCP brought its last byte?
+    /// Whether the TCP stream has ended and been read completely.
     pub fn is_drained(&self, tcp: &Tcp) -> bool {
         let status = tcp.status(self.id);
         status.is_none_or(|it| it.is_end_of_stream || it.end.is_some())
             && tcp.readable(self.id).is_empty()
     }
 
-    /// Decrypts until there is something to read. False if it has to go on in the next tick.
+    /// Decrypts until there is something to read. Returns `false` if it must continue in the next tick.
     pub fn fill(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
         let before = tick.decrypted;
         while self.plain().is_empty() && !self.buffers.is_ended {
-            // The user of a connection that is gone takes an empty read for the end, so that one cannot wait.
+            // On a closed connection an empty read means EOF, so decryption cannot be deferred.
             if self.is_tcp_closed && tick.decrypted - before >= TLS_BYTES_A_TICK {
                 return Err(TlsError::Protocol.text());
             }
@@ -198,7 +198,7 @@ impl TlsLink {
             } else if !self.is_drained(tcp) {
                 break;
             } else if self.framing.is_between_records() {
-                // Many peers close without `close_notify`; Go and nginx take that for the end, too.
+                // Many peers close without `close_notify`; Go and nginx also treat that as EOF.
                 self.buffers.is_ended = true;
             } else {
                 return Err("the connection ended inside a TLS record");
@@ -208,7 +208,7 @@ impl TlsLink {
         Ok(true)
     }
 
-    /// Works with the connection, if its handshake is done.
+    /// Runs `work` on the connection if its handshake is complete.
     pub fn with(
         &mut self,
         work: impl FnOnce(&mut Connection, &mut Buffers) -> Result<(), TlsError>,
@@ -221,7 +221,7 @@ impl TlsLink {
         }
     }
 
-    /// What it may still encrypt in this tick.
+    /// Bytes that may still be encrypted in this tick.
     pub fn share(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
@@ -239,7 +239,7 @@ impl TlsLink {
         tick.encrypted += count;
     }
 
-    /// Gives TCP what is encrypted, and the end of the stream behind it.
+    /// Writes pending ciphertext to TCP, followed by FIN if the stream is finished.
     pub fn push(&mut self, tcp: &mut Tcp) {
         let outgoing = &mut self.buffers.outgoing;
         if !outgoing.is_empty() {

@@ -8,7 +8,7 @@ use rayos_socket::stream::StreamId;
 
 #[derive(Default)]
 pub struct TlsLinks {
-    /// By the slot that TCP has given the connection.
+    /// Indexed by the connection's TCP slot.
     slots: Vec<Option<Box<Slot>>>,
     woken: VecDeque<StreamId>,
     count: usize,
@@ -65,7 +65,7 @@ impl TlsLinks {
         self.slots.iter().flatten().map(|slot| &slot.link)
     }
 
-    /// Counts the memory of a connection again.
+    /// Recomputes the memory charged to a connection.
     pub fn charge(&mut self, id: StreamId) {
         if let Some(slot) = self.slot(id) {
             let bytes = slot.link.bytes();
@@ -74,7 +74,7 @@ impl TlsLinks {
         }
     }
 
-    /// It is served after those that were woken before it.
+    /// Queues a connection for service, in FIFO order.
     pub fn wake(&mut self, id: StreamId) {
         if self
             .slot(id)

@@ -42,9 +42,9 @@ limits! {
     TLS_BYTES_A_TICK = 128 * 1024;
 }
 
-/// The list of events that TCP keeps for TLS.
+/// The TCP event queue reserved for TLS.
 const TLS_OWNER: SocketOwner = (TCP_AUDIENCES_MAX - 1) as SocketOwner;
-/// For a handshake, and for the last bytes of a released connection.
+/// Time allowed for a handshake, and for flushing a released connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 counters! {
@@ -75,16 +75,16 @@ counters! {
 
 #[derive(Default)]
 pub struct Tls {
-    /// `None` until the certificates are loaded, which handshakes wait for; or why there are none.
+    /// `None` until the certificates are loaded, which handshakes wait for; `Err` if they are unavailable.
     pub config: Option<Result<Arc<Config>, &'static str>>,
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
     listeners: Vec<Listener>,
     links: TlsLinks,
     handshakes: Handshakes,
-    /// Connections that can be accepted, by the port of their service.
+    /// Connections ready to be accepted, keyed by service port.
     backlogs: BTreeMap<u16, VecDeque<StreamId>>,
-    /// Connections whose users have news.
+    /// Connections with a pending event, per socket owner.
     events: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
     /// Consecutive writes to one connection, which become one record.
     staged: Vec<u8>,
@@ -92,7 +92,7 @@ pub struct Tls {
     tick: Tick,
     sweep_at: Instant,
     bytes_max: usize,
-    /// Of the heap, in this tick.
+    /// Spare heap memory in this tick.
     pub(super) spare_bytes: usize,
 }
 
@@ -103,7 +103,7 @@ struct Tick {
     now: Instant,
     decrypted: usize,
     encrypted: usize,
-    /// Connections were left waiting at a port.
+    /// A listener may have more connections to accept.
     has_more: bool,
 }
 

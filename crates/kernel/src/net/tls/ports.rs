@@ -13,20 +13,20 @@ use rayos_socket::stream::StreamId;
 use rayos_tcp::{ListenerId, Tcp, TcpError, TcpOptions};
 use rayos_tls::{Connection, Role, TlsError};
 
-/// Where nodes reach each other's ports with mutual TLS.
+/// Port through which nodes reach each other's services with mutual TLS.
 pub const NODE_TLS_PORT: u16 = 15443;
-/// New connections of a port in a tick.
+/// Maximum number of new connections per port and tick.
 const ACCEPTS_PER_STEP: usize = 64;
 const REFUSED: Reason = "connection refused";
 
-/// What a TLS port does with its connections.
+/// Where a TLS port delivers its connections.
 #[derive(Clone, Copy)]
 pub enum TlsPort {
-    /// They are accepted together with those of another port, which must be open.
+    /// To the service of the given plaintext port, which must be open.
     SharedWith(u16, Alpn),
-    /// They are accepted under its own number, as soon as the handshake is done.
+    /// To the TLS port's own number, as soon as the handshake completes.
     Standalone(Alpn),
-    /// They come from other nodes, which name a port.
+    /// To the port that the connecting node requests.
     Nodes,
 }
 
@@ -61,7 +61,7 @@ impl Tls {
         Ok(())
     }
 
-    /// A service has ended: breaks off what it has not accepted. Closes its TLS port, and says which that was.
+    /// Aborts a stopped service's unaccepted connections. Closes its TLS port and returns the number.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
         self.backlogs.remove(&port);
         for id in self.select(|it| {
@@ -122,7 +122,7 @@ impl Tls {
             return;
         };
         tcp.set_owner(id, TLS_OWNER);
-        // Writes are joined here already, and an answer must not wait for the acknowledgement of a ticket.
+        // Disable Nagle: writes are already coalesced, and a response must not wait for the ACK of a session ticket.
         tcp.set_options(
             id,
             TcpOptions {
@@ -139,7 +139,7 @@ impl Tls {
         ));
     }
 
-    /// Reads the port that another node asks for, or its answer.
+    /// Reads the port that another node requests, or its response.
     pub(super) fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
         let link = self.links.get(id).ok_or(REFUSED)?;
         let requested = link

@@ -1,4 +1,4 @@
-//! The work of a tick: serves connections with news, and ends others.
+//! Per-tick work: serves ready connections, expires and evicts others.
 
 use super::link::{LinkOwner, LinkStage, Reason, TlsLink};
 use super::{TIMEOUT, TLS_BYTES_A_TICK, TLS_OWNER, Tick, Tls};
@@ -12,14 +12,14 @@ use rayos_tls::{Buffers, Connection};
 
 /// Fewer than a server accepts in a tick, so that none is left waiting.
 const LINKS_PER_STEP: usize = 128;
-/// How often deadlines are looked at.
+/// How often deadlines are checked.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Even a node with a full heap takes a few connections, so that it can be administered.
+/// Even a node with a full heap accepts a few connections, so that it can be administered.
 const BYTES_MIN: usize = 256 << 10;
 
 impl Tls {
-    /// Runs before the services do.
+    /// Called before the services run.
     pub fn step(&mut self, now: Instant, tcp: &mut Tcp) {
         self.tick = Tick {
             number: self.tick.number + 1,
@@ -78,7 +78,7 @@ impl Tls {
         Ok(())
     }
 
-    /// After any work on a connection: sends what it has produced, or ends it.
+    /// Flushes a connection's output if `result` is `Ok`, or else fails it.
     pub(super) fn flush_or_fail(
         &mut self,
         id: StreamId,
@@ -120,7 +120,7 @@ impl Tls {
         }
     }
 
-    /// Encrypts what was written last.
+    /// Encrypts the staged writes.
     pub(super) fn seal(&mut self, tcp: &mut Tcp) {
         let Some(id) = self.staged_for.take() else {
             return;
@@ -143,7 +143,7 @@ impl Tls {
         }
     }
 
-    /// What was written still goes out.
+    /// Releases a connection; pending output is still sent.
     pub(super) fn release(&mut self, id: StreamId, tcp: &mut Tcp) {
         self.finish(id, tcp);
         let link = self.links.get_mut(id);
@@ -182,7 +182,7 @@ impl Tls {
         self.end(id, Some(reason));
     }
 
-    /// Drops its keys and buffers; its owner learns of that in the next step.
+    /// Drops a connection's keys and buffers. Its owner is notified in the next step.
     pub(super) fn end(&mut self, id: StreamId, reason: Option<Reason>) {
         let link = self.links.get_mut(id);
         if let Some(link) = link.filter(|it| !matches!(it.stage, LinkStage::Failed(_))) {
@@ -217,14 +217,14 @@ impl Tls {
                 }
             }
         }
-        // A service that has stopped takes nothing from its queues.
+        // A stopped service does not drain its queues.
         for queue in self.backlogs.values_mut().chain(&mut self.events) {
             queue.retain(|id| self.links.get(*id).is_some());
         }
     }
 
-    /// Frees an eighth of the memory. The address that holds the most pays first: with its handshakes, then with what
-    /// has held the most for the longest without progress.
+    /// Evicts down to seven eighths of `allowed`. The address that holds the most goes first: its handshakes, then its
+    /// connections by memory times idle time.
     fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
         let mut held = BTreeMap::<ClientKey, usize>::new();
         for link in self.links.iter() {

@@ -9,12 +9,12 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 use rayos_tcp::TcpStreams;
 use rayos_tls::Role;
 
-/// The most that a record holds.
+/// Maximum plaintext size of a record.
 const RECORD_BYTES: usize = 16 * 1024;
 /// Headers and tags of all records that a connection may write in a tick.
 const OVERHEAD_BYTES: usize = 192;
 
-/// Lives for one step of those who use streams.
+/// Borrows the TLS layer for one step of a stream user.
 pub struct TlsStreams<'a> {
     plain: TcpStreams<'a>,
     tls: &'a mut Tls,
@@ -47,7 +47,7 @@ impl<'a> TlsStreams<'a> {
         }
     }
 
-    /// Takes bytes for the next record, and says how many.
+    /// Buffers bytes for the next record. Returns the number accepted.
     fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
         if tls.staged_for != Some(id) {
@@ -56,7 +56,7 @@ impl<'a> TlsStreams<'a> {
         let Some(link) = tls.links.get_mut(id) else {
             return 0;
         };
-        // A little more than TCP takes: only a short write makes it tell us when it has room again.
+        // Slightly more than TCP accepts, because it signals writability only after a short write.
         let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
         let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
         let count = bytes.len().min(link.share(&tls.tick)).min(space);
@@ -84,7 +84,7 @@ impl Drop for TlsStreams<'_> {
 
 impl Streams for TlsStreams<'_> {
     fn accept(&mut self, port: u16) -> Option<StreamId> {
-        // Each kind is the first in every other tick.
+        // TLS and plain connections get priority in alternate ticks.
         match self.tls.tick.number % 2 {
             0 => self
                 .accept_encrypted(port)
@@ -242,7 +242,7 @@ impl Streams for TlsStreams<'_> {
     }
 
     fn abort(&mut self, id: StreamId) {
-        // One that has failed was reset already, or has an alert to deliver.
+        // A failed connection has already been reset, or has an alert to deliver.
         if !self
             .link(id)
             .is_some_and(|it| matches!(it.stage, LinkStage::Failed(_)))

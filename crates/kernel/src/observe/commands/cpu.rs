@@ -35,7 +35,7 @@ fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     for core in &cpu.cores {
         let label = Text::<8>::format(format_args!("{}", core.index));
         let load = history.newest("cpu_busy", &label);
-        // A core's time is read a little later than the clock.
+        // Clamp, because a core's busy time is read slightly later than the clock.
         let load = load.map_or(Value::Unknown, |(busy, second)| Value::Ratio {
             of: busy.min(second.as_nanos()),
             to: second.as_nanos(),

@@ -29,7 +29,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// The word for no limit.
+/// The keyword for no limit.
 const NONE: &str = "none";
 
 fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -88,7 +88,7 @@ fn set(
     let tenant = call.tenant(0);
     let resource = call.text(1).and_then(Resource::parse);
     let (Some(tenant), Some(resource)) = (tenant, resource) else {
-        // The catalog has checked both.
+        // The command table has validated both.
         return Ok(CommandOutcome::Done);
     };
     let limit = match word {
@@ -140,7 +140,6 @@ fn audit(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// The description of a record.
 type Description = Text<128>;
 
 fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {

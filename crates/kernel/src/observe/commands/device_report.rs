@@ -1,4 +1,4 @@
-//! `device report`: what works on this machine and what does not, as text.
+//! `device report`: a text report of working and unsupported hardware.
 //!
 //! It is meant to be published, so it has no serial numbers, network addresses or settings.
 

@@ -39,7 +39,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-/// Every byte of the machine in one of the sums.
+/// Shows memory use; every byte is counted in one of the categories.
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let memory = cx.memory();
     report
@@ -71,7 +71,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-/// The ranges that the machine has and the parts of the kernel's address space.
+/// Shows the physical memory ranges and the kernel's mappings.
 fn map(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let memory = cx.memory();
     let mut table = report.table("ranges", &["start_address", "size_bytes", "kind"]);

@@ -1,4 +1,4 @@
-//! `observe`: all that is measured.
+//! `observe`: shows and exports metrics.
 
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;
@@ -24,7 +24,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-/// `/metrics`, for whoever understands both.
+/// `/metrics` for clients that accept OpenMetrics.
 pub const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
     line: "observe export openmetrics | text",

@@ -1,4 +1,4 @@
-//! The commands of `observe`, each with its row.
+//! The commands of `observe`, and their command table rows.
 
 pub mod capture;
 pub mod cpu;

@@ -1,4 +1,4 @@
-//! `reboot`, `poweroff`: the answer goes out first.
+//! `reboot` and `poweroff`; both send their response first.
 
 use crate::cluster::kv::Database;
 use crate::subsystem::*;

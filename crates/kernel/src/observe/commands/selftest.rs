@@ -47,13 +47,13 @@ pub const PREEMPTION_SECONDS_MAX: u64 = 3_600;
 const PREEMPTION_SECONDS_DEFAULT: u64 = 10;
 const JOB_SECONDS_MAX: u64 = 50;
 const JOB_SECONDS_DEFAULT: u64 = 10;
-/// About what hashing `JOB_ROUNDS` digests takes.
+/// Approximate time to hash `JOB_ROUNDS` digests.
 const JOB_COST: Duration = Duration::from_millis(50);
 const JOB: JobOptions = JobOptions::normal(JOB_COST);
 const TIMEOUT_SECONDS: u64 = 60;
 const JOB_ROUNDS: usize = 50_000;
 
-/// How far the test that was started last has come.
+/// Shows the progress of the latest test.
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.machine.self_test();
     let name = match view.name {
@@ -109,7 +109,7 @@ fn start(
     Ok(CommandOutcome::Done)
 }
 
-/// A job more than cores, so that none of them waits for the next one.
+/// Keeps one more job in flight than there are worker cores, so that none goes idle.
 fn jobs(
     call: &Call<'_>,
     kernel: &mut KernelContext,

@@ -29,7 +29,7 @@ pub const ROWS: CommandTable = &[command(
     &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-/// A share from which on a bounded thing is near its limit.
+/// Usage at which a table counts as near its limit.
 const NEAR_PERCENT: u64 = 80;
 
 fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -85,7 +85,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
         .count("tick_budget_overruns", overruns);
 }
 
-/// The first address at which others reach the kernel.
+/// The kernel's first non-loopback IPv4 address.
 fn address(network: NetworkView<'_>) -> Text<24> {
     let is_external = |index: usize, tenant: Tenant| index != LOOPBACK && tenant == Tenant::KERNEL;
     let mut interfaces = network.interfaces();
@@ -99,7 +99,7 @@ fn address(network: NetworkView<'_>) -> Text<24> {
     }
 }
 
-/// Only when there is something to see.
+/// Adds the table of rejections, unless it is empty.
 fn add_rejections(cx: &KernelContext, report: &mut Report) {
     let mut rejections = cx.get::<Observer>().rejections.iter().peekable();
     if rejections.peek().is_none() {

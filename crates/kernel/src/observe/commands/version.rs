@@ -27,7 +27,7 @@ fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-/// The build leaves empty what it could not find out.
+/// The build script leaves unknown values empty.
 fn known(value: &'static str) -> Option<&'static str> {
     (!value.is_empty()).then_some(value)
 }

@@ -1,4 +1,4 @@
-//! `log syslog`, `trace export`: who is told what this node knows.
+//! `log syslog` and `trace export`: set the export destinations.
 
 use super::Exporter;
 use super::spans::parse_url;

@@ -1,8 +1,7 @@
-//! Tells other systems what this node knows: its log and its spans.
+//! Exports this node's log and spans to other systems.
 //!
-//! Everything waits where it is kept anyway, in the rings of the log, of the audit trail and of
-//! the spans. So a receiver that is slow or away costs no memory, and what leaves a ring before
-//! it was sent is counted as dropped.
+//! Unsent data stays in the existing ring buffers of the log, the audit trail and the spans, so a slow or unreachable
+//! receiver costs no memory. Entries overwritten before they were sent are counted as dropped.
 
 mod commands;
 mod otlp;
@@ -35,7 +34,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let config = &cx.boot().config;
     let warn = |key, reason| cx.write_log(Level::Warn, "export", format_args!("{key}: {reason}"));
     match config.syslog.as_deref().map(SyslogTarget::parse) {
-        // What was logged before there was a network is sent, too.
+        // Also send the records logged before the network was up.
         Some(Ok(target)) => exporter.syslog.set(Some(target), (0, 0)),
         Some(Err(reason)) => warn("syslog", reason),
         None => {}

@@ -1,6 +1,6 @@
-//! Spans as OpenTelemetry's collectors take them (OTLP 1).
+//! Encodes spans for OpenTelemetry collectors (OTLP 1).
 //!
-//! The numbers are those of the fields in `trace.proto`, `common.proto` and `resource.proto` of
+//! Field numbers are from `trace.proto`, `common.proto` and `resource.proto` in
 //! <https://github.com/open-telemetry/opentelemetry-proto>.
 
 use crate::observe::commands::version::VERSION;
@@ -12,7 +12,7 @@ use rayos_base::wall_clock::WallClock;
 
 const SERVICE: &str = "rayos";
 
-/// Writes as many spans as fit into one request, and says how many.
+/// Writes as many spans as fit into one request, and returns their number.
 pub fn write<'s>(
     out: &mut Writer<'_>,
     instance: &str,

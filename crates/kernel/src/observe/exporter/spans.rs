@@ -1,7 +1,6 @@
 //! Sends ended spans to an OpenTelemetry collector (OTLP/HTTP), in batches.
 //!
-//! Invariant: `next` is behind all spans that the collector has taken or refused, and behind
-//! those that were dropped.
+//! Invariant: every span before `next` was accepted or rejected by the collector, or dropped.
 
 use super::otlp;
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
@@ -18,10 +17,10 @@ use rayos_base::wall_clock::WallClock;
 use rayos_http::{PostBody, Url};
 
 const PATH: &str = "/v1/traces";
-/// Spans wait so long for others, unless there are enough for a batch.
+/// Longest wait for a batch to fill.
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 const BATCH_SPANS: u64 = 256;
-/// Room for a batch of usual spans; if they are larger, a batch has fewer.
+/// Fits a full batch of typical spans; larger spans make the batch shorter.
 const BATCH_BYTES: usize = 64 * 1024;
 
 counters! {
@@ -45,13 +44,13 @@ pub struct SpanExport {
     pub counters: SpanCounters,
     /// The number of the next span.
     next: u64,
-    /// Behind those that are on their way.
+    /// End of the batch in flight.
     in_flight_end: Option<u64>,
-    /// When those that wait are sent, few or not.
+    /// When waiting spans are sent even if the batch is not full.
     due: Option<Instant>,
 }
 
-/// A collector's address; the usual path is added where there is none.
+/// Parses a collector's URL, adding the default path if it has none.
 pub fn parse_url(text: &str) -> Result<Url, &'static str> {
     let mut url = Url::parse(text)?;
     if &*url.path == "/" {
@@ -79,7 +78,7 @@ impl SpanExport {
         if self.url.is_none() || !self.is_due(now, cx.spans.written()) {
             return;
         }
-        // A collector has no use for spans of 1970.
+        // Wait for the wall clock: spans dated 1970 are useless.
         if cx.clock.at(now).is_none() {
             self.sender.last_error = Text::truncated("the time is unknown; see date");
             self.due = Some(now + BATCH_DELAY);
@@ -100,7 +99,7 @@ impl SpanExport {
         }
     }
 
-    /// Is there something to send that has waited long enough, and may it be sent?
+    /// Whether a batch is ready and may be sent.
     fn is_due(&mut self, now: Instant, written: u64) -> bool {
         let waiting = written - self.next;
         if waiting == 0 || self.in_flight_end.is_some() {
@@ -111,7 +110,7 @@ impl SpanExport {
         (now >= due || waiting >= BATCH_SPANS) && self.sender.may_post(now)
     }
 
-    /// Writes the next batch, and says how many bytes it has.
+    /// Encodes the next batch; returns its length.
     fn begin_batch(
         &mut self,
         spans: &SpanRecorder,
@@ -168,7 +167,7 @@ impl SpanExport {
     }
 }
 
-/// What tells this node from others.
+/// This node's `service.instance.id`.
 fn instance(cx: &KernelContext) -> Text<40> {
     if let Some(node) = cx.get::<Cluster>().node() {
         return Text::format(format_args!("node-{node}"));
@@ -186,7 +185,7 @@ mod tests {
     use rayos_base::wall_clock::TimeSource;
     use rayos_base::wall_time::WallTime;
 
-    /// One a second, so that all are sampled.
+    /// Ends `count` spans, one per second so that all are sampled.
     fn end(spans: &mut SpanRecorder, count: u64) -> Instant {
         let header = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let mut now = Instant::ZERO;
@@ -216,7 +215,7 @@ mod tests {
         export.on_outcome(DeliveryOutcome::Retry);
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
         export.on_outcome(DeliveryOutcome::Accepted);
-        // The last two wait for others for a while.
+        // The last two spans wait for the batch to fill.
         assert!(!export.is_due(now, spans.written()));
         assert!(export.is_due(now + BATCH_DELAY, spans.written()));
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS + 2);

@@ -1,4 +1,4 @@
-//! What other programs are told, as they read it.
+//! Tests of export formats and destinations.
 
 use super::spans::parse_url;
 use super::syslog::{SyslogContent, SyslogMessage, SyslogTarget};

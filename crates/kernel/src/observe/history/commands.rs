@@ -1,4 +1,4 @@
-//! `observe history`: how the most telling measurements have changed.
+//! `observe history`: shows the key metrics over time.
 
 use super::{HISTORY_SECONDS, History, HistoryRow, HistorySeries, RECORDED, SeriesKind};
 use crate::subsystem::*;
@@ -16,12 +16,12 @@ pub const ROWS: CommandTable = &[extend_command(
     )],
 )];
 
-/// Seconds that a sign of a curve shows.
+/// Seconds per sparkline bar.
 const BAR_SECONDS: usize = 10;
 const SPARKLINE_BARS: usize = HISTORY_SECONDS / BAR_SECONDS;
 const HEIGHTS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
-/// Series of one unit.
+/// The table layout for series of one unit.
 struct Form {
     title: &'static str,
     fits: fn(&HistorySeries) -> bool,
@@ -126,7 +126,7 @@ fn add_points<'h>(
     }
 }
 
-/// What a row says of a second: counts are rates, and spent time is thousandths.
+/// A row's normalised value: counts per second, and spent time in thousandths.
 fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
     let value = row.value(series)?;
     let per = match series.kind {
@@ -135,7 +135,7 @@ fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
         SeriesKind::Gauge | SeriesKind::Latency => return Some(value),
     };
     let elapsed = row.to.since(row.from).as_nanos().max(1);
-    // A share of thousands and a rate fit where their count has fitted.
+    // A per-mille share or a rate fits in a `u64` if its count did.
     Some((u128::from(value) * per / u128::from(elapsed)) as u64)
 }
 
@@ -146,7 +146,7 @@ fn shown(series: &HistorySeries, amount: Option<u64>) -> Value<'static> {
     }
 }
 
-/// The last minutes as signs from low to high, each the highest of its time.
+/// A sparkline of the last minutes; each bar shows the maximum of its interval.
 fn sparkline(
     history: &History,
     series: &HistorySeries,

@@ -1,7 +1,7 @@
-//! The most telling measurements of the last hour.
+//! One hour of history for the key metrics.
 //!
 //! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows.
-//! Invariant: a series has a value or `UNKNOWN` for every row; only it and the rows grow old.
+//! Invariant: a series has a value or `UNKNOWN` for every row; only values and rows expire.
 
 pub mod commands;
 mod packed;
@@ -27,7 +27,7 @@ limits! {
     HISTORY_TENS = 360;
 }
 
-/// Those that a person wants to see first. How they are shown is up to the page.
+/// The metrics that operators look at first. The web page decides how to show them.
 const RECORDED: &[&str] = &[
     "cpu_busy",
     "memory_total_bytes",
@@ -55,9 +55,9 @@ const RECORDED: &[&str] = &[
 ];
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// No row is shorter, so that a loop that was late does not write two at once.
+/// Minimum row length, so that a late tick does not write two rows at once.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
-/// Seconds that are summed up in one row.
+/// The number of 1 s rows aggregated into one row.
 const DOWNSAMPLE_FACTOR: usize = 10;
 const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
@@ -68,7 +68,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<History>::default())
 };
 
-/// A span of time, of which every series has a value.
+/// A time interval for which every series has a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryRow {
     pub from: Instant,
@@ -77,14 +77,14 @@ pub struct HistoryRow {
 }
 
 pub struct History {
-    /// In the order in which they were first seen; none ever leaves.
+    /// In order of first appearance; series are never removed.
     pub series: Vec<HistorySeries>,
     refused: u64,
     rows: Box<[HistoryRow; SLOTS]>,
-    /// Seconds and tens that were written since boot.
+    /// The numbers of 1 s and 10 s rows written since boot.
     seconds: usize,
     tens: usize,
-    /// When the last second ended.
+    /// End of the newest row.
     seen: Option<Instant>,
     due: Instant,
 }
@@ -109,10 +109,10 @@ impl Default for History {
 }
 
 impl History {
-    /// Writes the next row, of what `measure` shows.
+    /// Writes the next row from the measurements that `measure` visits.
     pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut Visit<'_>)) {
         measure(&mut |measurement| self.record(measurement));
-        // The first look only shows where counters begin.
+        // The first sample only sets the counters' baselines.
         let Some(from) = self.seen.replace(now) else {
             return;
         };
@@ -159,7 +159,7 @@ impl History {
         self.series.push(series);
     }
 
-    /// The last minutes, oldest first.
+    /// The 1 s rows, oldest first.
     pub fn seconds(
         &self,
     ) -> impl DoubleEndedIterator<Item = HistoryRow> + ExactSizeIterator + Clone {
@@ -167,19 +167,19 @@ impl History {
         seconds.map(|number| self.rows[number % HISTORY_SECONDS])
     }
 
-    /// All rows, oldest first: tens as long as there are no seconds for that time.
+    /// All rows, oldest first: 10 s rows up to where the 1 s rows begin.
     pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
         let seconds = self.seconds();
         let first = seconds.clone().next().map(|row| row.from);
         let tens = self.tens.saturating_sub(HISTORY_TENS)..self.tens;
         let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_TENS]);
         let older = tens.filter(move |ten| first.is_some_and(|first| ten.from < first));
-        // The newest of them may reach into the seconds.
+        // The newest 10 s row may overlap the 1 s rows.
         let end = older.clone().next_back().map(|row| row.to);
         older.chain(seconds.filter(move |row| end.is_none_or(|end| row.from >= end)))
     }
 
-    /// The newest value of a series, and how long its second was.
+    /// The newest value of a series, and the length of its row.
     pub fn newest(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
         let row = self.seconds().next_back()?;
         let mut series = self.series.iter();
@@ -187,7 +187,7 @@ impl History {
         Some((row.value(series)?, row.to.since(row.from)))
     }
 
-    /// The next row for somebody who has seen all until then.
+    /// The first row that starts at or after `seen`.
     pub fn after(&self, seen: Instant) -> Option<HistoryRow> {
         let has_newer = self.seen.is_some_and(|newest| newest > seen);
         let mut rows = has_newer.then(|| self.rows())?;
@@ -196,7 +196,7 @@ impl History {
 }
 
 impl HistoryRow {
-    /// What the series says about that time.
+    /// The value of `series` in this row.
     pub fn value(&self, series: &HistorySeries) -> Option<u64> {
         series.at(self.slot)
     }

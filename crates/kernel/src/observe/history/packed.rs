@@ -1,4 +1,4 @@
-//! A number of 64 bits in 32: its first 27 bits, and their place.
+//! A `u64` packed into 32 bits: a 27-bit mantissa and a shift.
 
 const MANTISSA_BITS: u32 = 27;
 const VALUE_MAX: u64 = 1 << 57;
@@ -7,7 +7,7 @@ const VALUE_MAX: u64 = 1 << 57;
 pub struct PackedU64(u32);
 
 impl PackedU64 {
-    /// Above all that `of` makes.
+    /// Greater than the encoding of any number.
     pub const UNKNOWN: Self = Self(u32::MAX);
 
     pub fn of(value: Option<u64>) -> Self {
@@ -16,7 +16,7 @@ impl PackedU64 {
         };
         let value = value.min(VALUE_MAX);
         let shift = (u64::BITS - value.leading_zeros()).saturating_sub(MANTISSA_BITS);
-        // 27 bits by now.
+        // The shifted value fits in 27 bits.
         Self((value >> shift) as u32 | shift << MANTISSA_BITS)
     }
 

@@ -8,19 +8,19 @@ use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Measurement, Value};
 
-/// Bytes of what tells series of one name apart, such as the name of an interface.
+/// Maximum length of the label that distinguishes series of one name, such as an interface name.
 pub const LABEL_BYTES: usize = 24;
 
-/// What the numbers of a series say about the time of their row.
+/// The meaning of a series' value in a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SeriesKind {
-    /// How many there were.
+    /// The increase during the row.
     Counter,
-    /// How much there was at the end.
+    /// The value at the end of the row.
     Gauge,
     /// Nanoseconds that were spent.
     Spent,
-    /// Nanoseconds that 99 % of all took at most.
+    /// The 99th percentile, in nanoseconds.
     Latency,
 }
 
@@ -49,11 +49,11 @@ pub struct HistorySeries {
     /// Which core, disk or interface; empty when there is only one.
     pub label: Text<LABEL_BYTES>,
     pub kind: SeriesKind,
-    /// What was counted by the end of the last row.
+    /// The counter at the end of the previous row.
     last_count: Option<u64>,
-    /// The same for times; `None` for all else.
+    /// The histogram at the end of the previous row; `None` for other kinds.
     last_histogram: Option<Box<Histogram>>,
-    /// Of the row that is being written.
+    /// The value for the row being written.
     pending: Option<u64>,
     values: Box<[PackedU64; SLOTS]>,
 }
@@ -90,17 +90,17 @@ impl HistorySeries {
         };
     }
 
-    /// Unknown at first, and when the counter has begun anew.
+    /// The counter's increase; `None` for the first sample and after a reset.
     fn increase(&mut self, count: u64) -> Option<u64> {
         count.checked_sub(self.last_count.replace(count)?)
     }
 
-    /// What was not measured this time is unknown.
+    /// Stores the pending value, or `UNKNOWN` if nothing was measured.
     pub fn write(&mut self, slot: usize) {
         self.values[slot] = PackedU64::of(self.pending.take());
     }
 
-    /// One row from several.
+    /// Aggregates several rows into one.
     pub fn downsample(&mut self, slots: Range<usize>, into: usize) {
         let mut values = self.values[slots].iter().map(|value| value.get());
         let value: Option<u64> = match self.kind {

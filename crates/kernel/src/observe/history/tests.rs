@@ -1,4 +1,4 @@
-//! What the history promises, with made-up measurements.
+//! Tests of the history, with synthetic measurements.
 
 use super::*;
 use rayos_base::histogram::Histogram;
@@ -23,7 +23,7 @@ fn measured<'a>(
     }
 }
 
-/// Lets seconds pass in which a counter grows by 7 each.
+/// A history in which a counter grows by 7 per second.
 fn counting(seconds: usize) -> History {
     let mut history = History::default();
     for second in 0..=seconds {

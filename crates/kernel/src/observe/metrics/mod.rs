@@ -1,6 +1,6 @@
-//! All measurements of one moment, for people and for Prometheus.
+//! A snapshot of all metrics, for the shell and for Prometheus.
 //!
-//! They are as many as there are counters, disks, interfaces and so on, which are all bounded.
+//! Its size is bounded, because the numbers of counters, disks, interfaces and so on are.
 
 mod openmetrics;
 
@@ -16,7 +16,7 @@ use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};
 use rayos_base::time::Duration;
 
-/// One of them, as it was then.
+/// One measurement in a snapshot.
 pub struct MetricSample {
     pub name: &'static str,
     pub help: &'static str,
@@ -24,7 +24,7 @@ pub struct MetricSample {
     labels: Range<usize>,
 }
 
-/// As `Value`.
+/// An owned copy of a measurement's value.
 pub enum SampleValue {
     Counter(u64),
     Gauge(u64),
@@ -35,14 +35,14 @@ pub enum SampleValue {
 
 #[derive(Default)]
 pub struct MetricsSnapshot {
-    /// By name, so that all of one name stand together.
+    /// Sorted by name, so that samples of one metric are adjacent.
     pub all: Vec<MetricSample>,
-    /// Of all samples, one behind the other: `disk="disk0",core="1"`.
+    /// The concatenated labels of all samples, in the form `disk="disk0",core="1"`.
     labels: String,
 }
 
 impl MetricsSnapshot {
-    /// Those whose names contain the word.
+    /// Collects the measurements whose names contain `pattern`.
     pub fn collect(cx: &KernelContext, pattern: &str) -> Self {
         let mut samples = Self::default();
         cx.visit_measurements(&mut |measurement| {
@@ -79,7 +79,7 @@ impl MetricsSnapshot {
 fn write_labels(labels: Labels<'_>, out: &mut String) {
     for (index, (name, value)) in labels.iter().enumerate() {
         let comma = if index > 0 { "," } else { "" };
-        // A string takes all.
+        // Writing to a string cannot fail.
         let _ = write!(out, "{comma}{name}=\"");
         for character in value.chars() {
             match character {

@@ -1,6 +1,6 @@
-//! Measurements as Prometheus reads them: OpenMetrics, or the format before.
+//! The OpenMetrics and Prometheus text exposition formats.
 //!
-//! A line is written when it is sent, so that an answer takes no more memory than its samples.
+//! Lines are formatted as they are sent, so a response takes no more memory than its samples.
 
 use super::{MetricSample, MetricsSnapshot, SampleValue};
 use core::fmt;
@@ -8,7 +8,7 @@ use rayos_base::histogram::Histogram;
 use rayos_base::report::LazyLines;
 use rayos_base::time::Duration;
 
-/// Histograms are told in steps of two, from 1 us to 9 s; what took longer is in the last one.
+/// Bucket bounds are powers of two from 1 us to 9 s; longer times fall into `+Inf`.
 const POWERS: core::ops::Range<u32> = 10..34;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub struct Exposition {
     pub format: ExpositionFormat,
 }
 
-/// A time in seconds, exactly.
+/// Formats a duration in seconds without rounding.
 struct Seconds(Duration);
 
 impl fmt::Display for Seconds {
@@ -47,7 +47,7 @@ impl SampleValue {
 }
 
 impl LazyLines for Exposition {
-    /// One a sample, and the end.
+    /// One per sample, plus the EOF marker.
     fn count(&self) -> usize {
         self.samples.all.len() + usize::from(self.format == ExpositionFormat::OpenMetrics)
     }
@@ -82,7 +82,7 @@ impl LazyLines for Exposition {
 }
 
 impl Exposition {
-    /// What stands before the first sample of a name.
+    /// Writes the metadata that precedes the first sample of a metric.
     fn write_metadata(&self, sample: &MetricSample, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ((kind, unit), name) = (sample.value.kind(), sample.name);
         let is_openmetrics = self.format == ExpositionFormat::OpenMetrics;

@@ -1,4 +1,4 @@
-//! `monitor`: alerts, the rules that they come from, and who is told.
+//! `monitor`: alerts, alert rules and the webhook.
 
 use super::Monitor;
 use super::reading::AlertReading;
@@ -15,7 +15,7 @@ use rayos_base::time::Duration;
 use rayos_http::Url;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
-/// Events that an answer shows unless more are asked for.
+/// Events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
 pub const ROWS: CommandTable = &[command(
@@ -90,7 +90,7 @@ pub const ROWS: CommandTable = &[command(
     ],
 )];
 
-/// Words that may follow a name and the beginning of a rule.
+/// Offers completions for a partly typed rule.
 fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     let offered: &[&str] = match arguments {
         [] | [_] => &[
@@ -259,7 +259,7 @@ fn add(
     Ok(CommandOutcome::Done)
 }
 
-/// The name of a rule that there is.
+/// The first argument, if it names an existing rule.
 fn rule_name<'c>(call: &Call<'c>, cx: &KernelContext) -> Result<&'c str, Failure> {
     let name = call.text(0).unwrap_or_default();
     let is_known = cx.get::<Monitor>().watcher.find(name).is_some();
@@ -342,7 +342,7 @@ fn webhook(
     Ok(CommandOutcome::Done)
 }
 
-/// What fires, for `status`; nothing where all is well.
+/// Adds the firing alerts to `status`, if there are any.
 pub fn add_firing(cx: &KernelContext, report: &mut Report) {
     let alerts = cx.get::<Monitor>().watcher.alerts();
     let mut firing = alerts

@@ -1,6 +1,6 @@
-//! Monitoring: rules for measurements, and who is told of alerts.
+//! Monitoring: alert rules over metrics, and alert delivery.
 //!
-//! `watcher` decides, `outlets` tells, `memory` keeps what the shell has changed.
+//! `watcher` evaluates rules, `sinks` delivers alerts, and `persist` saves changes made in the shell.
 
 mod commands;
 mod payload;
@@ -41,7 +41,7 @@ limits! {
     ALERT_NOTICES_MAX = 64;
 }
 
-// What the shell has changed is one record of the log.
+// All changes made in the shell must fit into one log record.
 const _: () = assert!(
     ALERT_RULES_MAX * (ALERT_LINE_BYTES_MAX + 8) + HTTP_URL_MAX + 256 <= LOG_SMALL_BATCH_BYTES
 );
@@ -51,7 +51,7 @@ pub struct Monitor {
     watcher: AlertEvaluator,
     sinks: AlertSinks,
     persistence: AlertPersistence,
-    /// Were the limits of the settings compared with what is measured?
+    /// Whether the configured rules have been checked against their metrics' units.
     is_checked: bool,
 }
 
@@ -68,7 +68,7 @@ impl Monitor {
         self.watcher.remove(cx.now(), name, &mut notify)
     }
 
-    /// What differs from the shipped rules and the settings, in lines.
+    /// The differences from the built-in and configured rules, one per line.
     fn changes(&self) -> String {
         let mut text = String::new();
         let added = self.watcher.watches().iter();
@@ -88,15 +88,14 @@ impl Monitor {
         text
     }
 
-    /// Does again what the shell had changed before the restart; what it has changed since
-    /// then is newer.
+    /// Replays shell changes from before the restart; changes made since then take precedence.
     fn restore(&mut self, cx: &KernelContext, text: &str) {
         for (verb, argument) in text.lines().filter_map(|line| line.split_once(' ')) {
             let name = argument.split(' ').next().unwrap_or_default();
             let origin = self.watcher.find(name).map(|watch| watch.origin);
             match verb {
                 "add" if origin != Some(RuleOrigin::Added) => {
-                    // A full table counts what it refuses.
+                    // A full table counts the rejection.
                     let rule = AlertRule::parse(argument).ok();
                     let _ = rule.map(|rule| self.add(cx, rule, RuleOrigin::Added));
                 }
@@ -111,7 +110,7 @@ impl Monitor {
         }
     }
 
-    /// Whoever is told from now on is told of what fires already, too.
+    /// Sets the webhook, and notifies it of alerts that are already firing.
     fn set_webhook(&mut self, url: Option<Url>) {
         let is_wanted = url.is_some();
         self.sinks.is_url_overridden = true;

@@ -1,4 +1,4 @@
-//! An event as Prometheus' Alertmanager posts it (webhook, version 4).
+//! Formats an event as an Alertmanager webhook payload (version 4).
 //!
 //! <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
@@ -11,9 +11,9 @@ use rayos_base::json::Quoted;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 
-/// What the format has for a time that nobody knows.
+/// The format's placeholder for an unknown time.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
-/// What all nodes of a cluster measure alike. Their alerts about it are one and the same for whoever receives them.
+/// Cluster-wide metrics. Their alerts have the same identity on all nodes, so receivers see a single alert.
 const CLUSTER_WIDE: [&str; 6] = [
     "cluster_nodes_gone",
     "raft_leader",
@@ -26,14 +26,14 @@ const CLUSTER_WIDE: [&str; 6] = [
 pub struct AlertPayload<'a> {
     pub notice: &'a AlertNotice,
     pub clock: &'a WallClock,
-    /// Where this machine is reached.
+    /// This node's address.
     pub instance: &'a str,
-    /// Its number in the cluster.
+    /// This node's number in the cluster.
     pub node: Option<u8>,
 }
 
 impl AlertPayload<'_> {
-    /// What tells this alert from others as long as it lasts: all but the severity.
+    /// Writes the labels that identify the alert throughout its life: all but the severity.
     fn write_identity(&self, out: &mut dyn Write) -> fmt::Result {
         let AlertNotice { event, rule } = self.notice;
         write!(out, "\"alertname\":{}", Quoted(&event.rule))?;

@@ -1,6 +1,6 @@
-//! Keeps what the shell has changed on the disk in use, across restarts.
+//! Persists changes made in the shell on the system disk.
 //!
-//! Each record of the log is all of it; the newest one counts.
+//! Each log record holds all changes; only the newest is used.
 
 use super::Monitor;
 use crate::storage::Storage;
@@ -12,11 +12,11 @@ pub const LOG: LogArea = LogArea::small("alerts", 25, 1);
 
 #[derive(Default)]
 pub struct AlertPersistence {
-    /// The newest record that the disk had.
+    /// The newest record replayed from the disk.
     replayed: Option<String>,
-    /// Has this disk been asked?
+    /// Whether this disk's log has been replayed.
     is_loaded: bool,
-    /// There is something that the disk does not have.
+    /// Whether there are unsaved changes.
     pub is_changed: bool,
 }
 
@@ -43,13 +43,13 @@ impl Monitor {
             self.persistence.is_loaded = true;
             if self.persistence.is_changed {
                 let appended = log.append_evicting(self.changes().as_bytes());
-                // What a busy log does not take is tried again in the next tick.
+                // If the log is busy, retry in the next tick.
                 self.persistence.is_changed = appended.is_err();
             }
         });
     }
 
-    /// Is all on the disk that can be?
+    /// Whether all changes are durable, or no log is available.
     pub(super) fn is_persisted(&self, cx: &KernelContext) -> bool {
         let logs = cx.get::<Storage>().system_disk.logs();
         logs.is_none_or(|logs| {

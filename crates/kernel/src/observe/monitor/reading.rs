@@ -1,6 +1,6 @@
-//! What a measurement amounts to, seen from one look to the next.
+//! Derives values, rates and ratios from consecutive samples of a metric.
 //!
-//! A counter that is smaller than before has started anew: all of it has come since then.
+//! A counter that has decreased was reset, so its whole value counts as the increase.
 
 use crate::config::alert_rule::{AlertThreshold, ThresholdScale};
 use core::fmt;
@@ -8,28 +8,27 @@ use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::Unit;
 
-/// A measurement as it was handed out.
+/// The raw value of a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RawSample {
-    /// In its base unit; of things that were timed, the time of all together.
+    /// The value in its base unit; for a histogram, the sum of all times.
     pub amount: u64,
-    /// How many things were timed.
+    /// The number of events, for a histogram.
     events: Option<u64>,
-    /// Does it only grow?
     is_counter: bool,
     unit: Unit,
 }
 
-/// All that is known of one moment.
+/// A sample with its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimedSample {
     pub at: Instant,
     pub sample: RawSample,
-    /// The whole, for a share of it.
+    /// The denominator, if the rule tests a ratio.
     pub total: Option<u64>,
 }
 
-/// The figure that is compared with a limit, as a fraction.
+/// The value that is compared with a threshold, as a fraction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AlertReading {
     of: u64,
@@ -38,7 +37,7 @@ pub struct AlertReading {
 }
 
 impl RawSample {
-    /// Stands for a measurement that is missing.
+    /// Placeholder for a missing measurement.
     pub const MISSING: Self = Self {
         amount: 0,
         events: None,
@@ -69,7 +68,7 @@ impl RawSample {
         }
     }
 
-    /// A counter before it has counted anything.
+    /// The same counter at zero.
     pub const fn zeroed(self) -> Self {
         Self {
             amount: 0,
@@ -110,7 +109,7 @@ const fn increase(now: u64, before: u64) -> u64 {
 }
 
 impl TimedSample {
-    /// `None` while there is nothing to say: no look before, no time in between, no events.
+    /// Computes the reading; `None` if it lacks a previous sample, elapsed time or events.
     pub fn read(&self, scale: &ThresholdScale, before: Option<&Self>) -> Option<AlertReading> {
         let sample = &self.sample;
         let (of, to, unit) = match (scale, sample.events) {
@@ -145,7 +144,7 @@ impl TimedSample {
 }
 
 impl AlertReading {
-    /// Is it on the wrong side of the limit?
+    /// Whether the reading violates the threshold.
     pub fn is_breached(&self, bound: &AlertThreshold) -> bool {
         let (reading, limit) = self.cross_multiply(bound.limit.numerator, bound.limit.denominator);
         match bound.is_above {
@@ -154,7 +153,7 @@ impl AlertReading {
         }
     }
 
-    /// Has it come back so far that an alert may end?
+    /// Whether the reading has recovered enough for an alert to resolve.
     pub fn is_recovered(&self, bound: &AlertThreshold) -> bool {
         let (reading, until) = self.cross_multiply(bound.until.numerator, bound.until.denominator);
         match bound.is_above {
@@ -163,7 +162,7 @@ impl AlertReading {
         }
     }
 
-    /// Both over the same denominator.
+    /// Cross-multiplies the reading and a threshold for comparison.
     fn cross_multiply(&self, numerator: i128, denominator: u64) -> (u128, u128) {
         let reading = u128::from(self.of) * u128::from(denominator);
         let limit = numerator.unsigned_abs().saturating_mul(self.to.into());

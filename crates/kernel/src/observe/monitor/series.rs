@@ -1,4 +1,4 @@
-//! One measurement under one rule: calm, pending or firing.
+//! The alert state of one series under one rule: inactive, pending or firing.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
 use crate::config::alert_rule::{
@@ -14,7 +14,7 @@ pub struct AlertSeries {
     /// The number of its rule.
     pub rule: u64,
     pub labels: AlertLabels,
-    /// What this look has brought.
+    /// The sample of the current evaluation.
     pub sample: Option<RawSample>,
     pub total: Option<u64>,
     pub previous: Option<TimedSample>,
@@ -37,9 +37,9 @@ pub struct Firing {
     pub since: Instant,
     pub severity: Severity,
     pub is_acknowledged: bool,
-    /// Was anybody told? Not while the rule is silenced.
+    /// Whether a notification was sent; none is while the rule is silenced.
     pub is_notified: bool,
-    /// All is well again since then, but not long enough.
+    /// When the reading recovered, while the quiet period is still running.
     recovered_at: Option<Instant>,
 }
 
@@ -80,12 +80,12 @@ impl AlertSeries {
         }
     }
 
-    /// Is there nothing to remember?
+    /// Whether the series has no state left and can be removed.
     pub const fn is_stale(&self) -> bool {
         matches!(self.phase, AlertPhase::Inactive) && self.previous.is_none()
     }
 
-    /// Ends a look; what was not measured in it is calm. In silence nothing becomes worse.
+    /// Completes an evaluation. A series without a sample counts as recovered; silenced alerts do not escalate.
     pub fn evaluate(
         &mut self,
         now: Instant,
@@ -151,7 +151,7 @@ impl AlertSeries {
         self.firing().map(|_| AlertTransition::Fired)
     }
 
-    /// Nobody knows what was while nobody looked.
+    /// Restarts the timers after a gap in evaluation, during which the state was unknown.
     pub fn on_gap(&mut self, now: Instant) {
         match &mut self.phase {
             AlertPhase::Inactive => {}
@@ -179,7 +179,7 @@ impl Firing {
     }
 }
 
-/// Does a counter at 0 say anything? If not, it takes no room.
+/// Whether a sample needs a series; counters at 0 get none unless the rule needs them.
 pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     match &rule.condition {
         AlertCondition::Absent => true,

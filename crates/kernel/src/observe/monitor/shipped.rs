@@ -1,4 +1,4 @@
-//! Rules that every node has.
+//! Built-in alert rules.
 
 use crate::config::alert_rule::AlertRule;
 

@@ -1,4 +1,4 @@
-//! Tells of alerts: in the history, in the kernel log and at the webhook.
+//! Alert sinks: the event history, the kernel log and the webhook.
 
 use super::ALERT_EVENTS_MAX;
 use super::payload::AlertPayload;
@@ -34,7 +34,7 @@ pub struct AlertSinks {
     pub counters: AlertCounters,
     pub webhook: Webhook,
     pub url: Option<Url>,
-    /// Has the shell set it?
+    /// Whether the URL was set in the shell.
     pub is_url_overridden: bool,
 }
 
@@ -64,7 +64,7 @@ impl AlertSinks {
         self.url = url;
     }
 
-    /// Has the newest event of an alert posted once more.
+    /// Queues an alert's newest event for the webhook again.
     pub fn post_newest(&mut self, rule: &AlertRule, matches: impl Fn(&AlertEvent) -> bool) {
         let events = self.history.iter().filter(|event| matches(event));
         if let Some(event) = events.max_by_key(|event| event.number).cloned() {
@@ -73,7 +73,7 @@ impl AlertSinks {
         }
     }
 
-    /// Posts the next notice, or sees what became of the last one.
+    /// Handles the outcome of the last notification, and posts the next one.
     pub fn post(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if let Some(outcome) = self.webhook.sender.take_outcome(now) {

@@ -1,4 +1,4 @@
-//! Its turn in a tick, and its entry in the roster.
+//! The monitor's subsystem and its registry entry.
 
 use super::persist::LOG;
 use super::units::RuleMetrics;
@@ -46,7 +46,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 }
 
 impl Monitor {
-    /// At boot, nothing was measured yet that the limits of the settings could be compared with.
+    /// Checks the units of configured rules once. This cannot happen at boot, before any metric exists.
     fn maybe_check_settings(&mut self, cx: &KernelContext) {
         if core::mem::replace(&mut self.is_checked, true) {
             return;

@@ -1,4 +1,4 @@
-//! Whether a rule compares things that can be compared.
+//! Checks that a rule's threshold matches the unit of its metric.
 
 use super::reading::RawSample;
 use crate::config::alert_rule::{AlertCondition, AlertRule, ThresholdScale};
@@ -10,13 +10,13 @@ use rayos_base::unit::Unit;
 
 pub type RuleDiagnostic = Text<200>;
 
-/// What is known now of the measurements that a rule names.
+/// The current state of the metrics that a rule refers to.
 #[derive(Default)]
 pub struct RuleMetrics {
     measured: Option<RawSample>,
-    /// That of which the rule wants a share.
+    /// The denominator, if the rule tests a ratio.
     total: Option<RawSample>,
-    /// A name much like the one that is not known.
+    /// A similar name to suggest for an unknown metric.
     suggestion: Option<&'static str>,
 }
 
@@ -42,7 +42,7 @@ impl RuleMetrics {
             .or(closest(measured, [it.name]).map(|_| it.name));
     }
 
-    /// Something to say of a measurement that nobody makes now.
+    /// A hint for the user if the metric does not currently exist.
     pub fn hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (measured, mut hint) = (&rule.measurement, RuleDiagnostic::new());
         if self.measured.is_none() {
@@ -56,7 +56,7 @@ impl RuleMetrics {
         (!hint.is_empty()).then_some(hint)
     }
 
-    /// Why the limit cannot be one of the measurement.
+    /// An error message if the threshold's unit does not match the metric.
     pub fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
@@ -70,7 +70,7 @@ impl RuleMetrics {
                 "{name} {unit}, and {total} {other}: one is no share of the other"
             )));
         }
-        // Things that are timed are counted when their rate is asked for.
+        // The rate of a histogram is its number of events per second.
         let unit = match bound.scale {
             ThresholdScale::PerSecond if sample.is_histogram() => Unit::Plain,
             _ => unit,
@@ -78,7 +78,7 @@ impl RuleMetrics {
         let is_zero = bound.limit.numerator == 0;
         let fits = match (unit, bound.unit) {
             (unit, given) if unit == given => true,
-            // Bytes go without saying, nanoseconds do not.
+            // The unit may be omitted for bytes, but not for times.
             (Unit::Bytes, Unit::Plain) => true,
             (_, Unit::Plain) => is_zero,
             _ => false,

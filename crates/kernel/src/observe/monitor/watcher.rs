@@ -1,10 +1,9 @@
-//! Rules in, measurements and time in, events out.
+//! Evaluates alert rules against measurements, and emits events.
 //!
-//! A look is `begin`, each measurement to `take`, and `end`. Nothing here knows a clock, a log
-//! or a network.
+//! An evaluation is `maybe_begin`, `record` for each measurement, and `end`. This module uses no clock, log or network.
 //!
-//! Limits: `ALERT_RULES_MAX` rules, `ALERT_SERIES_MAX` measurements under them.
-//! Invariant: a series belongs to a rule that is there.
+//! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series.
+//! Invariant: every series belongs to an existing rule.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
 use super::series::{AlertLabels, AlertPhase, AlertSeries, AlertTransition, Firing, needs_series};
@@ -17,7 +16,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 pub const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
-/// After such a time without a look, nobody knows what has been.
+/// After this long without an evaluation, the hold and quiet timers restart.
 const GAP: Duration = Duration::from_secs(20);
 
 /// Where a rule comes from.
@@ -25,7 +24,7 @@ const GAP: Duration = Duration::from_secs(20);
 pub enum RuleOrigin {
     Shipped,
     Settings,
-    /// Somebody has added it in the shell.
+    /// Added in the shell.
     Added,
 }
 
@@ -34,18 +33,18 @@ pub struct ActiveRule {
     pub rule: AlertRule,
     pub origin: RuleOrigin,
     pub silent_until: Option<Instant>,
-    /// The whole of which the rule wants a share, where there is one for all labels.
+    /// The denominator of a ratio rule, if it is the same for all labels.
     total: Option<u64>,
-    /// Did this look have the measurement?
+    /// Whether the metric was present in this evaluation.
     is_measured: bool,
-    /// When it was looked at before: whoever counts nothing then was at 0.
+    /// Time of the previous evaluation; counters without a series were 0 then.
     evaluated_at: Option<Instant>,
 }
 
-/// What has happened to an alert.
+/// A state change of an alert.
 #[derive(Clone, Debug)]
 pub struct AlertEvent {
-    /// Counts all since boot.
+    /// Sequence number since boot.
     pub number: u64,
     pub at: Instant,
     /// When the alert began to fire.
@@ -55,12 +54,12 @@ pub struct AlertEvent {
     pub severity: Severity,
     pub change: AlertTransition,
     pub reading: Option<AlertReading>,
-    /// Nobody is to be told.
+    /// Whether notifications are suppressed.
     pub is_silent: bool,
 }
 
 impl AlertEvent {
-    /// It in words, for people.
+    /// A human-readable summary.
     pub const fn summary<'a>(&'a self, rule: &'a AlertRule) -> AlertSummary<'a> {
         AlertSummary { event: self, rule }
     }
@@ -96,7 +95,7 @@ impl fmt::Display for AlertSummary<'_> {
     }
 }
 
-/// Takes events, each with its rule.
+/// Callback that receives an event and its rule.
 pub type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
 
 #[derive(Default)]
@@ -109,7 +108,7 @@ pub struct AlertEvaluator {
 }
 
 impl AlertEvaluator {
-    /// Adds a rule, in the place of one with the same name.
+    /// Adds a rule, replacing any rule of the same name.
     pub fn add(
         &mut self,
         now: Instant,
@@ -167,7 +166,7 @@ impl AlertEvaluator {
         self.watches.iter().find(|it| it.rule.name.as_str() == name)
     }
 
-    /// Tells nobody of that rule until then.
+    /// Suppresses a rule's notifications until `until`.
     pub fn silence(&mut self, name: &str, until: Instant) -> bool {
         let mut watches = self.watches.iter_mut();
         let found = watches.find(|it| it.rule.name.as_str() == name);
@@ -176,7 +175,7 @@ impl AlertEvaluator {
             .is_some()
     }
 
-    /// Somebody sees to the alerts of a rule; says how many there are.
+    /// Acknowledges a rule's firing alerts; returns their number.
     pub fn acknowledge(&mut self, name: &str) -> usize {
         let number = self.find(name).map(|watch| watch.number);
         let of_rule = self.series.iter_mut().filter(|it| Some(it.rule) == number);
@@ -187,7 +186,7 @@ impl AlertEvaluator {
         firing.map(|firing| firing.is_acknowledged = true).count()
     }
 
-    /// Begins a look if it is time for one.
+    /// Begins an evaluation if one is due.
     pub fn maybe_begin(&mut self, now: Instant) -> bool {
         let is_due = |at| now < at || now >= at + EVALUATION_INTERVAL;
         let is_due = self.evaluated_at.is_none_or(is_due);
@@ -232,7 +231,7 @@ impl AlertEvaluator {
         }
     }
 
-    /// Ends a look and says what has changed.
+    /// Ends an evaluation and reports the state changes.
     pub fn end(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
         for watch in self.watches.iter_mut() {
             let is_absent = watch.rule.condition == AlertCondition::Absent && !watch.is_measured;
@@ -248,7 +247,7 @@ impl AlertEvaluator {
                 let is_silent = watch.silent_until.is_some_and(|until| now < until);
                 let mut change = series.evaluate(now, &watch.rule, watch.total, is_silent);
                 if let AlertPhase::Firing(firing) = &mut series.phase {
-                    // Whoever was not told in the silence is told behind it.
+                    // An alert that fired during a silence is announced when the silence ends.
                     change = change
                         .or((!firing.is_notified && !is_silent).then_some(AlertTransition::Fired));
                     firing.is_notified |= !is_silent;
@@ -273,7 +272,7 @@ impl AlertEvaluator {
         &self.watches
     }
 
-    /// What is pending or firing, each with its rule.
+    /// The pending and firing alerts, each with its rule.
     pub fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
         let active = self
             .series
@@ -325,7 +324,7 @@ fn matches_label(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
 
 type AllSeries = Table<AlertSeries, ALERT_SERIES_MAX>;
 
-/// `None` where there is nothing to remember, or no room.
+/// The series of a measurement; `None` if it needs none or the table is full.
 fn series_of<'s>(
     all: &'s mut AllSeries,
     watch: &ActiveRule,
@@ -335,7 +334,7 @@ fn series_of<'s>(
     let mut labels = AlertLabels::new();
     for (index, (key, value)) in measurement.labels.iter().enumerate() {
         let comma = if index > 0 { "," } else { "" };
-        // Writing to a `Text` cuts and never fails.
+        // Writing to a `Text` truncates and never fails.
         let _ = write!(labels, "{comma}{key}={value}");
     }
     find_or_add(all, watch, labels, Some(sample))
@@ -359,7 +358,7 @@ fn find_or_add<'s>(
     }
     let mut series = AlertSeries::new(number, labels);
     if let (Some(at), Some(sample)) = (watch.evaluated_at, sample) {
-        // It had counted nothing when it was not there.
+        // A counter without a series was 0 at the previous evaluation.
         let sample = sample.zeroed();
         series.previous = sample.is_counter().then_some(TimedSample {
             at,

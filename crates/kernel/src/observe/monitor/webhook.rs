@@ -1,9 +1,9 @@
-//! What is still to be posted to the webhook, and when.
+//! The webhook's delivery queue.
 //!
-//! Events are posted one by one, in their order. What the receiver cannot take now is tried
-//! again, each time after a longer wait; what it refuses for good is dropped.
+//! Events are posted one at a time, in order. Temporary failures are retried with backoff; permanently rejected events
+//! are dropped.
 //!
-//! Limits: `ALERT_NOTICES_MAX` events wait; the oldest gives way.
+//! Limits: `ALERT_NOTICES_MAX` queued events; on overflow the oldest is dropped.
 
 use super::ALERT_NOTICES_MAX;
 use super::watcher::AlertEvent;
@@ -35,9 +35,9 @@ counters! {
 pub struct Webhook {
     pub counters: WebhookCounters,
     waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
-    /// Notices that gave way to newer ones.
+    /// Notices dropped on overflow.
     dropped: u64,
-    /// The event that is on its way.
+    /// The number of the event in flight.
     sending: Option<u64>,
     pub sender: HttpDelivery,
 }
@@ -62,7 +62,7 @@ impl Webhook {
         self.sender.next_deadline(is_waiting)
     }
 
-    /// What became of the notice that was posted.
+    /// Handles the outcome of the notice in flight.
     pub fn on_outcome(&mut self, outcome: DeliveryOutcome) {
         let number = self.sending.take();
         match outcome {
@@ -77,7 +77,7 @@ impl Webhook {
             .retain(|notice| Some(notice.event.number) != number);
     }
 
-    /// There is another receiver, or none; an attempt that goes on ends.
+    /// Resets delivery after the URL was changed or removed, cancelling any attempt in flight.
     pub fn reset(&mut self, is_enabled: bool) {
         if !is_enabled {
             self.waiting.clear();

@@ -1,4 +1,4 @@
-//! Benchmarks what is done for every packet, operation and measurement.
+//! Benchmarks the work done for every packet, operation and measurement.
 //!
 //! A sample times a batch of operations between two clock reads, so that the cost of the
 //! clock, which is measured as well, is spread over the batch. Capability checks use the
@@ -75,7 +75,6 @@ impl Series {
         }
     }
 
-    /// The batch size.
     const fn batch_size(self) -> u32 {
         match self {
             Self::Clock | Self::Signature | Self::SignatureCheck => 1,
@@ -124,15 +123,14 @@ struct Run {
     results: BenchResults,
 }
 
-/// What a benchmark has measured.
 #[derive(Default)]
 pub struct BenchResults {
     percentiles: Vec<Percentiles, { Series::ALL.len() }>,
-    /// Packets of a busy node that needed no search, and all of them.
+    /// Packets of the busy-node workload that took the fast path, and the total.
     fast_path: (u64, u64),
 }
 
-/// The request that spans are a part of, which is recorded.
+/// The `traceparent` of a sampled request, as the parent of the spans.
 const SAMPLED: &[u8] = b"00-00000000000000000000000000000001-0000000000000001-01";
 /// Packets of one sample.
 const PACKETS: usize = 64;
@@ -213,7 +211,7 @@ impl BenchResults {
         if series == Series::FirewallCheck {
             self.fast_path = tables.firewall.fast_path();
         }
-        // There is room for every series.
+        // The vector has capacity for every series.
         let _ = self.percentiles.push(percentiles);
     }
 
@@ -237,7 +235,7 @@ impl BenchResults {
 }
 
 impl Tables {
-    /// Full lists of rules, of which only the last one matches, and a trail that is soon full.
+    /// Builds full rule lists in which only the last rule matches, and a small audit trail.
     fn boxed() -> Box<Self> {
         let metric = Measurement {
             name: "packets",
@@ -284,7 +282,7 @@ impl Tables {
         }
     }
 
-    /// What is not to be measured.
+    /// Untimed setup for a sample.
     fn prepare(&mut self, series: Series, sample: usize) {
         let packet = match series {
             Series::FirewallCheck => workload::packet,
@@ -366,7 +364,7 @@ impl Tables {
     }
 }
 
-/// What that share of the sorted samples is at most, in percent.
+/// The `percent`th percentile of sorted samples.
 pub fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
     let index = (sorted.len() * percent / 100).min(sorted.len().checked_sub(1)?);
     sorted.get(index).copied()

@@ -1,4 +1,4 @@
-//! `optimize`: levels of speed, and what the kernel's fast paths take.
+//! `optimize`: sets the optimisation level and measures fast paths.
 
 use super::Optimizer;
 use super::bench::{self, percentile};

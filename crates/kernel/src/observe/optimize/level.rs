@@ -1,13 +1,13 @@
-//! Levels: how much processor time the kernel spends for speed.
+//! Optimisation levels, which trade CPU time for latency.
 
 use rayos_base::time::Duration;
 
-/// Each does what those before it do, and more.
+/// Each level includes the optimisations of the lower ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum OptimizeLevel {
     /// For comparison: the firewall searches its rules.
     Search,
-    /// The firewall remembers verdicts and denied hosts.
+    /// The firewall caches verdicts and denied hosts.
     Cache,
     /// After a packet, the control loop stays awake for a while.
     Linger,

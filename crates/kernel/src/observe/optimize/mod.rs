@@ -1,4 +1,4 @@
-//! What makes the kernel fast: levels of speed, and measurements.
+//! Optimisation levels, and benchmarks of the kernel's fast paths.
 
 mod bench;
 mod commands;
@@ -32,10 +32,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 pub struct Optimizer {
     level: OptimizeLevel,
     bench: Bench,
-    /// What the firewall had checked in the last round.
+    /// The firewall's check count in the previous tick.
     packets: u64,
     awake_until: Instant,
-    /// Rounds of the control loop after which it did not sleep because of the level.
+    /// Ticks after which the level kept the control loop from sleeping.
     ticks_awake: u64,
 }
 

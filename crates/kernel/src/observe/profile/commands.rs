@@ -1,4 +1,4 @@
-//! `profile`: what the cores spend their time on.
+//! `profile`: shows where CPU time is spent.
 
 use super::diff::{ProfileDifference, SHARE_SCALE, compare};
 use super::names::{FoldedStacks, Symbolizer};
@@ -82,7 +82,7 @@ impl Profile {
 
     fn busy_ratio(&self) -> Value<'static> {
         let (of, to) = self.busy_and_total();
-        // A core's time is read a little later than the clock.
+        // Clamp, because a core's busy time is read slightly later than the clock.
         Value::Ratio { of: of.min(to), to }
     }
 }
@@ -236,7 +236,7 @@ fn auto(
     Ok(CommandOutcome::Done)
 }
 
-/// The profile that was asked for, with the names of its functions.
+/// The requested profile, and the symbols for its functions.
 fn chosen(
     call: &Call<'_>,
     cx: &KernelContext,
@@ -293,7 +293,7 @@ pub(super) const fn ratio(of: u32, to: u32) -> Value<'static> {
     }
 }
 
-/// The call tree; a function stands below its caller, not further right, where neither has others beside it.
+/// Shows the call tree. A callee is not indented if neither it nor its caller has siblings.
 fn tree(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = chosen(call, cx, 0)?;
     show_profile(&profile, report);

@@ -1,26 +1,26 @@
 //! Compares two profiles: which functions take more or less time than before.
 //!
-//! Samples are drawn at random, so two profiles of the same work differ, too. By how much is known from their number,
-//! and a difference counts only if chance makes one as large in fewer than one of a thousand comparisons.
+//! Sampling is random, so even two profiles of the same work differ, by an amount that depends on the sample counts. A
+//! difference is significant only at p < 0.001.
 
 use super::tree::{CallTree, Hotspot};
 use alloc::vec::Vec;
 
-/// A share of 1 in the unit of all shares here.
+/// Fixed-point 1: all shares here are in millionths.
 pub const SHARE_SCALE: i64 = 1_000_000;
-/// The square of 3.29 standard deviations, beyond which are 0.1 % of a normal distribution.
+/// 3.29 squared, as a fraction; 0.1 % of a normal distribution lies beyond 3.29 standard deviations.
 const Z_SQUARED: u128 = 10_828;
 const Z_SQUARED_SCALE: u128 = 1_000;
 
-/// The time that a function itself has taken in both.
+/// A function's self time in both profiles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProfileDifference {
     pub function: u32,
     pub before: u32,
     pub after: u32,
-    /// How much larger its share has become.
+    /// The increase of the function's share.
     pub change: i64,
-    /// Changes up to this size may be chance.
+    /// Changes up to this size are not significant.
     pub noise: i64,
 }
 
@@ -30,7 +30,7 @@ impl ProfileDifference {
     }
 }
 
-/// All functions that took time in either, the largest certain change first.
+/// All functions with self time in either profile, the largest significant change first.
 pub fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDifference> {
     let (first, second) = (before.hotspots(), after.hotspots());
     let own = |spots: &[Hotspot], function| {
@@ -69,7 +69,7 @@ fn difference(
         before,
         after,
         change: share(after, samples.1) - share(before, samples.0),
-        // A share above 1 cannot be.
+        // A share cannot exceed 1.
         noise: noise.min(SHARE_SCALE as u128) as i64,
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use rayos_base::prng::Prng;
 
-    /// Samples of functions that take so many shares of the time.
+    /// Draws samples of functions with the given time weights.
     fn drawn(prng: &mut Prng, shares: &[u64], samples: u32) -> CallTree {
         let mut tree = CallTree::default();
         for _ in 0..samples {

@@ -31,14 +31,14 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-/// Adds up numbers of the sites by the call that allocates, with its function and its line.
+/// Sums the sites' counters per allocating call, labelled with its function and line.
 fn sums(
     cx: &KernelContext,
     of: fn(&AllocationSite) -> [u64; 4],
 ) -> Result<Vec<([u64; 4], String)>, Failure> {
     let visit_sites = control()?.visit_sites;
     let names = Symbolizer(profiler(cx)?.symbols().ok());
-    // Taken first, because looking up names allocates too.
+    // Copy the sites first, because symbol lookup allocates too.
     let mut sites = Vec::new();
     visit_sites(&mut |site| sites.extend((of(site) != [0; 4]).then_some(*site)))
         .ok_or(UNCHECKED)?;

@@ -1,6 +1,6 @@
-//! Profiles: what the cores did, as counted call stacks.
+//! CPU profiles, built from sampled call stacks.
 //!
-//! Limits: `PROFILES_MAX` profiles in a sixteenth of the heap; the oldest make room.
+//! Limits: `PROFILES_MAX` profiles in a sixteenth of the heap; the oldest are evicted.
 
 mod commands;
 mod diff;
@@ -38,45 +38,45 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
 };
 
-/// Samples a second of each core, unless somebody wants another number.
+/// Default samples per second and core.
 const RATE_DEFAULT: u64 = 100;
-/// How long a profile is that nobody has started: 2000 samples of a busy core.
+/// Length of an automatic profile: 2000 samples of a busy core.
 const AUTO_DURATION: Duration = Duration::from_secs(20);
-/// Samples are fetched when a core may have so many, long before its memory for them is full.
+/// Samples are drained once a core may have this many, long before its buffer is full.
 const SAMPLES_PER_DRAIN: u64 = 100;
-/// Which part of the heap profiles may fill.
+/// Profiles may use the heap size divided by this.
 const HEAP_SHARE: u64 = 16;
 
 #[derive(Clone)]
 pub struct Profile {
-    /// Counts all profiles since boot.
+    /// Sequence number since boot.
     pub number: u64,
     /// Why it was kept.
     pub reason: &'static str,
     pub rate: u64,
     pub start: Instant,
     pub end: Instant,
-    /// Of all cores together, in that time.
+    /// Busy time of all cores during the profile.
     pub busy: Duration,
     pub cores: u64,
-    /// Samples that found no room.
+    /// Samples dropped because a buffer was full.
     pub lost: u64,
     pub tree: CallTree,
 }
 
-/// The profile that grows.
+/// The profile being recorded.
 struct Recording {
     profile: Profile,
-    /// `None` until somebody stops it.
+    /// `None` if the profile runs until it is stopped.
     until: Option<Instant>,
     /// When samples are fetched next.
     due: Instant,
-    /// `None` if a person has started it.
+    /// `None` if the profile was started manually.
     rule: Option<ProfileTrigger>,
     before: Baseline,
 }
 
-/// What had been counted when the profile began.
+/// Counter values at the start of the profile.
 struct Baseline {
     busy: Duration,
     lost: u64,
@@ -89,12 +89,12 @@ pub struct Profiles {
     retained: VecDeque<Rc<Profile>>,
     count: u64,
     bytes_max: u64,
-    /// Which profiles are kept though nobody has asked for them.
+    /// The rule for retaining automatic profiles.
     rule: Option<ProfileTrigger>,
 }
 
 impl Profile {
-    /// The memory that it takes.
+    /// The profile's memory use.
     fn bytes(&self) -> u64 {
         (size_of::<Self>() + self.tree.nodes.capacity() * size_of::<CallNode>()) as u64
     }
@@ -115,7 +115,7 @@ impl Profiles {
         }
     }
 
-    /// Begins a profile, which ends what runs by itself.
+    /// Starts a profile, ending the current one.
     fn start(
         &mut self,
         cx: &KernelContext,
@@ -128,7 +128,7 @@ impl Profiles {
         };
         self.end(cx);
         profiler.stop();
-        // What is left of before belongs to nobody.
+        // Discard stale samples.
         while profiler.take(&mut [0; SAMPLE_FRAMES_MAX]).is_some() {}
         let now = cx.now();
         self.count += 1;
@@ -156,7 +156,7 @@ impl Profiles {
         profiler.start(rate);
     }
 
-    /// Ends the profile that runs, and keeps it if somebody wants it.
+    /// Ends the current profile; retains it if it is manual or matches its rule.
     fn end(&mut self, cx: &KernelContext) {
         let Some(profiler) = cx.machine.profiler() else {
             return;
@@ -190,7 +190,8 @@ impl Profiles {
         self.retained.iter().map(|profile| profile.bytes()).sum()
     }
 
-    /// The profile of that number, or the newest; one that has just begun gives way to those before it.
+    /// The profile with that number, or else the newest, preferring a finished one while the current one has no
+    /// samples.
     fn find(&self, number: Option<u64>) -> Option<Rc<Profile>> {
         let running = self.running.iter().map(|running| &running.profile);
         let mut retained = self.retained.iter().rev();
@@ -210,7 +211,7 @@ impl Profiles {
 }
 
 impl Recording {
-    /// Counts the samples that have come.
+    /// Adds the new samples to the profile.
     fn drain(&mut self, cx: &KernelContext, profiler: &dyn Profiler) {
         let now = cx.now();
         let names = Symbolizer(profiler.symbols().ok());
@@ -229,7 +230,7 @@ impl Recording {
     }
 }
 
-/// How many cores run, and how long they have been busy.
+/// The number of online cores and their total busy time.
 fn cores(cx: &KernelContext) -> (u64, Duration) {
     let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online);

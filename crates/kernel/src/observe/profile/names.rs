@@ -1,4 +1,4 @@
-//! Names of functions, and the lines that flame graphs are drawn from.
+//! Function names, and folded stacks for flame graphs.
 
 use super::Profile;
 use alloc::rc::Rc;
@@ -12,7 +12,7 @@ use rayos_base::symbols::Symbols;
 #[derive(Clone, Copy)]
 pub struct Symbolizer(pub Option<Symbols<'static>>);
 
-/// A function as people see it: its name, or else its address.
+/// Displays a function's name, or else its address.
 pub struct FunctionName(Symbolizer, u32);
 
 impl Symbolizer {
@@ -89,7 +89,7 @@ impl LazyLines for FoldedStacks {
     }
 }
 
-/// Keeps the sign that separates functions out of their names, where types such as `[u8; 4]` have it.
+/// Replaces the separator `;` in function names, where it occurs in types such as `[u8; 4]`.
 struct EscapeSeparator<'a, 'b>(&'a mut fmt::Formatter<'b>);
 
 impl Write for EscapeSeparator<'_, '_> {

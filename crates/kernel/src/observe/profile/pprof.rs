@@ -1,6 +1,6 @@
-//! Writes a profile as pprof reads it: `profile.proto`, compressed with gzip.
+//! Encodes a profile for pprof: `profile.proto` in a gzip file.
 //!
-//! It is wrapped in blocks that are not really compressed, which gzip allows.
+//! The gzip stream uses stored (uncompressed) blocks.
 
 use super::Profile;
 use super::names::Symbolizer;
@@ -32,7 +32,7 @@ const SAMPLES_COUNT: [u64; 2] = [1, 2];
 const CPU_NANOSECONDS: [u64; 2] = [3, 4];
 
 const INITIAL_BYTES: usize = 64 * 1024;
-/// More than the longest names of all functions take.
+/// Enough for all functions, even with the longest names.
 const BYTES_MAX: usize = 16 << 20;
 
 /// `started` is the time of day, where it is known.

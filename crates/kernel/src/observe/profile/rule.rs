@@ -1,14 +1,14 @@
-//! Which profiles are kept though nobody has started them.
+//! Rules for retaining automatic profiles.
 
 use super::Profile;
 
-/// Sampling goes on all the time then, and what shows nothing special is dropped.
+/// With a rule, sampling is continuous, and profiles that do not match are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProfileTrigger {
     Always,
-    /// The cores were busy for so much of the time, in percent.
+    /// The cores were busy for at least this percentage of the time.
     Busy(u64),
-    /// A tick took longer than it may.
+    /// A tick exceeded its budget.
     SlowTick,
 }
 

@@ -1,19 +1,19 @@
-//! A call tree: which functions ran, called by whom, and how often.
+//! A call tree with sample counts.
 //!
-//! Limits: `PROFILE_NODES_MAX` nodes; a call that finds no room counts for its caller.
-//! Invariant: a caller stands before those whom it has called.
+//! Limits: `PROFILE_NODES_MAX` nodes; a call that does not fit is attributed to its caller.
+//! Invariant: a caller's node precedes those of its callees.
 
 use super::PROFILE_NODES_MAX;
 use alloc::vec::Vec;
 
-/// The node that is none: the root is nobody's child.
+/// The null index; 0 is free for this because the root is never a child.
 const NONE: u16 = 0;
 
 #[derive(Clone, Copy, Debug)]
 pub struct CallNode {
-    /// The frame of the function's start.
+    /// The function's start address, encoded as a frame.
     pub function: u32,
-    /// Samples in which it was the innermost one.
+    /// Samples in which this was the innermost frame.
     pub self_samples: u32,
     pub caller: u16,
     first_callee: u16,
@@ -22,19 +22,19 @@ pub struct CallNode {
 
 #[derive(Clone, Debug)]
 pub struct CallTree {
-    /// The first one is the root: whatever runs.
+    /// The first node is the root, which represents no function.
     pub nodes: Vec<CallNode>,
     pub samples: u32,
-    /// Samples with calls that found no room.
+    /// Samples truncated because the tree was full.
     pub truncated: u32,
 }
 
-/// What all calls of a function add up to.
+/// A function's samples, summed over all its calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hotspot {
     pub function: u32,
     pub self_samples: u32,
-    /// Including what it has called; a sample counts once however often the function is in it.
+    /// Includes callees; a sample counts once even if the function recurses.
     pub total: u32,
 }
 
@@ -61,7 +61,7 @@ impl CallTree {
         self.add_many(functions, 1);
     }
 
-    /// Counts a sample that stands for several.
+    /// Counts a sample with a weight of `samples`.
     pub fn add_many(&mut self, functions: impl Iterator<Item = u32>, samples: u32) {
         let mut node = NONE;
         for function in functions {
@@ -103,7 +103,7 @@ impl CallTree {
         Some(new as u16)
     }
 
-    /// For each node, the samples of it and of all that it has called.
+    /// The samples of each node, including its callees.
     pub fn totals(&self) -> Vec<u32> {
         let mut totals: Vec<u32> = self.nodes.iter().map(|node| node.self_samples).collect();
         for index in (1..totals.len()).rev() {
@@ -112,7 +112,7 @@ impl CallTree {
         totals
     }
 
-    /// The nodes from one up to its outermost caller, without the root.
+    /// The path from `node` to its outermost caller, without the root.
     pub fn callers(&self, node: usize) -> impl Iterator<Item = &CallNode> + Clone {
         let up = |index: &usize| Some(usize::from(self.nodes[*index].caller));
         let indices = core::iter::successors(Some(node), up);
@@ -120,14 +120,14 @@ impl CallTree {
         indices.map(|index| &self.nodes[index])
     }
 
-    /// Those that a node has called, in no order.
+    /// The children of `node`, in no particular order.
     pub fn callees(&self, node: usize) -> impl Iterator<Item = usize> {
         let some = |index: u16| (index != NONE).then_some(usize::from(index));
         let first = some(self.nodes[node].first_callee);
         core::iter::successors(first, move |index| some(self.nodes[*index].next_sibling))
     }
 
-    /// All functions, by their addresses.
+    /// The samples of every function, sorted by address.
     pub fn hotspots(&self) -> Vec<Hotspot> {
         let totals = self.totals();
         let mut hotspots = Vec::with_capacity(self.nodes.len());

@@ -1,4 +1,4 @@
-//! What keeps a node waiting, and what its heap is used for.
+//! Lock waits, scheduling delays and heap use.
 
 use super::Profiles;
 use super::commands::{HOTSPOTS_SHOWN, profiler, ratio};
@@ -14,7 +14,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
 const KIB: u64 = 1024;
-/// Functions that allocate for others.
+/// Name prefixes of allocator and library functions, which allocate on behalf of their callers.
 const ALLOCATOR_PREFIXES: [&str; 7] = [
     "alloc::",
     "<alloc::",
@@ -86,7 +86,7 @@ pub fn threads_and_jobs(
     Ok(())
 }
 
-/// Who has allocated what is in use: the innermost function that does not allocate for others.
+/// Shows heap use by allocation site: the innermost function outside the allocator.
 pub fn memory(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());

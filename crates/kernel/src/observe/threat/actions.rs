@@ -1,4 +1,4 @@
-//! Takes and undoes responses, within limits that stop their misuse.
+//! Applies and undoes responses, with limits that prevent their abuse.
 
 use super::signs::{Sign, ThreatResponse};
 use super::{THREAT_ACTIONS_MAX, Threats};
@@ -21,12 +21,12 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_peer::PeerState;
 use rayos_socket::address::network_of;
 
-/// Addresses change hands, and a mistake about one must end by itself.
+/// Responses to addresses expire, because addresses are reassigned and mistakes must not last.
 const ACTION_TTL: Duration = Duration::from_secs(600);
-/// The time to undo a shutdown.
+/// Grace period in which a shutdown can be undone.
 const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
 const OPERATOR_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// New connections a second of an address, or percent of a core of a container; each repetition halves it.
+/// New connections per second for an address, or percent of a core for a container; halved on each repeat.
 const THROTTLE_INITIAL: u64 = 20;
 const THROTTLE_MIN: u64 = 2;
 const OPERATOR_ADDRESS: &str =
@@ -78,13 +78,13 @@ fn audit(
 
 /// A response that is in force.
 pub struct ThreatAction {
-    /// Of its latest event.
+    /// The number of the action's latest event.
     pub number: u64,
     pub response: ThreatResponse,
     pub suspect: Suspect,
-    /// `None` until somebody undoes it.
+    /// `None` if the action lasts until it is undone.
     pub until: Option<Instant>,
-    /// Of a throttle.
+    /// The rate limit, for a throttle.
     pub rate: u64,
 }
 
@@ -94,7 +94,7 @@ impl Threats {
         all.position(|it| it.response == response && it.suspect == *suspect)
     }
 
-    /// Addresses that are never kept out, with the reason.
+    /// Addresses that are never blocked, each with the reason.
     pub(super) fn protected(&self, cx: &KernelContext) -> Vec<(IpAddr, &'static str)> {
         let now = cx.now();
         let operators = self
@@ -130,14 +130,14 @@ impl Threats {
             .map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
-    /// May the kernel take a response by itself?
+    /// Checks whether the response may be applied automatically.
     pub(super) fn check_automatic(
         &self,
         cx: &KernelContext,
         request: &ThreatRequest,
     ) -> Result<(), &'static str> {
         let (response, suspect) = (request.response, &request.suspect);
-        // Forged scans must not use up the room for real actions.
+        // Forged scans must not use up the slots needed for real actions.
         let capacity = match response {
             ThreatResponse::Log | ThreatResponse::Alert => return Ok(()),
             ThreatResponse::Monitor => THREAT_ACTIONS_MAX / 4,
@@ -159,7 +159,7 @@ impl Threats {
         }
     }
 
-    /// Puts a response into force; `record` follows.
+    /// Applies a response; the caller must then call `record`.
     pub(super) fn apply(
         &mut self,
         cx: &mut KernelContext,
@@ -210,7 +210,8 @@ impl Threats {
         Ok(())
     }
 
-    /// Takes a response back. What its suspect does now counts as usual; says what could not be restored.
+    /// Undoes a response, and accepts the suspect's current behaviour as normal. Returns the reason if a workload could
+    /// not be restored.
     pub(super) fn undo(
         &mut self,
         cx: &mut KernelContext,
@@ -237,7 +238,7 @@ impl Threats {
         Ok(error)
     }
 
-    /// Forgives a suspect, and learns its baselines further.
+    /// Resets a suspect's counts, and puts its baselines back into learning.
     pub(super) fn accept(&mut self, suspect: &Suspect) {
         self.tallies.iter_mut().for_each(|it| it.forget(suspect));
         for watch in &mut self.watches {
@@ -267,7 +268,7 @@ impl Threats {
         self.on_actions_changed(cx);
     }
 
-    /// Tells the firewall whom to keep out.
+    /// Updates the next expiry, and the firewall's blocked and throttled hosts.
     pub(super) fn on_actions_changed(&mut self, cx: &mut KernelContext) {
         self.expires_at = self.actions.iter().filter_map(|it| it.until).min();
         let is_closed = |it: &ThreatAction| {
@@ -295,7 +296,7 @@ impl Threats {
     }
 }
 
-/// Does something to a workload, or takes it back if there is no rate.
+/// Applies a response to a workload, or reverts it if `rate` is `None`.
 fn apply_to_workload(
     cx: &mut KernelContext,
     by: Subject,

@@ -1,10 +1,10 @@
-//! Learns the usual level of something, and notices when it stays far above.
+//! Learns the normal level of a rate, and detects sustained excesses.
 //!
-//! The level is the average of about the last 8 samples, and the baseline its highest value. What exceeds twice the
-//! baseline plus a floor is added up, and what stays below is taken off again (a cumulative sum, after Page).
+//! The level is a moving average of about 8 samples, and the baseline is its peak. The excess over twice the baseline
+//! plus a floor is accumulated, and any shortfall is subtracted (Page's CUSUM).
 //!
-//! Invariant: after the time of learning, the baseline rises slowly and only while nothing is in excess, so an attacker
-//! cannot teach it quickly.
+//! Invariant: after the learning period, the baseline rises slowly and only while there is no excess, so an attacker
+//! cannot raise it quickly.
 
 use rayos_base::time::Duration;
 
@@ -17,9 +17,9 @@ const FALL_OVER: u64 = 1 << 20;
 
 #[derive(Clone, Copy)]
 pub struct BaselineAllowance {
-    /// Is never too much.
+    /// Levels up to this never count as excess.
     pub floor: u64,
-    /// The excess that is reported, in units times seconds.
+    /// The accumulated excess that raises an alarm, in units times seconds.
     pub budget: u64,
     pub learning_seconds: u32,
 }
@@ -33,7 +33,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// Takes the amount a second over a span; says whether the budget is used up, which then begins anew.
+    /// Adds a per-second rate measured over `span`. Returns whether the budget is exhausted, and resets it if so.
     pub fn add(&mut self, amount: u64, span: Duration, allowance: BaselineAllowance) -> bool {
         let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
         self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;
@@ -56,7 +56,7 @@ impl Baseline {
         is_over
     }
 
-    /// What is seen now is usual.
+    /// Accepts the current level as normal, and restarts the learning period.
     pub fn accept(&mut self) {
         (self.normal, self.excess) = (self.normal.max(self.level), 0);
         self.watched = Duration::ZERO;
@@ -70,7 +70,7 @@ impl Baseline {
         2 * self.normal + (allowance.floor << FRACTION_BITS)
     }
 
-    /// The level, the baseline, and the level from which on there is an excess.
+    /// The level, the baseline and the threshold for excess.
     pub fn view(&self, allowance: BaselineAllowance) -> [u64; 3] {
         [self.level, self.normal, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
     }

@@ -1,4 +1,4 @@
-//! `threat`: what looks like an attack, and what is done about it.
+//! `threat`: shows suspected attacks and manages responses.
 
 use super::Threats;
 use super::actions::ThreatRequest;

@@ -1,6 +1,6 @@
-//! The threat monitor: detects attacks, records them, and responds if it may.
+//! The threat monitor: detects, records and optionally responds to attacks.
 //!
-//! Failures come as evidence in the tick in which they happen; levels are sampled in a tick that happens anyway.
+//! Failures arrive as evidence in the tick in which they happen; rates are sampled without causing extra ticks.
 //!
 //! Limits: those below and in `tally.rs`.
 //! Invariant: evidence that can be forged leads to no action.
@@ -46,9 +46,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
 
-/// The same sign of the same suspect is one event for so long.
+/// Within this window, repeats of a sign for one suspect form a single event.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
-/// Forged scans could fill the audit trail: after a burst, one is reported in so many seconds.
+/// Forged scans could fill the audit trail: after a burst, only one is reported per this many seconds.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
 
@@ -72,38 +72,38 @@ pub struct ThreatEvent {
     pub number: u64,
     /// When the evidence was complete, or the command was given.
     pub at: Instant,
-    /// `None` for a response by hand.
+    /// `None` for a manual response.
     pub sign: Option<Sign>,
     pub suspect: Suspect,
     pub amount: u64,
     pub response: ThreatResponse,
-    /// Why the response of the sign was not taken.
+    /// Why the sign's usual response was not applied.
     pub withheld: Option<&'static str>,
     /// From `at` until the response was in force and audited.
     pub latency: Duration,
 }
 
-/// An address from which somebody has logged in.
+/// An address from which an operator has logged in.
 struct Operator {
     address: IpAddr,
     at: Instant,
-    /// Of SSH; `None` for the token.
+    /// SSH key used to log in; `None` for the API token.
     key: Option<u32>,
 }
 
 pub struct Threats {
     mode: ThreatMode,
-    /// For evidence that needs a connection or a program, and for the rest.
+    /// Index 0 is for evidence that needs a connection or a program, index 1 for forgeable evidence.
     tallies: [Tallies; 2],
     watches: Vec<ThreatWatch>,
     sampled_at: Instant,
     handshakes: (u64, u64),
     is_audit_broken: bool,
-    /// With when each has last shown the token, the oldest first.
+    /// Ordered by last login, oldest first.
     operators: Vec<Operator>,
     events: VecDeque<ThreatEvent>,
     actions: Vec<ThreatAction>,
-    /// When the first of the actions ends.
+    /// The earliest expiry of an action.
     expires_at: Option<Instant>,
     actions_refused: u64,
     scans: TokenBucket,
@@ -133,7 +133,7 @@ impl Threats {
         }
     }
 
-    /// The latest, oldest first.
+    /// Recent events, oldest first.
     pub fn events(&self) -> impl Iterator<Item = &ThreatEvent> {
         self.events.iter()
     }
@@ -179,7 +179,7 @@ impl Threats {
 
     fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
         if let Suspect::Address(address) = suspect {
-            // Its wrong ones were typing errors.
+            // Treat the address's earlier failures as typing errors.
             self.tallies[0].forget(suspect);
             self.operators.retain(|it| it.address != *address);
             if self.operators.len() == THREAT_OPERATORS_MAX {
@@ -226,12 +226,12 @@ impl Threats {
             .iter()
             .rev()
             .take_while(|it| at < it.at + DEDUPLICATION_WINDOW);
-        // A suspect who goes on after an action was undone gets a new event at once.
+        // A suspect that continues after an action was undone gets a new event at once.
         let is_same = |it: &ThreatEvent| {
             let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
-        // A single scanner also fills the count of all addresses.
+        // A single scanner also raises the node-wide count.
         let explains =
             |it: &ThreatEvent| (sign, it.sign) == (Sign::SpreadScan, Some(Sign::PortScan));
         if recent.any(|it| is_same(it) || explains(it)) {
@@ -309,7 +309,7 @@ impl Subsystem for Threats {
         }
     }
 
-    /// After the commands of a tick, and before the network sends.
+    /// Runs after a tick's commands, and before the network transmits.
     fn send(&mut self, cx: &mut KernelContext) {
         while let Some(evidence) = cx.evidence.pop() {
             self.on_evidence(cx, evidence);

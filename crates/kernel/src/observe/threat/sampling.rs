@@ -1,4 +1,4 @@
-//! Compares the counters of others with their baselines, once a second.
+//! Compares other subsystems' counters with their baselines, once a second.
 
 use super::Threats;
 use super::baseline::Baseline;
@@ -21,13 +21,13 @@ pub struct ThreatWatch {
     pub sign: Sign,
     pub suspect: Suspect,
     pub baseline: Baseline,
-    /// Another program under the same name has to be learned anew.
+    /// A different program under the same name gets a new baseline.
     program: Digest,
     /// The counter at the last sample.
     total: u64,
 }
 
-/// One pass over all counters. They come in the same order each time, so nothing is searched.
+/// One pass over all counters. Their order is stable, so the next watch usually matches without a search.
 struct Round<'a> {
     watches: &'a mut Vec<ThreatWatch>,
     done: usize,
@@ -55,20 +55,20 @@ impl Round<'_> {
         &mut self.watches[self.done - 1]
     }
 
-    /// How much a counter has grown in a second.
+    /// A counter's increase per second.
     fn rate(&mut self, sign: Sign, (suspect, program): (&Suspect, &Digest), total: u64) -> u64 {
         let millis = self.span.as_millis().max(1);
         let before = core::mem::replace(&mut self.next(sign, suspect, program).total, total);
-        // A counter that went back has begun anew.
+        // A counter that has decreased was reset.
         let grown = total.checked_sub(before).unwrap_or(total);
         grown.saturating_mul(1000).saturating_add(millis / 2) / millis
     }
 
-    /// Gives the watch that was visited last its sample.
+    /// Feeds a sample to the watch that was visited last.
     fn evaluate(&mut self, amount: u64, blamed: &Suspect) {
         let watch = &mut self.watches[self.done - 1];
         let is_found = match watch.sign.test() {
-            // The level is still high for a while after it is over.
+            // Check the sample too, because the average stays high for a while after a burst.
             DetectionMethod::Baseline(it) => {
                 watch.baseline.add(amount, self.span, it) && amount > it.floor
             }
@@ -79,7 +79,7 @@ impl Round<'_> {
         }
     }
 
-    /// A workload that does not run teaches nothing.
+    /// Samples a workload. Time in which it is not running does not affect its baselines.
     fn workload(
         &mut self,
         identity: (&Suspect, &Digest),

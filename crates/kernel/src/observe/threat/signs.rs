@@ -1,4 +1,4 @@
-//! What is looked for, how much of it is too much, and what is done then.
+//! Signs of attacks, with their thresholds and responses.
 //!
 //! The thresholds were checked with the training seeds of `crates/sim/src/attacks`, not with those that are scored.
 
@@ -54,13 +54,13 @@ impl ThreatResponse {
         Self::ALL.into_iter().find(|it| it.name() == word)
     }
 
-    /// Does the suspect notice it?
+    /// Whether the response affects the suspect.
     pub const fn is_action(self) -> bool {
         !matches!(self, Self::Log | Self::Alert | Self::Monitor)
     }
 }
 
-/// With the signs of each.
+/// Threat categories and their signs.
 pub const CATEGORIES: [(&str, &[Sign]); 12] = [
     ("unauthorised access", &[Sign::Guessing, Sign::Spraying]),
     ("memory corruption", &[Sign::MemoryTraps]),
@@ -88,9 +88,9 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
 /// How a sign is recognised.
 #[derive(Clone, Copy)]
 pub enum DetectionMethod {
-    /// By counting what a suspect does wrong.
+    /// By counting a suspect's violations.
     Tally(Tolerance),
-    /// By comparing a level with what is usual.
+    /// By comparing a level with its baseline.
     Baseline(BaselineAllowance),
 }
 
@@ -109,9 +109,9 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
     })
 }
 
-/// A workload is only watched for so many seconds after it has first run.
+/// Seconds after a workload first runs in which its baseline is learned without alarms.
 const LEARNING_SECONDS: u32 = 300;
-/// Below this, nobody is counted who holds connections.
+/// Clients that hold fewer connections are ignored.
 pub const HOARDING_FLOOR: u64 = 256;
 
 macro_rules! signs {
@@ -126,7 +126,7 @@ macro_rules! signs {
                 match self { $( Self::$sign => $name, )+ }
             }
 
-            /// What its amounts count.
+            /// The unit of the sign's amounts.
             pub const fn unit(self) -> &'static str {
                 match self { $( Self::$sign => $unit, )+ }
             }
@@ -135,7 +135,7 @@ macro_rules! signs {
                 match self { $( Self::$sign => $test, )+ }
             }
 
-            /// What is done with `threat=respond`.
+            /// The response applied with `threat=respond`.
             pub const fn response(self) -> ThreatResponse {
                 match self { $( Self::$sign => ThreatResponse::$response, )+ }
             }
@@ -166,7 +166,7 @@ signs! {
 }
 
 impl Sign {
-    /// Can anybody cause it in the name of somebody else?
+    /// Whether an attacker can trigger the sign with a spoofed source.
     pub const fn is_forgeable(self) -> bool {
         matches!(
             self,

@@ -1,7 +1,7 @@
-//! Counts what suspects do wrong, and forgives it bit by bit.
+//! Counts violations per suspect; the counts decay over time.
 //!
-//! Limits: `THREAT_TALLIES_MAX`. In a full table the lowest count gives way, so strangers who come once do not push out
-//! somebody who keeps trying.
+//! Limits: `THREAT_TALLIES_MAX`. A full table evicts the lowest count, so one-off sources do not displace a persistent
+//! attacker.
 
 use super::signs::Sign;
 use alloc::vec::Vec;
@@ -13,19 +13,19 @@ limits! {
     THREAT_TALLIES_MAX = 128;
 }
 
-/// Attempts that are recognised when they are repeated.
+/// Recent attempts kept to detect repeats.
 const RECENT_ATTEMPTS: usize = 16;
 
 #[derive(Clone, Copy)]
 pub struct Tolerance {
     pub limit: u32,
-    /// One is taken off the count in this time.
+    /// The count drops by one per interval.
     pub decay_interval: Duration,
 }
 
 #[derive(Clone, Copy)]
 pub enum ThreatAttempt {
-    /// Counts unless it was made before.
+    /// Counts unless it repeats a recent attempt.
     Distinct(u32),
     Times(u16),
 }
@@ -34,7 +34,7 @@ struct Tally {
     sign: Sign,
     suspect: Suspect,
     count: u32,
-    /// When the count goes down next, and how often from then on.
+    /// When the count next drops.
     decays_at: Instant,
     decay_interval: Duration,
     /// The latest first.
@@ -63,7 +63,7 @@ impl Tally {
 pub struct Tallies(Vec<Tally>);
 
 impl Tallies {
-    /// Says the count if it has reached the limit, and begins anew then.
+    /// Counts an attempt. If the count reaches the limit, returns and resets it.
     pub fn add(
         &mut self,
         now: Instant,

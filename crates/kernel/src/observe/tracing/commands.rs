@@ -57,7 +57,7 @@ fn requests(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<
         let time = cx.clock.at(span.start).map(WallTime::text);
         let trace = span.context.trace.text();
         let error = span.error.as_deref().unwrap_or_default();
-        // Only sampled requests say more than their name.
+        // Only sampled requests have attributes.
         let about = span.attributes.iter().find_map(|(_, value)| match value {
             Attribute::Text(text) => Some(&**text),
             Attribute::Number(_) => None,
@@ -141,7 +141,7 @@ fn show(
     }))
 }
 
-/// That of the latest request that was about something else than traces.
+/// The trace of the latest request other than a `trace` command.
 fn latest(spans: &SpanRecorder) -> Result<TraceId, Failure> {
     let mut ended = spans.ended().1.rev();
     let latest = ended.find(|span| span.is_request && span.name != "trace");
@@ -149,7 +149,7 @@ fn latest(spans: &SpanRecorder) -> Result<TraceId, Failure> {
     latest.ok_or("no request was traced yet; see trace sampling".into())
 }
 
-/// The trace whose digits begin like that. Another node may know one that was given whole.
+/// The trace whose ID starts with `digits`. A full ID is always accepted, since another node may know it.
 fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
     if let Some(trace) = TraceId::parse(digits) {
         return Ok(trace);

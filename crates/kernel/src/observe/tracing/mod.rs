@@ -1,4 +1,4 @@
-//! What traces show: requests with all that was done for them, on every node.
+//! Displays distributed traces: requests and their spans on all nodes.
 
 mod commands;
 mod render;

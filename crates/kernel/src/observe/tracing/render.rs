@@ -1,4 +1,4 @@
-//! A trace as people read it, and as programs draw it.
+//! Renders a trace as a text timeline, and as data for programs.
 
 use super::tree::{AlignedSpan, arrange};
 use crate::cluster::traces::{CollectedTrace, NodeSpan};
@@ -10,7 +10,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::span::TraceId;
 use rayos_base::time::Duration;
 
-/// Signs of the line on which all bars lie.
+/// Width of the timeline in characters.
 const WIDTH: u64 = 32;
 
 pub fn draw(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
@@ -104,7 +104,7 @@ fn attributes(span: &NodeSpan) -> String {
     text
 }
 
-/// Nanoseconds since the start of the trace and what happened then, each on a line.
+/// One line per event: nanoseconds since the start of the trace, and the name.
 fn events(it: &AlignedSpan<'_>) -> String {
     let mut text = String::new();
     for (name, at) in &it.span.events {
@@ -114,7 +114,7 @@ fn events(it: &AlignedSpan<'_>) -> String {
     text
 }
 
-/// The name behind those of its causes, with the node that was asked.
+/// A span's name, indented by its depth, with the node that it called.
 struct IndentedName<'a>(&'a AlignedSpan<'a>);
 
 impl fmt::Display for IndentedName<'_> {
@@ -129,7 +129,7 @@ impl fmt::Display for IndentedName<'_> {
     }
 }
 
-/// Where a span lies in its trace.
+/// A span's bar on the timeline.
 struct Bar<'a>(&'a AlignedSpan<'a>, Duration);
 
 impl fmt::Display for Bar<'_> {

@@ -1,7 +1,7 @@
-//! The spans of a trace in their order, each behind the one that caused it.
+//! Orders a trace's spans depth-first, and aligns their clocks.
 //!
-//! Clocks of different nodes count from different boots. What a node did for another one lies in the middle of the time
-//! in which that one waited, so that both ways take the same; all else that it did keeps its distance to that.
+//! Each node's clock counts from its own boot. A node's first span is centred in its parent, assuming equal latency in
+//! both directions; the node's other spans use the same offset.
 
 use crate::cluster::traces::NodeSpan;
 use alloc::collections::BTreeMap;
@@ -10,7 +10,7 @@ use core::cmp::Reverse;
 use rayos_base::span::SpanId;
 use rayos_base::time::{Duration, Instant};
 
-/// A span with its place in the trace.
+/// A span with its position in the trace.
 pub struct AlignedSpan<'a> {
     pub span: &'a NodeSpan,
     pub depth: usize,
@@ -23,23 +23,23 @@ impl AlignedSpan<'_> {
         Some(self.span.end?.since(self.span.start))
     }
 
-    /// One that goes on has no end yet.
+    /// The span's end, or its start if it is still open.
     pub fn end(&self) -> Duration {
         self.start.plus(self.duration().unwrap_or_default())
     }
 }
 
-/// One that is to be placed: its depth, and its cause with the start of that.
+/// A span to align, with its depth, and its parent's start and span.
 type Next<'a> = (&'a NodeSpan, usize, Option<(i128, &'a NodeSpan)>);
 
 #[derive(Default)]
 struct Tree<'a> {
     children: BTreeMap<SpanId, Vec<&'a NodeSpan>>,
-    /// What is added to a node's time, to have that of the trace.
+    /// The offset from each node's clock to the trace's.
     offsets: BTreeMap<u8, i128>,
 }
 
-/// Orders what the nodes have told; what is told twice or causes itself is left out.
+/// Orders the spans reported by the nodes, omitting duplicates and cycles.
 pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
     let mut by_id = BTreeMap::new();
     for span in spans {
@@ -53,7 +53,7 @@ pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
             None => next.push((span, 0, None)),
         }
     }
-    // The request itself comes first, then what is left of others; the last one is taken first.
+    // The root request first, then orphans; reversed because `next` is a stack.
     next.sort_by_key(|(root, ..)| Reverse((root.parent.is_some(), root.start)));
     let mut aligned = Vec::new();
     while let Some(span) = next.pop() {
@@ -69,7 +69,7 @@ pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
 }
 
 impl<'a> Tree<'a> {
-    /// Finds out when it began by the clock of the trace, and whose turn is next.
+    /// Computes a span's start on the trace's clock, and pushes its children onto `next`.
     fn align(
         &mut self,
         (span, depth, parent): Next<'a>,
@@ -140,7 +140,7 @@ mod tests {
             known(2, (3, 2), (20, 60)),
             known(1, (1, 0), (1000, 1100)),
             known(1, (2, 1), (1010, 1090)),
-            // Its clock is known by now.
+            // Node 1's offset is already known.
             known(1, (5, 3), (1040, 1045)),
         ];
         let expected = [(1, 0, 0), (2, 1, 10), (3, 2, 30), (4, 3, 36), (5, 3, 40)];

@@ -1,4 +1,4 @@
-//! `audit status`, `earlier`, `verify`, `log-previous`: what outlives a boot.
+//! Commands for persisted logs: `log-previous` and parts of `audit`.
 
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
@@ -112,7 +112,7 @@ fn earlier(
     Ok(read(LogQueryRequest::Trail { count }))
 }
 
-/// Shows what is on the disk.
+/// Runs a query and shows its result.
 pub fn read(request: LogQueryRequest) -> CommandOutcome {
     CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
         cx.until(is_disk_ready).await;
@@ -209,7 +209,7 @@ fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     }))
 }
 
-/// Those of the boot before, from the disk that is in use.
+/// Shows the previous boot's log from the system disk, and its panic if there was one.
 fn previous(
     _: &Call<'_>,
     kernel: &mut KernelContext,

@@ -6,30 +6,30 @@ use rayos_base::log::{Level, Log as Messages, Record};
 use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};
 
-/// Messages that are copied in one go: their ring is locked meanwhile, with interrupts off.
+/// Messages copied per batch; their ring is locked meanwhile, with interrupts off.
 const MESSAGES_PER_BATCH: usize = 16;
 const SOURCE_BYTES_MAX: usize = 32;
 const HEADER_BYTES: usize = 3 * 8 + 2;
 
 #[derive(Default)]
 pub struct KernelLogWriter {
-    /// The newest boot of which the disk has messages.
+    /// The newest boot with messages on the disk.
     last: Option<Boot>,
     boots: u64,
-    /// The newest message of it, and the boot before it.
+    /// The number of that boot's newest message; `before` is the boot that preceded it.
     newest: Option<u64>,
     before: Option<Boot>,
     /// The number of this boot, once the log is open.
     boot: Option<u64>,
     next: u64,
-    /// Whose log it is that the number is of.
+    /// Identity of the log that `boot` refers to.
     identity: u64,
-    /// The log that was in use before, and the number that this boot had there.
+    /// Identity of the previously used log, and this boot's number in it.
     previous_log: Option<(u64, u64)>,
     persisted: u64,
-    /// Messages that left the ring before a disk could have them.
+    /// Messages overwritten in the ring before they could be written.
     missed: u64,
-    /// Messages before that one were kept at some time, or are counted as missed.
+    /// All messages below this number were written or counted as missed.
     accounted: u64,
     is_blocked: bool,
 }
@@ -41,10 +41,10 @@ struct Boot {
     last: Lsn,
 }
 
-/// A message as it is kept.
+/// A log message as stored on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PersistedMessage<'a> {
-    /// Boots are counted from 1 on.
+    /// Boot numbers start at 1.
     pub boot: u64,
     pub number: u64,
     pub at: Instant,
@@ -56,7 +56,7 @@ pub struct PersistedMessage<'a> {
 type Bytes = Vec<u8, { HEADER_BYTES + SOURCE_BYTES_MAX + LOG_TEXT_MAX }>;
 
 impl<'a> PersistedMessage<'a> {
-    /// What is no message is none.
+    /// Decodes a record; `None` if it is malformed.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (boot, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
@@ -74,7 +74,7 @@ impl<'a> PersistedMessage<'a> {
     }
 }
 
-/// A level as it stands on the disk: `error` is 0, and the others are as far from it as ever.
+/// A level's on-disk code: its distance from `error`, which is 0.
 const fn code(level: Level) -> u8 {
     (level as i8 - Level::Error as i8) as u8
 }
@@ -97,7 +97,7 @@ fn emit(boot: u64, record: &Record) -> Bytes {
 }
 
 impl KernelLogWriter {
-    /// The disk had this message when it was taken into use.
+    /// Replays a record found when the log was opened.
     pub fn replay(&mut self, lsn: Lsn, record: &[u8]) {
         let Some(message) = PersistedMessage::parse(record) else {
             return;
@@ -118,7 +118,7 @@ impl KernelLogWriter {
         });
     }
 
-    /// The disk is not in use any more; the next one is learned anew.
+    /// Forgets the current disk; the next one is replayed from scratch.
     pub fn detach(&mut self) {
         self.last = None;
         self.boots = 0;
@@ -128,8 +128,8 @@ impl KernelLogWriter {
         self.previous_log = previous_log.or(self.previous_log);
     }
 
-    /// A disk that has failed for a while has messages of this boot: they are not kept
-    /// twice. The number that this boot has there.
+    /// Resumes after a temporary disk failure without duplicating this boot's messages. Returns this boot's number on
+    /// that disk.
     fn resume(&mut self, log: &Log) -> Option<u64> {
         let is_own = |last: &Boot| self.previous_log == Some((log.identity(), last.number));
         let last = self.last.filter(is_own)?;
@@ -168,12 +168,12 @@ impl KernelLogWriter {
         });
     }
 
-    /// Could it go on now?
+    /// Whether `step` can make progress.
     pub fn is_due(&self, log: &Log, messages: &Messages) -> bool {
         log.is_open() && !self.is_blocked && self.next < messages.view().written
     }
 
-    /// The number of the message that is kept next.
+    /// The number of the next message to write.
     pub const fn next(&self) -> u64 {
         self.next
     }
@@ -182,17 +182,17 @@ impl KernelLogWriter {
     pub fn earlier(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
         let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
-        // The oldest may have made room meanwhile.
+        // The oldest may have been overwritten since.
         let first = last.first.max(Lsn(shown)).max(log.first_lsn());
         (first <= last.last).then_some((first, last.last))
     }
 
-    /// Is it known what the disk had of earlier boots?
+    /// Whether the records of earlier boots have been replayed.
     pub const fn is_replayed(&self) -> bool {
         self.boot.is_some()
     }
 
-    /// Boots of which the disk had messages.
+    /// The number of earlier boots with messages on the disk.
     pub const fn boots(&self) -> u64 {
         self.boots
     }

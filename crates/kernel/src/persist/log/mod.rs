@@ -3,7 +3,7 @@
 //! Entries and messages wait in memory until a disk is in use, and are written as fast as its
 //! logs accept them; nothing blocks. What is dropped from memory before that is counted.
 //!
-//! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records an answer.
+//! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records per response.
 
 mod commands;
 mod messages;
@@ -25,7 +25,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::Log;
 use rayos_wal::LogArea;
 
-/// How long an answer from the disk is waited for.
+/// Timeout for reading from the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl PersistentLog {
     pub const BUSY: &str = "another command is reading the log; try again";
     pub const NO_RECORDS: &str = "no records of an earlier boot";
 
-    /// Gives the disk what it has not got, and goes on reading.
+    /// Writes new records to the disk, and advances the current query.
     pub fn step(
         &mut self,
         now: Instant,
@@ -56,7 +56,7 @@ impl PersistentLog {
             self.complete_query();
             return;
         };
-        // What its disk has failed is read and learned anew.
+        // After a disk failure, the log is replayed from scratch.
         if logs.get(&LogArea::AUDIT).has_failed() {
             self.trail.detach();
         }
@@ -91,7 +91,7 @@ impl PersistentLog {
         is_due.then_some(Instant::ZERO)
     }
 
-    /// Is all on the disk that can be?
+    /// Whether everything that can be written is durable.
     pub fn is_quiesced(
         &self,
         logs: Option<&SubsystemLogs>,
@@ -117,7 +117,7 @@ impl PersistentLog {
         }
     }
 
-    /// Begins to read what somebody wants to see.
+    /// Starts a query.
     pub fn start(
         &mut self,
         reply: Sender<LogQuery>,
@@ -144,7 +144,7 @@ impl PersistentLog {
     }
 }
 
-/// What is to be read now; unknown as long as what the disk has was not learned.
+/// The records that a request covers; `Unknown` until the log has been replayed.
 fn range(
     request: LogQueryRequest,
     trail: &AuditTrailWriter,

@@ -19,20 +19,19 @@ pub enum LogQueryRequest {
     Trail { count: u64 },
     /// The messages of the boot before this one.
     Messages,
-    /// Does the kept trail hold?
+    /// Verifies the hash chain of the stored audit trail.
     Check,
 }
 
-/// Which records a wish is about.
+/// The records that a request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogQueryRange {
-    /// It is not known yet.
+    /// The log has not been replayed yet.
     Unknown,
     NoRecords,
     Records(Lsn, Lsn),
 }
 
-/// Why nothing is shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum QueryError {
     NoRecords,
@@ -40,16 +39,16 @@ enum QueryError {
 }
 
 pub struct LogQuery {
-    /// `None` once it was answered or nobody waits.
+    /// `None` once the result was sent or the caller has gone.
     pub(super) reply: Option<Sender<Self>>,
     request: LogQueryRequest,
     is_reading: bool,
-    /// Records with their lengths before them.
+    /// Length-prefixed records.
     records: Vec<u8>,
     check: StoredTrailCheck,
     finding: Option<StoredTrailFinding>,
     end: Option<Result<(), QueryError>>,
-    /// What a check cannot read, and why.
+    /// The damage that ended the read, if any.
     damage: Option<LogDamage>,
 }
 
@@ -78,13 +77,13 @@ impl LogQuery {
         }
     }
 
-    /// The disk went.
+    /// Fails the query because the disk is gone.
     pub fn on_disk_lost(&mut self) {
         let error = LogError::Disk(IoError::NoDisk);
         self.end = self.end.or(Some(Err(QueryError::Log(error))));
     }
 
-    /// Gives up what nobody waits for; a reading that was begun goes to its end unheard.
+    /// Cancels the query if the caller has gone. A read in progress runs to its end, and the result is discarded.
     pub(super) fn cancel_if_abandoned(&mut self) {
         let abandoned = self.reply.take_if(|reply| reply.is_closed());
         if abandoned.is_some() && !self.is_reading {
@@ -139,7 +138,7 @@ impl LogQuery {
     fn begin(&mut self, log: &mut Log, range: LogQueryRange) -> Result<(), QueryError> {
         let (from, through) = match range {
             LogQueryRange::Unknown if log.is_open() => return Err(QueryError::Log(LogError::Busy)),
-            // The log says why nothing can be read.
+            // Let the log report why it cannot be read.
             LogQueryRange::Unknown => (log.first_lsn(), log.first_lsn()),
             LogQueryRange::NoRecords => return Err(QueryError::NoRecords),
             LogQueryRange::Records(from, through) => (from, through),
@@ -148,7 +147,7 @@ impl LogQuery {
             LogQueryRequest::Check => 0,
             LogQueryRequest::Trail { .. } | LogQueryRequest::Messages => CHRONICLE_ANSWER_BYTES,
         };
-        // Before it begins: a reading that nobody takes is in the way of all others.
+        // Allocate first: a started read that is never consumed would block all others.
         let reserved = self.records.try_grow_exact(capacity);
         reserved.map_err(|_| QueryError::Log(LogError::NoMemory))?;
         log.read(from, through).map_err(QueryError::Log)
@@ -169,7 +168,7 @@ impl LogQuery {
         }
     }
 
-    /// Can it go on without an answer of the disk?
+    /// Whether the query can make progress without waiting for the disk.
     pub fn is_due(&self, logs: &SubsystemLogs, range: LogQueryRange) -> bool {
         let log = match self.request {
             LogQueryRequest::Messages => logs.get(&LogArea::MESSAGES),

@@ -1,4 +1,4 @@
-//! The chronicle's turn in a tick, and its entry in the roster.
+//! The persistent log's subsystem and its registry entry.
 
 use super::PersistentLog;
 use crate::security::Security;

@@ -1,4 +1,4 @@
-//! Writes the audit trail to disk, behind the entries of earlier boots.
+//! Appends the audit trail to the entries of earlier boots on disk.
 
 use crate::security::audit::stored::{
     StoredTrailSummary, TrailPosition, encode_entry, encode_start,
@@ -7,27 +7,26 @@ use crate::security::audit::{AuditTrail, ChainLink, TrailEvent};
 use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};
 
-/// Entries that are given to the log in one tick.
 const ENTRIES_PER_TICK: usize = 64;
 
 #[derive(Default)]
 pub struct AuditTrailWriter {
-    /// What was on the disk of earlier boots when it was taken into use.
+    /// Summary of the earlier boots found when the log was opened.
     past: StoredTrailSummary,
-    /// The newest boot that was there.
+    /// The newest boot found in the log.
     newest: Option<NewestBoot>,
-    /// The number of this boot, once its beginning is in the log, and where that is.
+    /// This boot's number and position, once its start record is in the log.
     current: Option<CurrentBoot>,
-    /// Entries of this boot that left the ring before a disk could have them.
+    /// Entries of this boot overwritten in the ring before they could be written.
     missed: u64,
-    /// Entries before that one were kept at some time, or are counted as missed.
+    /// All entries below this number were written or counted as missed.
     accounted: u64,
     persisted: u64,
-    /// The log takes no more at the moment.
+    /// Whether the log rejected the last append.
     is_blocked: bool,
 }
 
-/// Where its records begin, and what was there before them.
+/// The first record of a boot, and the summary of everything before it.
 #[derive(Clone, Copy)]
 struct NewestBoot {
     lsn: Lsn,
@@ -38,9 +37,9 @@ struct NewestBoot {
 struct CurrentBoot {
     boot: u64,
     lsn: Lsn,
-    /// A record at or behind this one says the number of this boot.
+    /// A record at or after this LSN carries this boot's number.
     marker_lsn: Lsn,
-    /// Behind the newest entry that the log has.
+    /// The chain link after the newest entry in the log.
     at: ChainLink,
 }
 
@@ -53,7 +52,7 @@ impl AuditTrailWriter {
         }
     }
 
-    /// The disk is not in use any more; the next one is learned anew.
+    /// Forgets the current disk; the next one is replayed from scratch.
     pub fn detach(&mut self) {
         self.past = StoredTrailSummary::default();
         self.newest = None;
@@ -75,8 +74,8 @@ impl AuditTrailWriter {
         }
     }
 
-    /// A disk that has failed for a while has entries of this boot: they are not kept twice.
-    /// Says whether it is so.
+    /// Resumes after a temporary disk failure without duplicating this boot's entries. Returns whether the disk has
+    /// such entries.
     fn resume(&mut self, trail: &AuditTrail) -> bool {
         let (Some(last), Some(newest)) = (self.past.last, self.newest) else {
             return false;
@@ -94,7 +93,7 @@ impl AuditTrailWriter {
         true
     }
 
-    /// Puts the beginning of this boot's entries behind what is there.
+    /// Appends this boot's start record.
     fn begin(&mut self, now: Instant, log: &mut Log, trail: &mut AuditTrail) {
         let before = self.past.last;
         let boot = before.map_or(0, |point| point.boot) + 1;
@@ -112,12 +111,12 @@ impl AuditTrailWriter {
                 marker_lsn,
                 at,
             });
-            // It is an entry of the chain, so nobody can change what it names.
+            // Record the link as a chain entry too, so that it cannot be altered.
             trail.append(now, TrailEvent::joined(before.as_ref()));
         }
     }
 
-    /// Says whether there was one.
+    /// Tries to append the next record; returns whether there was one.
     fn write_next(&mut self, log: &mut Log, trail: &AuditTrail) -> bool {
         let Some(current) = self.current else {
             return false;
@@ -140,7 +139,7 @@ impl AuditTrailWriter {
             }
             return true;
         }
-        // The record that says which boot this is has made room: it is said again.
+        // The record with this boot's number was overwritten, so write it again.
         if current.marker_lsn < log.first_lsn() {
             let link = current.at;
             let here = TrailPosition { boot, link };
@@ -164,7 +163,7 @@ impl AuditTrailWriter {
         true
     }
 
-    /// Entries before that one left the ring.
+    /// Counts the unwritten entries before `below` as missed.
     fn miss(&mut self, below: u64) {
         self.missed += below.saturating_sub(self.accounted);
         self.accounted = self.accounted.max(below);
@@ -176,18 +175,18 @@ impl AuditTrailWriter {
         appended.ok()
     }
 
-    /// Could it go on now?
+    /// Whether `step` can make progress.
     pub fn is_due(&self, log: &Log, trail: &AuditTrail) -> bool {
         let has_more = self.current.is_none() || self.next() < trail.head().entries;
         log.is_open() && has_more && !self.is_blocked
     }
 
-    /// The number of the entry that is kept next.
+    /// The number of the next entry to write.
     pub fn next(&self) -> u64 {
         self.current.map_or(0, |current| current.at.entries)
     }
 
-    /// The records of earlier boots, the newest so many.
+    /// The newest `count` records of earlier boots.
     pub fn earlier(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
         let end = self.current?.lsn.0;
         let first = log.first_lsn().0.max(end.saturating_sub(count));

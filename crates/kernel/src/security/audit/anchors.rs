@@ -1,4 +1,4 @@
-//! Anchors: the head of the trail, extended into a PCR now and then.
+//! Anchors: the head of the trail, periodically extended into a PCR.
 //!
 //! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept.
 //! Invariants: one anchor is pending at a time; one that gets no answer counts as failed.
@@ -15,9 +15,9 @@ use rayos_base::time::{Duration, Instant};
 pub const ANCHOR_ENTRIES: u64 = AUDIT_ENTRIES_MAX as u64 / 2;
 /// An anchor is due when the oldest unanchored entry is this old.
 pub const ANCHOR_PERIOD: Duration = Duration::from_secs(3600);
-/// How long to wait for the TPM's answer.
+/// Time to wait for the TPM's response.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait after a refusal before the next attempt.
+/// Delay before a failed anchor is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The value to extend PCR 12 with.
@@ -41,7 +41,7 @@ pub enum AnchorError {
     LogFull,
     /// The TPM refused.
     Refused,
-    /// No answer came in time.
+    /// The TPM did not respond in time.
     TimedOut,
 }
 
@@ -68,7 +68,7 @@ impl AnchorError {
 pub struct AnchorRecord {
     pub number: u64,
     pub anchor: Anchor,
-    /// When the answer came.
+    /// Time of the result.
     pub at: Instant,
     pub result: Result<AnchoredIn, AnchorError>,
 }
@@ -107,7 +107,7 @@ impl Anchors {
         Some(anchor)
     }
 
-    /// When the next one is due if nothing else is recorded.
+    /// Time at which the next anchor is due if no more entries are recorded.
     fn due_at(&self, head: &ChainLink) -> Option<Instant> {
         if self.entries_unanchored(head) == 0 {
             return None;
@@ -130,7 +130,7 @@ impl Anchors {
         }
     }
 
-    /// Gives up a pending anchor whose answer is overdue.
+    /// Fails the pending anchor if it has timed out.
     pub fn expire(&mut self, now: Instant) -> Option<AnchorRecord> {
         match self.pending {
             Some((anchor, until)) if now >= until => {
@@ -140,8 +140,7 @@ impl Anchors {
         }
     }
 
-    /// Records the result of an anchor; returns it when success and failure have changed
-    /// places.
+    /// Records the result of an anchor; returns the record if anchoring has just begun to fail or has recovered.
     pub fn on_anchored(
         &mut self,
         now: Instant,
@@ -159,8 +158,7 @@ impl Anchors {
         };
         self.next += 1;
         let was_failing = core::mem::replace(&mut self.is_failing, result.is_err());
-        // Consecutive refusals share one record, so that they do not push out successful
-        // anchors.
+        // Consecutive failures share one record, so that they do not evict successful anchors.
         match was_failing && self.is_failing {
             true => self.records.replace_newest(record),
             false => self.records.push(record),

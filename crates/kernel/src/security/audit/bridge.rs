@@ -1,9 +1,9 @@
 //! Copies the records of the device handlers into the trail, each once.
 //!
-//! The handlers count repeated denials up in one record. The trail copies such a record
-//! when it appears, and adds one more entry for the repeats once the record is closed.
-//! Limits: as many growing records as the handlers keep.
-//! Invariant: entries and growing records together account for every denial.
+//! The handlers count repeated denials in one record. The trail copies such a record when it appears, and adds one more
+//! entry for the repeats once the record is closed.
+//! Limits: as many open records as the handlers keep.
+//! Invariant: entries and open records together account for every denial.
 
 use super::AuditTrail;
 use super::event::TrailEvent;
@@ -25,7 +25,7 @@ pub struct DeviceCursor {
     missed: u64,
 }
 
-/// A copied record that the handlers still count up.
+/// A copied record whose repeat count may still increase.
 struct OpenRecord {
     number: u64,
     until: Instant,
@@ -163,8 +163,8 @@ impl DeviceCursor {
             until: record.at + DENIALS_MERGED_WITHIN,
             copied: times(record),
         };
-        // Without room the handlers have overwritten records, too. The repeats are then missing
-        // in `denials_growing`, which compliance notices.
+        // If the list is full, the handlers have overwritten records too. The repeats are then missing from
+        // `uncopied_denials`, which the compliance check detects.
         let _ = self.open.push(open);
     }
 

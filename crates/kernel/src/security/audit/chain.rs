@@ -43,7 +43,7 @@ impl AuditChain {
         self.head = self.base;
     }
 
-    /// Adds the next entry; returns the one that was dropped for it.
+    /// Appends an entry; returns the evicted entry, if any.
     pub fn push(&mut self, entry: AuditEntry) -> Option<AuditEntry> {
         let evicted = match self.entries.len() == self.capacity {
             true => self.entries.pop_front(),
@@ -88,7 +88,7 @@ impl AuditChain {
         self.entries.is_empty()
     }
 
-    /// Computes the hashes again, from that place on.
+    /// Recomputes the hashes from `index` onwards.
     pub(super) fn seal_from(&mut self, index: usize) {
         let before = index
             .checked_sub(1)

@@ -15,10 +15,10 @@ pub type AuditText = ShortText<AUDIT_TEXT_MAX>;
 /// Immutable once it is in the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuditEntry {
-    /// Counts all entries since boot, from 0.
+    /// Sequence number since boot, from 0.
     pub number: u64,
     pub at: Instant,
-    /// How often it happened; repeats share an entry.
+    /// Number of occurrences; repeats share an entry.
     pub times: u32,
     pub level: Level,
     pub kind: Kind,
@@ -38,7 +38,7 @@ pub struct ChainLink {
     pub hash: Digest,
 }
 
-/// The prefix of what the genesis hash is made from.
+/// Domain separator of the genesis hash.
 const LABEL: &[u8] = b"rayos audit trail";
 pub const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
 const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
@@ -47,8 +47,8 @@ const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
 pub type Encoding = Vec<u8, ENCODED_BYTES_MAX>;
 
 impl AuditEntry {
-    /// Three little-endian numbers, then seven texts, each after a byte with its length.
-    /// Verifiers outside of the kernel rely on this format.
+    /// Encodes three little-endian numbers, then seven strings, each prefixed with a length byte. External verifiers
+    /// rely on this format.
     pub fn encode(&self) -> Encoding {
         let mut subject = Text::<16>::new();
         // Writing to a `Text` never fails, and every subject name fits.

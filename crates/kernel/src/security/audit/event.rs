@@ -51,7 +51,7 @@ impl TrailEvent {
         Self { outcome, ..self }
     }
 
-    /// Sets how often it happened.
+    /// Sets the number of occurrences.
     pub const fn times(self, times: u32) -> Self {
         Self { times, ..self }
     }
@@ -69,7 +69,7 @@ impl TrailEvent {
         Self::line_at(subject, "shell", line)
     }
 
-    /// The same where several sessions share a subject; `place` tells them apart.
+    /// Like `line`, for sessions that share a subject; `session` distinguishes them.
     pub fn line_at(subject: Subject, session: &str, line: &str) -> Self {
         Self::new(Kind::User, Verb::Type, session)
             .by(subject)
@@ -178,7 +178,7 @@ impl TrailEvent {
             .text(format_args!("{finding}"))
     }
 
-    /// Do the gate or the device handlers count it as a denied operation?
+    /// Whether the gate or the device handlers count this event as a denied operation.
     pub(super) fn is_operation_denied(&self) -> bool {
         self.outcome == Outcome::Denied && self.verb.is_operation()
     }
@@ -187,7 +187,7 @@ impl TrailEvent {
         Self { kind, ..self }
     }
 
-    /// With everything that looks like a secret redacted.
+    /// Redacts everything that looks like a secret.
     pub(super) fn without_secrets(self) -> Self {
         let (object, text) = (self.object.as_str(), self.text.as_str());
         if !contains_secret(object) && !contains_secret(text) {

@@ -18,11 +18,11 @@ pub struct AuditFilter<'a> {
     pub outcome: Option<Outcome>,
     /// The maximum age.
     pub since: Option<Duration>,
-    /// A part of the object or text; case is ignored.
+    /// A case-insensitive substring of the object or text.
     pub text: Option<&'a str>,
 }
 
-/// What completion offers.
+/// Clauses offered by tab completion.
 pub const OFFERED: &[&str] = &[
     "kind=security",
     "kind=performance",
@@ -76,7 +76,7 @@ impl fmt::Display for FilterError {
 }
 
 impl<'a> AuditFilter<'a> {
-    /// An error comes with the word that caused it.
+    /// Parses clauses; an error includes the offending clause.
     pub fn parse(clauses: &[&'a str]) -> Result<Self, (&'a str, FilterError)> {
         let mut filter = Self::default();
         for clause in clauses {

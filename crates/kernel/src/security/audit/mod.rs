@@ -1,11 +1,11 @@
 //! The audit trail: who did what, with what result, as a hash chain.
 //!
 //! Limits: the newest `AUDIT_ENTRIES_MAX` entries are in memory.
-//! Invariants: numbers have no gaps; the hash of an entry covers the hash before it; an
-//! entry that leaves the ring leaves its hash behind as the base of the remaining chain.
+//! Invariants: numbers have no gaps; the hash of an entry covers the previous hash; the hash of an evicted entry
+//! becomes the base of the remaining chain.
 //!
-//! `resilience::chronicle` stores the entries on disk. Whoever can write the kernel's
-//! memory can build a new valid chain, but not one that matches an anchor in a PCR.
+//! The persistent log stores the entries on disk. An attacker who can write kernel memory can build a new valid chain,
+//! but not one that matches an anchor in a PCR.
 
 mod anchors;
 mod bridge;
@@ -65,7 +65,7 @@ pub struct AuditTrail {
     anchors: Anchors,
     devices: DeviceCursor,
     verification: Verification,
-    /// Entries that left the ring without being covered by an anchor.
+    /// Entries evicted before an anchor covered them.
     evicted_unanchored: u64,
 }
 
@@ -109,8 +109,8 @@ impl AuditTrail {
         }
     }
 
-    /// Records an event and returns the number of its entry. Identical refusals within a second
-    /// share the number of the first; their count gets an entry of its own later.
+    /// Records an event and returns its entry number. Identical denials or failures within a second share the number of
+    /// the first; their count gets its own entry later.
     pub fn append(&mut self, now: Instant, event: TrailEvent) -> u64 {
         let event = event.without_secrets();
         self.flush_repeats(now);
@@ -152,7 +152,7 @@ impl AuditTrail {
         number
     }
 
-    /// Does what is due: entries for collected repeats, overdue anchors, verification.
+    /// Flushes merged repeats, expires overdue anchors and advances verification.
     pub fn step(&mut self, now: Instant) {
         self.flush_repeats(now);
         if let Some(lost) = self.anchors.expire(now) {
@@ -177,7 +177,7 @@ impl AuditTrail {
         self.anchors.due(now, &self.chain.head())
     }
 
-    /// The result of an anchor.
+    /// Records the result of an anchor.
     pub fn on_anchored(
         &mut self,
         now: Instant,
@@ -221,7 +221,7 @@ impl AuditTrail {
         &self.counts
     }
 
-    /// Entries that left the ring without being covered by an anchor.
+    /// Entries evicted before an anchor covered them.
     pub const fn evicted_unanchored(&self) -> u64 {
         self.evicted_unanchored
     }

@@ -1,7 +1,6 @@
-//! Merges repeated refusals, so that a flood cannot push out other entries.
+//! Merges repeated denials and failures, so a flood cannot evict entries.
 //!
-//! Limits: `AUDIT_REPEATS_MAX` different refusals at a time; others are recorded one by
-//! one.
+//! Limits: `AUDIT_REPEATS_MAX` distinct events at a time; others are recorded individually.
 //! Invariant: every repeat is counted in exactly one event.
 
 use super::event::TrailEvent;
@@ -11,7 +10,7 @@ use rayos_base::limits::AUDIT_REPEATS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// Identical refusals within this time are merged.
+/// Identical events within this window are merged.
 pub const MERGE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -23,15 +22,14 @@ struct Repeat {
     /// The latest repeat.
     event: TrailEvent,
     until: Instant,
-    /// The number of the first one's entry.
+    /// Entry number of the first occurrence.
     number: u64,
     /// Repeats without an entry so far.
     times: u32,
 }
 
 impl Repeats {
-    /// Counts a repeat and returns the number of the first one's entry; `None` if it is not a
-    /// repeat.
+    /// Counts a repeat and returns the entry number of the first occurrence; `None` if the event is not a repeat.
     pub fn merge(&mut self, now: Instant, event: &TrailEvent) -> Option<u64> {
         let mut open = self.open.iter_mut();
         let is_same = |open: &&mut Repeat| now < open.until && is_same(&open.event, event);
@@ -50,12 +48,12 @@ impl Repeats {
                 number,
                 times: 0,
             };
-            // Without room, its repeats are recorded one by one.
+            // If the table is full, the repeats are recorded individually.
             let _ = self.open.push(repeat);
         }
     }
 
-    /// The repeats of a refusal whose time is over, as one event.
+    /// Takes the repeats of an expired merge window, as one event.
     pub fn take_expired(&mut self, now: Instant) -> Option<TrailEvent> {
         while let Some(index) = self.open.iter().position(|repeat| now >= repeat.until) {
             let repeat = self.open.remove(index)?;

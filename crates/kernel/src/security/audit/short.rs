@@ -2,7 +2,6 @@
 
 use core::fmt;
 
-/// Ends a truncated text.
 const ELLIPSIS: &str = "...";
 
 /// At most `N` bytes (below 256); a longer text is truncated and ends in dots.

@@ -15,7 +15,7 @@ pub enum Tamper {
     Reorder,
     /// Inserts a forged entry with the same number before it.
     Insert,
-    /// Changes its text and all hashes from there on, as whoever writes the kernel's memory can.
+    /// Changes its text and all hashes from there on, as an attacker who can write kernel memory could.
     Rewrite,
 }
 

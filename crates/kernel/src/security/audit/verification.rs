@@ -1,7 +1,7 @@
 //! Verifies the live trail in slices, one slice per tick.
 //!
-//! Invariant: a command gets the result of a verification that started after it; all that
-//! wait share one.
+//! Invariant: a command gets the result of a verification that started after it; waiting commands share one
+//! verification.
 
 use super::AuditTrail;
 use super::verify::{ChainCheck, ChainFinding};
@@ -26,7 +26,7 @@ pub const LIMIT: Duration = Duration::from_secs(30);
 pub struct VerificationResult {
     /// Counts verifications since boot, from 1.
     pub number: u64,
-    /// When it ended.
+    /// Completion time.
     pub at: Instant,
     /// The number of slices it took.
     pub slices: u32,
@@ -50,7 +50,7 @@ pub struct IntactChain {
 #[derive(Default)]
 pub struct Verification {
     running: Option<Run>,
-    /// With the number of the verification that each wants.
+    /// Waiting callers, each with the number of the verification it needs.
     waiting: Vec<(Sender<VerificationResult>, u64)>,
     started: u64,
     last: Option<VerificationResult>,
@@ -68,7 +68,7 @@ impl Verification {
         self.last.as_ref()
     }
 
-    /// Has the latest verification found something?
+    /// Whether the latest verification failed.
     pub fn is_broken(&self) -> bool {
         self.last.is_some_and(|last| last.result.is_err())
     }
@@ -90,7 +90,7 @@ impl Verification {
         }
     }
 
-    /// Does an operation wait for a verification that has not started?
+    /// Whether a caller waits for a verification that has not started.
     fn is_requested(&self) -> bool {
         self.waiting.iter().any(|(_, run)| *run > self.started)
     }
@@ -157,7 +157,7 @@ impl AuditTrail {
         }
     }
 
-    /// The chain is intact; compares it with the anchors.
+    /// Compares the chain, already found intact, with the anchors.
     fn check_anchors(&self, checked: u64) -> Result<IntactChain, ChainFinding> {
         let (mut anchors, mut anchors_evicted) = (0, 0);
         for record in self

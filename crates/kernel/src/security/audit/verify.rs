@@ -1,4 +1,4 @@
-//! Verifies a hash chain, and says what was done to a broken one.
+//! Verifies a hash chain, and diagnoses how a broken one was tampered with.
 //!
 //! Works on any source of entries, one entry per step. It stops at the first problem,
 //! because nothing after that can be trusted.
@@ -48,7 +48,7 @@ pub enum ChainFinding {
     },
     Reordered {
         number: u64,
-        /// The entry that belongs in its place.
+        /// The entry expected at this position.
         instead_of: u64,
     },
     Inserted {
@@ -106,7 +106,7 @@ impl fmt::Display for ChainFinding {
     }
 }
 
-/// A verification on its way.
+/// A verification in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct ChainCheck {
     index: usize,
@@ -137,11 +137,11 @@ impl ChainCheck {
         self.index
     }
 
-    /// `count` entries have left the front of the ring.
+    /// Adjusts for `count` entries evicted from the front of the ring.
     pub fn on_evicted(&mut self, count: usize, base: ChainLink) {
         match self.index.checked_sub(count) {
             Some(index) => self.index = index,
-            // The next entry itself has left: continue at the new first one.
+            // The next entry itself was evicted: continue at the new first entry.
             None => {
                 let checked = self.checked;
                 *self = Self::from(0, base);
@@ -209,7 +209,7 @@ impl ChainCheck {
         }
     }
 
-    /// The source has more entries than its head says.
+    /// Diagnoses an entry beyond the head of the source.
     fn beyond_head(&self, linked: &LinkedEntry<'_>, head: &ChainLink) -> ChainFinding {
         if self.index > 0 && self.at == *head || linked.entry.number != self.at.entries {
             return self.inserted(linked);
@@ -227,7 +227,7 @@ impl ChainCheck {
         }
     }
 
-    /// The entry has an unexpected number.
+    /// Diagnoses an entry with an unexpected number.
     fn out_of_order(&self, linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> ChainFinding {
         let (expected, number) = (self.at.entries, linked.entry.number);
         let is_later = |wanted: u64| {
@@ -266,7 +266,7 @@ impl ChainCheck {
         }
     }
 
-    /// The entry has the right number, but its hash does not match.
+    /// Diagnoses an entry with the right number but a wrong hash.
     fn broken_link(&self, linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> ChainFinding {
         let number = linked.entry.number;
         let next = source.entry(self.index + 1);
@@ -296,7 +296,7 @@ impl ChainCheck {
     }
 }
 
-/// Does the entry with the next number, wherever it is, continue from this one's hash?
+/// Whether the entry with the next number, at any position, continues from this entry's hash.
 fn links_to_next(linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> bool {
     let mut others = (0..).map_while(|index| source.entry(index));
     let is_next =

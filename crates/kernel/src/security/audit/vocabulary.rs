@@ -34,7 +34,7 @@ words! {
         Error = "error",
         Critical = "critical",
     }
-    /// The area that it belongs to.
+    /// The category of an entry.
     Kind {
         Security = "security",
         Performance = "performance",
@@ -67,7 +67,7 @@ words! {
         Join = "join",
         /// A response to a threat.
         Respond = "respond",
-        /// Such a response was taken back, or its time was over.
+        /// A response was reverted or has expired.
         Undo = "undo",
     }
     Outcome {
@@ -79,7 +79,7 @@ words! {
 }
 
 impl Verb {
-    /// Do the gate and the device handlers count a denial of it as a denied operation?
+    /// Whether the gate and the device handlers count a denial of this verb as a denied operation.
     pub const fn is_operation(self) -> bool {
         matches!(self, Self::Run | Self::Perform | Self::Use)
     }

@@ -224,7 +224,7 @@ fn apply(
     let now = cx.now();
     let changed = cx.handlers.grants_mut().apply(now, call.subject, change);
     changed.map_err(GrantError::reason)?;
-    // The policy must bind a tenant from its first right on.
+    // The policy must apply to a tenant as soon as it gets its first right.
     cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }
@@ -232,7 +232,7 @@ fn apply(
 fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let Some(capability) = call.text(1).and_then(Capability::parse) else {
-        // The catalog lets only names of capabilities through.
+        // The catalog accepts only capability names.
         return Ok(());
     };
     let port = call.number(2).and_then(|port| u16::try_from(port).ok());

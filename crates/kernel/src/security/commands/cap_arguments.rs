@@ -14,7 +14,7 @@ fn invalid(what: &'static str, word: &str, usage: &'static str) -> Failure {
     Failure::malformed(format_args!("invalid {what} \"{}\"; {usage}", shown(word)))
 }
 
-/// `SUBJECT CAPABILITIES TTL [CONSTRAINT...]`
+/// Parses `SUBJECT CAPABILITIES TTL [CONSTRAINT...]`.
 pub fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
     let word = |index: usize| arguments.get(index).copied().unwrap_or_default();
     Ok(GrantRequest {

@@ -112,7 +112,7 @@ fn move_rule(
 fn apply(cx: &mut KernelContext, change: PolicyChange) -> Result<CommandOutcome, Failure> {
     let policy = &mut cx.get_mut::<Security>().policy;
     policy.apply(change).map_err(PolicyError::reason)?;
-    // What may be done is something else from now on.
+    // Apply the changed policy to device operations at once.
     cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }

@@ -56,7 +56,7 @@ fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// A word that is none of the policy's language.
+/// Converts a policy syntax error into a command failure.
 pub fn malformed(error: PolicySyntaxError) -> Failure {
     Failure::malformed(format_args!("{error}"))
 }
@@ -81,7 +81,7 @@ struct CheckedAccess<'a> {
     explanation: Explanation,
 }
 
-/// The reason of a stage; a rule is the longest.
+/// The reason for a stage's result; sized for a rule, the longest case.
 type StageReason = Text<192>;
 
 impl CheckedAccess<'_> {

@@ -1,4 +1,4 @@
-//! The commands of `security`, each with its row.
+//! The shell commands of the security subsystem.
 
 pub mod audit;
 pub mod cap;

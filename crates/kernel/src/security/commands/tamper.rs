@@ -1,4 +1,4 @@
-//! `debug audit`: damages the trail, so that its verification is seen at work.
+//! `debug audit`: corrupts the trail to exercise its verification.
 
 use crate::security::Security;
 use crate::security::audit::{AuditChange, Tamper};
@@ -69,7 +69,7 @@ fn audit_rewrite(
     tamper_with_trail(Tamper::Rewrite, call, cx, report)
 }
 
-/// Not the machine but its memory of what was done.
+/// Corrupts an audit entry; requires `debug=1`.
 fn tamper_with_trail(
     how: Tamper,
     call: &Call<'_>,

@@ -83,7 +83,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-/// An empty text was not read from the device.
+/// Shows an empty string as unknown: it was not read from the device.
 fn known(text: Option<&str>) -> Value<'_> {
     match text {
         None | Some("") => Value::Unknown,

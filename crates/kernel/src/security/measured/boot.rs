@@ -7,8 +7,7 @@
 //! the TPM answers again, it is extended with the events that it has missed.
 //!
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
-//! Invariants: nothing is extended without room for it in the log; events are logged in the
-//! order of their measurement.
+//! Invariants: no PCR is extended unless the log has space for the event; events are logged in measurement order.
 
 use super::log::EventLog;
 use super::measurement::{DATA_BYTES_MAX, MeasureError, Measurement, pcr};
@@ -31,11 +30,11 @@ use rayos_tpm::client::{
 };
 use rayos_tpm::codec::bank::BankDigests;
 
-/// Bytes of the reason why there is no TPM.
+/// Maximum length of the reason why no TPM is in use.
 pub const REASON_BYTES: usize = 120;
 pub type Reason = Text<REASON_BYTES>;
 
-/// Where the PCRs are kept.
+/// The location of the PCRs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RootOfTrust {
     /// Not known yet.
@@ -57,13 +56,13 @@ enum Stage {
     Complete,
 }
 
-/// The steps from a transient failure back to `Root::Tpm`.
+/// The steps from a transient failure back to `RootOfTrust::Tpm`.
 #[derive(Clone, Copy)]
 enum Recovery {
     RetryAt(Instant),
-    /// An extend that timed out may still have taken effect; only the PCRs can tell.
+    /// Reading the PCRs, because an extend that timed out may still have taken effect.
     Reading(TpmJobId),
-    /// With the index of the event in the log.
+    /// Extending the event at this index of the log.
     Extending(TpmJobId, usize),
 }
 
@@ -119,7 +118,7 @@ pub struct MeasuredBoot {
     /// Random bytes from the TPM that have not been used yet.
     random_bytes: Option<[u8; ENTROPY_BYTES]>,
     refused: u64,
-    /// When the boot continues without an unresponsive TPM.
+    /// Deadline after which the boot continues without an unresponsive TPM.
     deadline: Option<Instant>,
 }
 
@@ -162,7 +161,7 @@ impl MeasuredBoot {
         })
     }
 
-    /// Does everything that is due.
+    /// Polls the TPM client and advances the measured boot.
     pub fn step(&mut self, now: Instant, port: Option<&mut dyn TpmPort>, policy: &Policy) {
         let has_tpm = port.is_some();
         self.active_policy = Some((policy.version(), *policy.digest()));
@@ -206,7 +205,7 @@ impl MeasuredBoot {
                 .into_iter()
                 .chain(self.retry_at())
                 .min(),
-            // Without a TPM there is nothing to give up, and a deadline in the past would starve the job that hashes.
+            // Without a TPM nothing can time out, and a deadline in the past would starve the hashing job.
             _ => self
                 .client
                 .next_deadline(now)
@@ -227,7 +226,7 @@ impl MeasuredBoot {
                 self.begin(now, RootOfTrust::Tpm)
             }
             TpmClientState::Ready if self.pcr_job.is_none() => {
-                // The queue is still empty, so there is room.
+                // The queue is still empty, so these requests fit.
                 self.pcr_job = self.client.request(TpmJob::ReadPcrs).ok();
                 let bytes = ENTROPY_BYTES;
                 self.entropy_job = self.client.request(TpmJob::Random { bytes }).ok();
@@ -243,14 +242,14 @@ impl MeasuredBoot {
         self.nv_job = self.client.request(TpmJob::NvLoad { index }).ok();
     }
 
-    /// Starts measuring, once it is known where the PCRs are kept.
+    /// Starts measuring, once the root of trust is known.
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
             true => {
                 let mut banks = Vec::<HashAlgorithm, { HashAlgorithm::ALL.len() }>::new();
                 for bank in self.client.banks().iter() {
-                    // There is room for all banks.
+                    // The capacity covers all banks.
                     let _ = banks.push(bank);
                 }
                 self.log.begin(&banks);
@@ -299,7 +298,7 @@ impl MeasuredBoot {
         self.measure_required(now, token.ending(MeasuredPhase::Configuration));
     }
 
-    /// The kernel's code, as long as its digest is waited for.
+    /// The kernel's code, while its digest is pending.
     pub fn code(&self) -> Option<[&'static [u8]; 2]> {
         (self.stage == Stage::Hashing).then_some(self.inputs.code)
     }
@@ -367,7 +366,7 @@ impl MeasuredBoot {
             RootOfTrust::Tpm => Some(self.extend(measurement.pcr.into(), measurement.data())?),
             _ => None,
         };
-        // There is room; it was checked above.
+        // Free space was checked above.
         let _ = self.waiting.push((job, measurement));
         self.log_extended(now);
         Ok(self.logged + self.waiting.len() as u64)
@@ -509,28 +508,27 @@ impl MeasuredBoot {
         self.recovery.is_some()
     }
 
-    /// Can commands be accepted? With a TPM only after everything is measured; otherwise the
-    /// quote would cover changes that commands made before.
+    /// Whether commands can be accepted. With a TPM, only after everything is measured; otherwise the quote would cover
+    /// changes made by earlier commands.
     pub fn accepts_commands(&self) -> bool {
         self.is_complete() || matches!(self.root, RootOfTrust::Software(_))
     }
 
-    /// Is the measured boot complete?
     pub fn is_complete(&self) -> bool {
         self.stage == Stage::Complete
     }
 
-    /// Does the TPM cover the whole boot?
+    /// Whether the TPM covers the whole boot.
     pub fn is_attested(&self) -> bool {
         self.is_complete() && self.root == RootOfTrust::Tpm && self.unattested_reason.is_none()
     }
 
-    /// Why not, if there is a TPM.
+    /// The reason why the machine is not attested despite its TPM.
     pub const fn unattested_reason(&self) -> Option<&'static str> {
         self.unattested_reason
     }
 
-    /// Has the TPM failed?
+    /// Whether the TPM has failed.
     pub const fn is_lost(&self) -> bool {
         self.is_lost
     }
@@ -545,7 +543,7 @@ impl MeasuredBoot {
         self.policy.map(|(_, digest)| digest)
     }
 
-    /// Is this the policy in force, as of the last step?
+    /// Whether `digest` is that of the active policy, as of the last step.
     pub fn is_active_policy(&self, digest: &Digest) -> bool {
         self.active_policy.is_some_and(|(_, own)| own == *digest)
     }

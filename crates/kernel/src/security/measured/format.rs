@@ -62,12 +62,11 @@ pub struct LogBanks(Vec<(u16, u16), BANKS_MAX>);
 /// Why a log is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EventLogError {
-    /// It is truncated.
     Truncated,
-    /// It does not start with a crypto-agile header.
+    /// The log does not start with a crypto-agile header.
     NotCryptoAgile,
     TooManyBanks,
-    /// It lists no banks, or a wrong digest size for an algorithm.
+    /// The header lists no banks, or a wrong digest size for an algorithm.
     WrongBanks,
     /// The digests of an event do not match the banks in the header.
     WrongDigests,
@@ -133,7 +132,7 @@ impl LogBanks {
             .filter_map(|(id, _)| HashAlgorithm::from_id(*id))
     }
 
-    /// Does this kernel support all of them?
+    /// Whether this kernel supports the algorithms of all banks.
     pub fn are_all_known(&self) -> bool {
         self.known().count() == self.0.len()
     }
@@ -203,7 +202,7 @@ fn read_banks(header: &mut &[u8]) -> Result<LogBanks, EventLogError> {
 }
 
 impl<'a> TcgEvents<'a> {
-    /// For a part of a log without its header; the banks are already known.
+    /// Iterates over a part of a log without its header, given its banks.
     pub const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
         Self {
             banks,

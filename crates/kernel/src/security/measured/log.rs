@@ -149,7 +149,7 @@ impl EventLog {
         }
     }
 
-    /// Returns the number of leading events whose replay gives `pcrs`, the firmware's at least.
+    /// Returns the number of leading events whose replay gives `pcrs`; the prefix includes all firmware events.
     pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
         let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
         while count < self.firmware_events || bank.shown::<PCRS_SHOWN>() != *pcrs {

@@ -59,7 +59,7 @@ impl Measurement {
         )
     }
 
-    /// The same for something optional.
+    /// Like `of`, for an optional input.
     pub fn of_optional(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
         match measured {
             Some(measured) => Self::of(pcr, name, measured),

@@ -19,7 +19,7 @@ pub struct PolicyRecord {
     /// The head of the audit trail, and its length, at that time.
     pub audit_head: Digest,
     pub audit_entries: u64,
-    /// How often a record was stored, over all boots.
+    /// Number of times a record was stored, over all boots.
     pub stored: u64,
 }
 
@@ -43,7 +43,7 @@ impl PolicyRecordError {
     }
 }
 
-/// What is known about the record in the TPM.
+/// The last known state of the record in the TPM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NvRecordState {
     /// Not read yet, or there is no TPM.

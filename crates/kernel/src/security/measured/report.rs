@@ -32,7 +32,7 @@ pub const fn purpose(pcr: usize) -> &'static str {
 const SELECTION: &str = "0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15";
 
 impl MeasuredBoot {
-    /// Where the PCRs are kept, as all reports call it.
+    /// The name of the root of trust, as used in all reports.
     pub const fn root_name(&self) -> &'static str {
         match self.root() {
             RootOfTrust::Unknown => "unknown",

@@ -1,4 +1,4 @@
-//! TPM requests from commands, and their answers.
+//! TPM requests from commands, and their responses.
 //!
 //! Limits: `TPM_REQUESTS_MAX` at the same time.
 
@@ -36,7 +36,7 @@ pub enum TpmRequest {
     LoadKey(KeySlot),
 }
 
-/// What a key is for; each has its own index after `NV_INDEX`.
+/// The purpose of a key; each slot has its own index after `NV_INDEX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeySlot {
     Signing = 1,
@@ -45,7 +45,7 @@ pub enum KeySlot {
 
 pub type SecretKey = [u8; 32];
 
-/// A request that is running, and then its answer.
+/// A request in progress, later returned to the caller with its result.
 pub struct TpmExchange {
     /// `None` once it was answered.
     reply: Option<Sender<Self>>,
@@ -66,7 +66,7 @@ enum RequestState {
 }
 
 impl TpmExchange {
-    /// What the TPM said; `None` if there is none.
+    /// The TPM's result; `None` without a TPM.
     pub const fn outcome(&self) -> Option<&Result<TpmOutput, TpmError>> {
         match &self.state {
             RequestState::Done(result) => Some(result),
@@ -74,7 +74,7 @@ impl TpmExchange {
         }
     }
 
-    /// The answer to `LoadKey`.
+    /// The key returned for `LoadKey`.
     pub fn key(&self) -> Option<SecretKey> {
         let Some(Ok(TpmOutput::NvLoaded(data))) = self.outcome() else {
             return None;
@@ -109,7 +109,7 @@ impl MeasuredBoot {
     const FULL: &str = "too many TPM requests are pending; try again";
     const NO_TPM: &str = "the PCRs are software (not attested); this command needs a TPM";
 
-    /// Starts a request. `in_force` is the record that would be stored.
+    /// Starts a request. `current` is the record that would be stored.
     pub fn start(
         &mut self,
         reply: Sender<TpmExchange>,
@@ -144,7 +144,7 @@ impl MeasuredBoot {
             log_events: self.log().len(),
             log_bytes: self.log().bytes().len(),
         };
-        // Its room was looked at above.
+        // Free space was checked above.
         let _ = self.requests.all.push(request);
         self.complete_emulated();
         Ok(())

@@ -1,4 +1,4 @@
-//! The event log is readable by others, and every change of it is found.
+//! The event log follows the TCG format, and every change to it is detected.
 
 use super::bank::PcrBank;
 use super::boot::MeasuredBoot;
@@ -106,7 +106,7 @@ fn a_firmware_log_is_continued_in_all_its_banks() {
         let digest = bank.hash(&[b"rayos ramdisk none"]);
         assert_eq!(last.digest(log.banks(), bank), Some(digest.as_bytes()));
     }
-    // The TPM was started by another than the processor: register 0 did not begin at zero.
+    // The TPM was started from another locality, so PCR 0 did not start at zero.
     let mut bank = PcrBank::new();
     bank.extend(0, &sha256(&[b"a firmware"]));
     bank.extend(0, &sha256(&[&[0; 4]]));
@@ -253,7 +253,7 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
     assert!(refused > 1_000 && adopted > 1_000 && found > 5_000);
 }
 
-/// Changes, cuts, repeats or stretches some of it.
+/// Randomly changes, truncates, removes or duplicates bytes.
 fn damage(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..1 + prng.below(4) {
         if bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! `echo`: repeats its words.
+//! `echo`: prints its arguments.
 
 use crate::subsystem::*;
 use core::fmt;
@@ -23,7 +23,6 @@ fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// Words with a blank between them.
 struct SpaceSeparated<'a>(&'a [&'a str]);
 
 impl fmt::Display for SpaceSeparated<'_> {

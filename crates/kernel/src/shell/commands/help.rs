@@ -1,4 +1,4 @@
-//! `help`: the commands as a person looks for them.
+//! `help`: lists, explains and searches commands.
 
 use crate::shell::catalog::{self, commands};
 use crate::shell::command_error::CommandError;
@@ -83,8 +83,8 @@ fn list_group(group: Group, report: &mut Report) {
     }
 }
 
-/// What has all of the words in its name or its explanation: subcommands, or a command whose
-/// details speak of them.
+/// Lists the subcommands whose name and summary contain all of `words`. If none of a command's do, tries its own
+/// summary and details.
 fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
     if words.is_empty() {
         return Err(Failure::malformed(format_args!(
@@ -113,7 +113,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A command without subcommands is explained once.
+/// The action's summary, or the command's if the action has none.
 fn description(command: &'static Command, action: &'static Action) -> &'static str {
     match action.summary {
         "" => command.summary,
@@ -121,7 +121,7 @@ fn description(command: &'static Command, action: &'static Action) -> &'static s
     }
 }
 
-/// Of the subcommands only those that begin with `words`.
+/// Explains a command, listing only the subcommands that begin with `words`.
 fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Result<(), Failure> {
     let is_selected = |action: &&Action| action.begins_with(words);
     if let Some(word) = words.first()

@@ -1,4 +1,4 @@
-//! The commands of `shell`, each with its row.
+//! The shell's built-in commands.
 
 pub mod echo;
 pub mod help;

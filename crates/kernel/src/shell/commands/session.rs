@@ -1,4 +1,4 @@
-//! `clear`, `exit`, `history`, `pager`: what a session does itself.
+//! Commands run by the session itself: `clear`, `exit`, `history`, `pager`.
 
 use crate::subsystem::*;
 use rayos_base::report::Report;
@@ -51,7 +51,7 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-/// The lines that the asking console remembers, oldest first.
+/// Lists the calling console's history, oldest first.
 pub fn history(history: Option<&History>, report: &mut Report) {
     let mut table = report.table("history", &["number", "line"]);
     let Some(history) = history else {

@@ -1,4 +1,4 @@
-//! `watch SECONDS COMMAND`: the parser takes it off what it stands before.
+//! `watch SECONDS COMMAND`: a prefix that the parser strips.
 
 use crate::shell::command_error::CommandError;
 use crate::subsystem::*;
@@ -19,7 +19,7 @@ pub const ROWS: CommandTable = &[command(
     )],
 )];
 
-/// Reached only by a `watch` that stands where it cannot.
+/// Reached only by a misplaced `watch`.
 fn run(call: &Call<'_>, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
     Err(CommandError::MustBeFirst {
         command: call.command,

@@ -1,10 +1,10 @@
-//! A person who speaks with somebody else, such as a virtual machine.
+//! Attaching a session to another terminal, such as a virtual machine's.
 
 use super::{Progress, ShellSession, State};
 use crate::subsystem::{ContextOwner, Terminal};
 use alloc::boxed::Box;
 
-/// Ctrl-], as telnet has it.
+/// Ctrl-], as in telnet.
 const DETACH_KEY: u8 = 0x1d;
 
 impl ShellSession {
@@ -15,8 +15,8 @@ impl ShellSession {
         self.state = State::Attached { progress, terminal };
     }
 
-    /// Brings keys to the other side, and what it says to the person. News lets the loop turn, so that nothing has to be
-    /// waited for.
+    /// Relays keys to the terminal and its output to the user. New output wakes the event loop, so no deadline is
+    /// needed.
     pub(super) fn relay(
         &mut self,
         progress: Progress,
@@ -42,7 +42,7 @@ impl ShellSession {
             return true;
         };
         if !self.frontend.is_terminal() {
-            // Control bytes are the protocol's own.
+            // Control bytes are reserved for the framed protocol.
             exchanged
                 .output
                 .retain(|byte| !byte.is_ascii_control() || b"\n\t".contains(byte));

@@ -1,4 +1,4 @@
-//! How a session waits for what comes of a task.
+//! Waiting for the task of a command.
 
 use super::run::{CommandExecution, CommandInvocation, notify_failure};
 use super::{Progress, ShellSession, State};
@@ -6,12 +6,12 @@ use crate::subsystem::{ContextOwner, Task, TaskPurpose};
 use alloc::boxed::Box;
 
 impl ShellSession {
-    /// The line that is about to run, once.
+    /// Returns the line that is about to run, at most once.
     pub fn take_started_line(&mut self) -> Option<&str> {
         core::mem::take(&mut self.has_started_line).then_some(&self.line)
     }
 
-    /// A command has been begun: its answer is there, or a task that brings it.
+    /// Handles a started command, which has produced either its report or a task.
     pub(super) fn on_started(&mut self, progress: Progress, mut execution: CommandExecution) {
         if let Some(terminal) = execution.terminal.take() {
             return self.attach(progress, terminal);
@@ -36,7 +36,7 @@ impl ShellSession {
         }
     }
 
-    /// Lets the task go on; says whether there may be more to do now.
+    /// Polls the task; returns whether there may be more to do now.
     pub(super) fn poll_task(
         &mut self,
         progress: Progress,
@@ -58,7 +58,7 @@ impl ShellSession {
             return false;
         };
         if let Err(failure) = result {
-            // What is refused before it was waited for has not been begun.
+            // A task that fails on its first poll counts as never started.
             if let Some(permit) = permit {
                 notify_failure(cx, &permit, &failure);
             }
@@ -90,7 +90,7 @@ impl ShellSession {
         true
     }
 
-    /// Its console is gone; one that comes back finds it as at boot.
+    /// Resets the session after its console disconnects, so that the next one starts afresh.
     pub fn disconnect(&mut self) {
         if let State::Disconnected = self.state {
             return;

@@ -1,4 +1,4 @@
-//! What may stand at the cursor: names and columns that fit.
+//! Completion of commands, arguments, file names and columns.
 
 use super::internal_request::FileNameCache;
 use crate::shell::catalog;
@@ -10,12 +10,12 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_editor::line::{Candidates, Complete};
 
-/// Lives for one key; the report is free while a line is being typed.
+/// Created for each key. Borrows the report, which is unused while a line is being typed.
 pub struct SessionCompleter<'a> {
     cx: &'a KernelContext,
     report: RefCell<&'a mut Report>,
     files: &'a FileNameCache,
-    /// The directory whose names are not known yet.
+    /// A directory whose entries are not cached yet.
     directory_to_list: RefCell<Option<String>>,
 }
 
@@ -29,7 +29,7 @@ impl<'a> SessionCompleter<'a> {
         }
     }
 
-    /// The directory to list before the key is pressed again.
+    /// The directory to list before the key is replayed.
     pub fn directory_to_list(self) -> Option<String> {
         self.directory_to_list.into_inner()
     }
@@ -69,7 +69,7 @@ impl Complete for SessionCompleter<'_> {
             return;
         };
         if command.name == "watch" {
-            // Its seconds are the user's to say.
+            // There is nothing to offer for SECONDS.
             return;
         }
         if !command.has_actions() {
@@ -85,7 +85,7 @@ impl Complete for SessionCompleter<'_> {
         }
     }
 
-    /// Runs the command, if it only reads, and offers the columns of its answer.
+    /// Runs the command, if it is read-only, and offers the columns of its report.
     fn columns(&self, command: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
         let Ok(call) = resolve(strip_watch(command), Subject::KERNEL) else {
             return;
@@ -106,7 +106,7 @@ impl Complete for SessionCompleter<'_> {
     }
 }
 
-/// The words of the command that `watch SECONDS` stands in front of.
+/// Strips a `watch SECONDS` prefix.
 fn strip_watch<'w, 't>(words: &'w [&'t str]) -> &'w [&'t str] {
     match words {
         ["watch", _, rest @ ..] => rest,

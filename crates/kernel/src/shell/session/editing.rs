@@ -1,4 +1,4 @@
-//! `edit`: a text editor has the terminal until it is left.
+//! `edit`: gives the terminal to a text editor until it exits.
 
 use super::frontend::CLEAR_SCREEN;
 use super::run::CommandExecution;
@@ -10,17 +10,17 @@ use rayos_base::time::Instant;
 use rayos_editor::line::TerminalWriter;
 use rayos_editor::text_editor::{EditorAction, TextEditor};
 
-/// A text that is edited, and the command to go on with behind it.
+/// An open text editor, and the command to resume when it exits.
 pub struct EditSession {
     pub editor: TextEditor,
-    /// The terminal shows all of it.
+    /// The screen is up to date.
     pub is_drawn: bool,
     progress: Progress,
     execution: CommandExecution,
 }
 
 impl ShellSession {
-    /// The report holds the text of a file.
+    /// Opens the editor on the file contents in the report.
     pub(super) fn begin_edit(
         &mut self,
         progress: Progress,
@@ -43,7 +43,7 @@ impl ShellSession {
         self.state = State::EditingText;
     }
 
-    /// Takes what was typed, and shows what has become of it once no more is waiting.
+    /// Processes pending keys, then redraws once none are left.
     pub(super) fn edit_text(&mut self, now: Instant, cx: &mut KernelContext) -> bool {
         self.state = State::EditingText;
         while let Some(key) = self.take_key(now) {
@@ -91,7 +91,7 @@ impl ShellSession {
         self.on_printed(now, edit.progress, edit.execution);
     }
 
-    /// When it wants to be called though nothing is typed.
+    /// When the editor needs a tick even without new input.
     pub(super) fn next_edit_deadline(&self, now: Instant) -> Option<Instant> {
         let is_drawn = self.edit.as_ref().is_none_or(|edit| edit.is_drawn);
         let has_space = self.has_space_for_byte();

@@ -1,7 +1,7 @@
-//! The framed protocol: lines from a program, answers between control bytes.
+//! The framed protocol for programs: control bytes delimit responses.
 //!
-//! ENQ means ready for a line; the answer stands between STX and ETX, and one
-//! character behind ETX says whether every command of the line succeeded.
+//! ENQ means ready for a line. The response is between STX and ETX; one character after ETX says whether every command
+//! of the line succeeded.
 
 use rayos_base::fixed::Table;
 use rayos_base::limits::LINE_MAX;
@@ -9,10 +9,10 @@ use rayos_base::metric::Usage;
 
 pub const READY: &[u8] = b"\x05";
 pub const START: &[u8] = b"\x02";
-/// Behind it stands a digit; see `base::verdict`.
+/// Followed by a status digit; see `base::verdict`.
 pub const END: u8 = 0x03;
 
-/// Why a line was not taken.
+/// Why a line was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FramedLineError {
     TooLong { bytes: usize },
@@ -37,13 +37,13 @@ impl core::fmt::Display for FramedLineError {
 #[derive(Default)]
 pub struct FramedLine {
     bytes: Table<u8, LINE_MAX>,
-    /// Bytes behind the last that fitted.
+    /// Number of bytes that did not fit.
     excess: usize,
     lines_refused: u64,
 }
 
 impl FramedLine {
-    /// Takes a byte; says whether that ended the line.
+    /// Adds a byte; returns whether it ended the line.
     pub fn push(&mut self, byte: u8) -> bool {
         match byte {
             b'\n' => {

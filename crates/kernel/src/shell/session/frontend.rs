@@ -1,4 +1,4 @@
-//! The other end of a console: a person with an editor, or a program.
+//! A session's input side: the line editor or the framed protocol.
 
 use super::framed::{self, FramedLine};
 use super::output::SessionOutput;
@@ -21,14 +21,14 @@ pub enum ShellFrontend {
     Framed(Box<FramedLine>),
 }
 
-/// What a byte has brought about.
+/// The result of processing an input byte.
 pub enum InputOutcome {
     Nothing,
-    /// `line` is to be run.
+    /// `line` is ready to run.
     Line,
-    /// A line that is not to be run; why not.
+    /// The line must not run, for the given reason.
     Rejected(ShellInputError),
-    /// Nothing is to be run, and the next line is to be begun.
+    /// Nothing to run; start the next line.
     Abandoned,
     EndOfInput,
     ClearScreen,
@@ -90,7 +90,7 @@ impl ShellFrontend {
         }
     }
 
-    /// How large the terminal is, where there is one that said so.
+    /// The terminal size, if known.
     pub fn size(&self) -> Option<TerminalSize> {
         match self {
             Self::Editor(editor) => editor.size(),
@@ -98,7 +98,7 @@ impl ShellFrontend {
         }
     }
 
-    /// Asks for a line.
+    /// Prompts for a line.
     pub fn begin_line(&mut self, output: &mut SessionOutput) {
         match self {
             Self::Editor(editor) => editor.start(PROMPT, output.queue()),
@@ -109,7 +109,7 @@ impl ShellFrontend {
         }
     }
 
-    /// Room that the output must have before a byte is taken.
+    /// Output space required to process one input byte.
     pub const fn space_per_byte(&self) -> usize {
         match self {
             Self::Editor(_) => STEP_OUTPUT_MAX,
@@ -136,7 +136,7 @@ impl ShellFrontend {
         }
     }
 
-    /// The keys of a byte that is for no line; a program presses none.
+    /// Decodes a byte into keys outside line editing; framed input yields none.
     pub fn keys(&mut self, now: Instant, byte: u8, output: &mut SessionOutput) -> Vec<Key, 2> {
         match self {
             Self::Editor(editor) => editor.keys(now, byte, output.queue()),
@@ -144,7 +144,7 @@ impl ShellFrontend {
         }
     }
 
-    /// The key that a silence ends.
+    /// The key produced by an escape timeout, if any.
     pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
         match self {
             Self::Editor(editor) => editor.key_on_time(now),
@@ -152,7 +152,7 @@ impl ShellFrontend {
         }
     }
 
-    /// Is there a pasted line to run before anything else is read?
+    /// Whether a pasted line must run before more input is read.
     pub fn has_pasted(&self) -> bool {
         matches!(self, Self::Editor(editor) if editor.has_pasted())
     }
@@ -170,7 +170,7 @@ impl ShellFrontend {
         }
     }
 
-    /// The line behind `Typed::Line`.
+    /// The line to run after `InputOutcome::Line`.
     pub fn line(&self) -> &str {
         match self {
             Self::Editor(editor) => editor.line(),
@@ -185,7 +185,7 @@ impl ShellFrontend {
         }
     }
 
-    /// When silence ends something.
+    /// The next escape or paste timeout.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::Editor(editor) => editor.next_deadline(),
@@ -203,7 +203,7 @@ impl ShellFrontend {
         }
     }
 
-    /// Takes the line that is being typed off the screen, and with `redraw` back again.
+    /// Erases the line being typed; `redraw` restores it.
     pub fn hide(&mut self, output: &mut SessionOutput) {
         if let Self::Editor(editor) = self {
             editor.hide(output.queue());

@@ -1,6 +1,6 @@
-//! Tasks behind the editors: file names for Tab, and saving a text.
+//! Internal requests of the editors: listing files for Tab, and saving.
 //!
-//! It takes the way of every command, gate included, but its answer is not printed.
+//! These are authorised and run like any command, but their reports are not printed.
 
 use super::run::{CommandExecution, CommandInvocation};
 use super::{CTRL_C, Progress, ShellSession, State};
@@ -13,27 +13,27 @@ use rayos_base::report::Value;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileRequest};
 
-/// Whoever waits for a Tab wants to go on typing.
+/// Short, because the user cannot type on while a completion is pending.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum InternalRequest {
-    /// Names for the word at the cursor; given up at that time.
+    /// Lists file names for completion, until the given deadline.
     Listing(Instant),
     Saving,
 }
 
-/// The names of one directory, as of the line that is typed.
+/// The entries of one directory, cached for the line being typed.
 #[derive(Default)]
 pub struct FileNameCache {
     directory: String,
-    /// Each ends in a line feed, those of directories in a slash before it.
+    /// One name per line; directory names end in a slash.
     names: String,
     is_known: bool,
 }
 
 impl FileNameCache {
-    /// The names of a directory, where they are known.
+    /// The entries of `directory`, if cached.
     pub fn of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
         (self.is_known && self.directory == directory).then(|| self.names.lines())
     }
@@ -44,7 +44,7 @@ impl FileNameCache {
 }
 
 impl ShellSession {
-    /// Lists a directory, so that the Tab that asked for it can be pressed again.
+    /// Lists a directory and schedules a replay of the Tab that needed it.
     pub(super) fn request_listing(
         &mut self,
         now: Instant,
@@ -56,7 +56,7 @@ impl ShellSession {
         self.files.is_known = true;
         self.next_key = Some(b'\t');
         let line = alloc::format!("ls '{}'", self.files.directory);
-        // No name that completion may put into a line has a quote.
+        // Completion never inserts a name that contains a quote.
         if line.len() > LINE_MAX || self.files.directory.contains('\'') {
             return;
         }
@@ -109,7 +109,7 @@ impl ShellSession {
         }
     }
 
-    /// The answer is in the report.
+    /// Handles a finished internal request, whose result is in the report.
     pub(super) fn on_internal_response(&mut self, request: InternalRequest) {
         match request {
             InternalRequest::Listing(_) => {
@@ -150,7 +150,7 @@ impl ShellSession {
         }
     }
 
-    /// Somebody waits for names no longer: the time is over, or Ctrl-C was pressed.
+    /// Cancels a listing on timeout or Ctrl-C; returns whether it did.
     pub(super) fn maybe_cancel_listing(&mut self, now: Instant) -> bool {
         let Some(InternalRequest::Listing(until)) = self.internal_request else {
             return false;

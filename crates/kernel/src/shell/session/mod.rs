@@ -1,8 +1,8 @@
-//! A shell session: one console, one line at a time, one answer at a time.
+//! A shell session: serves one console, one line and one report at a time.
 //!
-//! Limits: `SESSION_INPUT_BYTES` typed ahead, `SESSION_OUTPUT_BYTES` not yet taken.
-//! Invariants: nothing here waits; what the console does not take stays in `output`,
-//! and a report is rendered only as fast as that empties.
+//! Limits: `SESSION_INPUT_BYTES` of type-ahead, `SESSION_OUTPUT_BYTES` of unsent output.
+//! Invariants: nothing here blocks. Bytes that the console does not accept stay in `output`, and a report is rendered
+//! only as fast as that drains.
 
 mod attached;
 mod awaiting;
@@ -50,28 +50,28 @@ use run::{CommandExecution, CommandInvocation};
 use script::Script;
 
 const CTRL_C: u8 = 0x03;
-/// A report is rendered in pieces of so many bytes.
+/// Bytes of a report rendered per step.
 const CHUNK: usize = 256;
 /// Kept free for prompts and frames while a report is printed.
 const OUTPUT_RESERVE: usize = 2 * LINE_MAX;
 const _: () =
     assert!(SESSION_OUTPUT_BYTES >= 2 * (SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE));
 const _: () = assert!(SESSION_OUTPUT_BYTES >= 2 * NOTICE_BYTES_MAX);
-/// What a session does in one tick at most, so that no session holds up the loop.
+/// Bounds a session's work per tick, so that it cannot stall the event loop.
 const STEPS_PER_TICK: usize = 32;
-/// How long what follows an answer waits for the console to take it.
+/// How long a deferred action waits for the console to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often it looks whether the console has.
+/// Interval for polling whether the console has drained.
 const DRAIN_POLL: Duration = Duration::from_micros(500);
 
 enum State {
-    /// The console has not been seen yet.
+    /// No console is connected yet.
     Disconnected,
     /// A line is being typed or received.
     Editing,
-    /// A command of the line is to run.
+    /// The line's next command is ready to run.
     Running(Progress),
-    /// The answer is what comes of a task.
+    /// Waiting for a task to produce the report.
     Awaiting {
         progress: Progress,
         execution: CommandExecution,
@@ -81,27 +81,27 @@ enum State {
         progress: Progress,
         execution: CommandExecution,
     },
-    /// A person reads an answer that is longer than the screen.
+    /// The user is paging through a report longer than the screen.
     Paging {
         progress: Progress,
         execution: CommandExecution,
         pager: Box<Pager>,
     },
-    /// A person edits a file.
+    /// The user is editing a file.
     EditingText,
-    /// A person speaks with somebody else.
+    /// The session is attached to another terminal.
     Attached {
         progress: Progress,
         terminal: Box<dyn Terminal>,
     },
-    /// A watched command waits for its next turn.
+    /// A watched command is waiting for its next run.
     Waiting { progress: Progress, until: Instant },
-    /// The answer goes out; then the last thing is done.
+    /// Draining the output before running the deferred action.
     Draining {
         deferred: DeferredAction,
         deadline: Instant,
     },
-    /// A remote session is over.
+    /// The remote session has ended.
     Ended,
 }
 
@@ -118,35 +118,35 @@ pub struct ShellSession {
     mode: ShellMode,
     frontend: ShellFrontend,
     state: State,
-    /// Typed ahead.
+    /// Type-ahead buffer.
     input: Box<Queue<u8, SESSION_INPUT_BYTES>>,
-    /// The console had more than `input` had room for.
+    /// `input` filled up, so the console may have more.
     has_more_input: bool,
-    /// The line that runs.
+    /// The line being run.
     line: Box<Text<LINE_MAX>>,
     scratch: Box<TokenBuffer>,
     report: Box<Report>,
     /// How far the report has been rendered.
     renderer: ReportRenderer,
     output: SessionOutput,
-    /// Long answers are shown page by page.
+    /// Whether long reports are paged.
     is_paging: bool,
     notices: LogNotices,
     /// Ctrl-C was received while a line ran.
     is_interrupted: bool,
-    /// A line begins to run, and nobody has asked for it yet.
+    /// A line is about to run and `take_started_line` has not returned it yet.
     has_started_line: bool,
-    /// Scripts that run, each within the one before it.
+    /// Stack of running scripts, innermost last.
     scripts: Vec<Script>,
-    /// What it asks for meanwhile, without an answer that is printed.
+    /// The pending internal request, whose report is not printed.
     internal_request: Option<InternalRequest>,
     files: FileNameCache,
-    /// A key to take before those that wait.
+    /// A key to process before the queued input.
     next_key: Option<u8>,
     edit: Option<Box<EditSession>>,
-    /// Whose commands these are.
+    /// The caller on whose behalf commands run.
     caller: Caller,
-    /// Says in which way a command failed; hosts of a console know only that it did.
+    /// Whether to report the kind of failure; console clients get only success or failure.
     is_for_requests: bool,
     remote: Option<Box<remote::Remote>>,
 }
@@ -179,8 +179,8 @@ impl ShellSession {
         }
     }
 
-    /// A session that runs commands of requests, whose senders may do less than a person
-    /// at the machine, and want to know in which way a command failed.
+    /// Creates a session for API requests, whose callers have fewer rights than a local user and need to know the kind
+    /// of failure.
     pub fn for_requests() -> Self {
         Self {
             is_for_requests: true,
@@ -189,7 +189,7 @@ impl ShellSession {
         }
     }
 
-    /// Whose commands the next lines are.
+    /// Sets the caller for subsequent lines.
     pub const fn set_caller(&mut self, caller: Caller) {
         self.caller = caller;
     }
@@ -198,12 +198,12 @@ impl ShellSession {
         self.mode
     }
 
-    /// Has it ever waited for a line?
+    /// Whether the session has prompted for a line since its console connected.
     pub const fn has_been_ready(&self) -> bool {
         !matches!(self.state, State::Disconnected)
     }
 
-    /// Can its next step run a command? One that waits for a line cannot.
+    /// Whether the next step can run a command; false while waiting for a line.
     pub fn may_run(&self) -> bool {
         match self.state {
             State::Disconnected | State::Ended => false,
@@ -212,7 +212,7 @@ impl ShellSession {
         }
     }
 
-    /// Has it nothing to run and nothing to print?
+    /// Whether there is nothing to run or print.
     pub fn is_idle(&self) -> bool {
         !self.may_run() && self.output.is_empty()
     }
@@ -225,7 +225,7 @@ impl ShellSession {
         self.frontend.visit_usages(visit);
     }
 
-    /// Takes what the console has received, as far as there is room for it.
+    /// Reads from the console until it is empty or `input` is full.
     pub fn receive(&mut self, console: &mut dyn Console) {
         if let (Some(columns), Some(rows)) = (console.columns(), console.rows()) {
             self.frontend.set_size(TerminalSize { columns, rows });
@@ -246,7 +246,7 @@ impl ShellSession {
         }
     }
 
-    /// A Ctrl-C ends what runs, and what was typed before it is void.
+    /// Ctrl-C interrupts the running line and discards earlier type-ahead.
     fn watch_for_interrupt(&mut self, received: &[u8]) {
         let is_typing = match self.state {
             State::Disconnected | State::Editing | State::Attached { .. } => true,
@@ -263,8 +263,7 @@ impl ShellSession {
         }
     }
 
-    /// Gives the console what it takes; answers with what is to be done behind an answer that
-    /// has gone out.
+    /// Writes output to the console. Returns the deferred action, if any, once the output has drained or timed out.
     pub fn send(&mut self, now: Instant, console: &mut dyn Console) -> Option<DeferredAction> {
         self.output.send(console);
         let State::Draining { deadline, .. } = self.state else {
@@ -282,10 +281,10 @@ impl ShellSession {
         Some(deferred)
     }
 
-    /// Goes on with its line as far as one tick allows.
+    /// Does up to one tick's work.
     pub fn step(&mut self, cx: &mut ContextOwner) {
         let now = cx.now();
-        // The line that is about to run is to be seen first.
+        // The line must be recorded before it runs.
         if self.has_started_line {
             return;
         }
@@ -296,7 +295,7 @@ impl ShellSession {
         }
     }
 
-    /// When it wants the next tick though nothing arrives; `now` for at once.
+    /// When the next tick is needed even without input; `now` means immediately.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.has_more_input && self.input.space() > 0 {
             return Some(now);
@@ -332,9 +331,9 @@ impl ShellSession {
         }
     }
 
-    /// Does one thing; says whether there may be more to do now.
+    /// Takes one step; returns whether there may be more to do now.
     fn maybe_step(&mut self, now: Instant, cx: &mut ContextOwner) -> bool {
-        // By far the most frequent one, in which nothing has to be moved.
+        // Fast path: by far the most common state, and it need not be moved out.
         if let State::Editing = self.state {
             self.maybe_show_notices(cx);
             return self.take_input(now, cx);
@@ -351,7 +350,7 @@ impl ShellSession {
             }
             State::Running(progress) => {
                 self.run(progress, cx);
-                // A line of a script waits for the next tick, as one that was typed.
+                // A script line waits for the next tick, like a typed one.
                 return !self.has_started_line;
             }
             State::Printing {
@@ -406,7 +405,7 @@ impl ShellSession {
         }
     }
 
-    /// How many scripts run, where any may.
+    /// The script nesting depth; `None` if scripts are not allowed.
     fn script_depth(&self) -> Option<usize> {
         (!self.is_for_requests).then_some(self.scripts.len())
     }
@@ -447,7 +446,7 @@ impl ShellSession {
         };
     }
 
-    /// A watched command is shown again when it is time, until any key.
+    /// Repeats a watched command when it is due, until a key is pressed.
     fn wait(&mut self, now: Instant, progress: Progress, until: Instant) -> bool {
         let key = self.take_key(now);
         if self.is_interrupted || key.is_some() {
@@ -471,7 +470,7 @@ impl ShellSession {
         false
     }
 
-    /// Ctrl-C: what has not been shown is not going to be.
+    /// Handles Ctrl-C: abandons the rest of the output.
     fn stop(&mut self) {
         self.output.set_overpainting(false);
         if self.frontend.is_terminal() {

@@ -1,4 +1,4 @@
-//! What a console says unasked: the greeting, and bad news from the log.
+//! Unsolicited console output: the greeting, and warnings from the log.
 
 use super::output::SessionOutput;
 use crate::config::BootView;
@@ -8,14 +8,13 @@ use rayos_base::limits::LOG_TEXT_MAX;
 use rayos_base::log::{Level, Log};
 use rayos_editor::render::Escaped;
 
-/// Records shown in one go.
 const RECORDS_PER_STEP: usize = 8;
-/// What one record takes at most, each of its bytes escaped.
+/// Maximum output of one record, with every byte escaped.
 const RECORD_BYTES_MAX: usize = 64 + LOG_TEXT_MAX * "\\u{ff}".len();
-/// Room that the output must have for `show_records`.
+/// Output space required by `LogNotices::show`.
 pub const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
 
-/// Says once what runs here and what boot could not do.
+/// Prints the version and any boot problems.
 pub fn greet(boot: &BootView, output: &mut SessionOutput) {
     let mut lines = Lines(output);
     // Writing lines cannot fail: the output counts what does not fit.
@@ -33,7 +32,7 @@ pub fn greet(boot: &BootView, output: &mut SessionOutput) {
     }
 }
 
-/// The next records of level warn or worse, from record number `seen` on.
+/// A cursor over log records of level warn or worse, starting at record `seen`.
 pub struct LogNotices {
     seen: u64,
 }
@@ -49,7 +48,7 @@ impl LogNotices {
         }
     }
 
-    /// Is there one that was not shown?
+    /// Whether such a record has yet to be shown.
     pub fn has_pending(&mut self, log: &Log) -> bool {
         let written = log.view().written;
         if written == self.seen {
@@ -65,7 +64,7 @@ impl LogNotices {
         first_warning.is_some()
     }
 
-    /// Shows some of them.
+    /// Shows up to `RECORDS_PER_STEP` pending records.
     pub fn show(&mut self, log: &Log, output: &mut SessionOutput) {
         let (mut shown, mut next) = (0, self.seen);
         log.visit_from(self.seen, |record| {

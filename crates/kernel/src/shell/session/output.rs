@@ -1,4 +1,4 @@
-//! What a session has to say and its console has not taken yet.
+//! A session's output buffer.
 
 use alloc::boxed::Box;
 use rayos_base::console::Console;
@@ -6,17 +6,17 @@ use rayos_base::fixed::Queue;
 use rayos_base::limits::SESSION_OUTPUT_BYTES;
 use rayos_base::metric::Usage;
 
-/// Erases what the row showed before.
+/// Erases the rest of the row.
 const ERASE_REST: &str = "\x1b[K";
 
-/// Bytes in the order in which they are to appear; what does not fit is counted.
+/// Queued output bytes; overflow is dropped and counted.
 pub struct SessionOutput {
     queue: Box<Queue<u8, SESSION_OUTPUT_BYTES>>,
-    /// Does a terminal want a carriage return before a line feed?
+    /// Whether lines end in CR LF.
     is_terminal: bool,
-    /// Does a program want answers between control bytes?
+    /// Whether responses are framed by control bytes.
     pub has_frames: bool,
-    /// Put before each line's end while a screen is painted over.
+    /// Inserted before each line ending while overpainting.
     line_end: &'static str,
     refused: u64,
 }
@@ -32,12 +32,12 @@ impl SessionOutput {
         }
     }
 
-    /// Paint over what is on the screen, or write below it.
+    /// Selects between overwriting the screen and appending to it.
     pub fn set_overpainting(&mut self, is_overpainting: bool) {
         self.line_end = if is_overpainting { ERASE_REST } else { "" };
     }
 
-    /// For the editor, which writes for a terminal by itself.
+    /// The raw queue, for editors that produce terminal output themselves.
     pub fn queue(&mut self) -> &mut Queue<u8, SESSION_OUTPUT_BYTES> {
         &mut self.queue
     }
@@ -50,9 +50,9 @@ impl SessionOutput {
         self.queue.is_empty()
     }
 
-    /// How many bytes `text` of that length may become.
+    /// Maximum output of `push_lines` for `length` bytes.
     pub const fn worst_case(length: usize) -> usize {
-        // A text of line feeds only.
+        // The worst case is all line feeds.
         length * (ERASE_REST.len() + "\r\n".len())
     }
 
@@ -68,7 +68,7 @@ impl SessionOutput {
         }
     }
 
-    /// Adds text whose lines end in a line feed, for this console.
+    /// Adds text, converting line feeds to this console's line ending.
     pub fn push_lines(&mut self, text: &[u8]) {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index > 0 {
@@ -79,7 +79,7 @@ impl SessionOutput {
         }
     }
 
-    /// Gives the console what it takes now.
+    /// Writes as much as the console accepts.
     pub fn send(&mut self, console: &mut dyn Console) {
         while !self.queue.is_empty() && console.write_space() > 0 {
             let taken = console.write(self.queue.oldest());
@@ -90,7 +90,7 @@ impl SessionOutput {
         }
     }
 
-    /// Drops what has not been sent.
+    /// Discards unsent output.
     pub fn clear(&mut self) {
         self.queue.clear();
     }

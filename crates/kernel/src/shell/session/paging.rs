@@ -1,4 +1,4 @@
-//! Keys while no line is edited: of a pager, or to end what is watched.
+//! Key handling outside line editing, for the pager and `watch`.
 
 use super::run::CommandExecution;
 use super::{Progress, ShellSession, State};
@@ -10,8 +10,8 @@ use rayos_editor::pager::{Pager, PagerOutcome, STEP_OUTPUT_MAX};
 use rayos_editor::render::RenderMode;
 
 impl ShellSession {
-    /// A pager for an answer that a person at a terminal could not read otherwise. What was
-    /// typed or pasted ahead is no keys for it, so then there is none.
+    /// A pager, if the report is too long for the terminal. `None` while input is pending, since type-ahead and pasted
+    /// text are not meant for the pager.
     pub(super) fn pager_for(
         &self,
         mode: RenderMode,
@@ -31,7 +31,7 @@ impl ShellSession {
         self.output.space() >= STEP_OUTPUT_MAX
     }
 
-    /// Shows what there is room for and takes keys.
+    /// Draws as much as fits in the output, then handles a key.
     pub(super) fn page(
         &mut self,
         now: Instant,
@@ -70,7 +70,7 @@ impl ShellSession {
         while self.has_space_for_byte()
             && let Some(byte) = self.input.pop()
         {
-            // One byte has two keys only where the first is no key of anybody's.
+            // If a byte yields two keys, the first is only a replacement character.
             if let Some(key) = self.frontend.keys(now, byte, &mut self.output).pop() {
                 return Some(key);
             }

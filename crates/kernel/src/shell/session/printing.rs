@@ -1,4 +1,4 @@
-//! How a session brings a report to its console, and what comes after.
+//! Printing a report and moving on to the next command.
 
 use super::frontend::CLEAR_SCREEN;
 use super::output::SessionOutput;
@@ -12,7 +12,7 @@ impl ShellSession {
         self.output.space() >= SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE
     }
 
-    /// Renders as much as there is room for, then turns to what comes after.
+    /// Renders a chunk if it fits in the output; moves on once the report is done.
     pub(super) fn print(
         &mut self,
         now: Instant,

@@ -1,7 +1,7 @@
-//! A session of a remote client: it has no frames, and it ends.
+//! Sessions of remote clients, which are unframed and can end.
 //!
-//! With a terminal and without a script it is like any console. Otherwise it runs lines like `run`: the first one that
-//! fails is the last.
+//! With a terminal and no script, the session behaves like any console. Otherwise it runs lines like `run`, stopping at
+//! the first failure.
 
 use super::framed::FramedLineError;
 use super::frontend::{InputOutcome, ShellInputError};
@@ -19,7 +19,7 @@ use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
 use rayos_editor::render::Escaped;
 
-/// What only such a session has.
+/// State specific to remote sessions.
 pub(super) struct Remote {
     pipe: SharedPipe,
     /// The lines that are left.
@@ -62,7 +62,7 @@ impl RemoteSession {
         &self.session
     }
 
-    /// Goes on as far as one tick allows; says whether it still exists.
+    /// Does up to one tick's work; returns whether the session is still alive.
     pub fn step(&mut self, cx: &mut ContextOwner) -> bool {
         if self.pipe.borrow().is_disconnected || self.pipe.borrow().verdict.is_some() {
             return false;
@@ -102,7 +102,7 @@ impl RemoteSession {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let pipe = self.pipe.borrow();
-        // The end of the input is noticed in the step behind the last line's.
+        // End of input is detected one step after the last line finishes.
         let is_at_eof = matches!(self.session.state, State::Editing)
             && !self.session.has_input()
             && pipe.has_input_ended;
@@ -114,7 +114,7 @@ impl RemoteSession {
 }
 
 impl ShellSession {
-    /// Is there a prompt, or a program that waits for frames?
+    /// Whether the peer expects a prompt or frames.
     pub(super) fn is_interactive(&self) -> bool {
         self.remote.as_ref().is_none_or(|it| it.is_interactive)
     }
@@ -125,7 +125,8 @@ impl ShellSession {
         }
     }
 
-    /// Begins the next line of a client's script, or ends; false if a line is to be read instead.
+    /// Starts the next line of the client's script, or ends the session. Returns false if a line should be read
+    /// instead.
     pub(super) fn maybe_follow_script(&mut self) -> bool {
         let Some(remote) = &mut self.remote else {
             return false;
@@ -149,7 +150,7 @@ impl ShellSession {
         true
     }
 
-    /// Gives an answer that is only an error to a client's standard error; says whether it did.
+    /// Sends an error-only report to the client's standard error; returns whether it did.
     pub(super) fn maybe_divert_error(
         &mut self,
         progress: Progress,
@@ -171,7 +172,7 @@ impl ShellSession {
         true
     }
 
-    /// A script must not take a part of an answer for all of it.
+    /// Fails on a truncated report, so that a script cannot mistake it for a complete one.
     pub(super) fn fail_if_truncated(&mut self) {
         let remote = self.remote.as_mut().filter(|it| !it.is_interactive);
         if let Some(remote) = remote.filter(|_| self.report.is_truncated()) {
@@ -181,7 +182,7 @@ impl ShellSession {
         }
     }
 
-    /// `exit`, or Ctrl-D; says whether this is a session that can end.
+    /// Handles `exit` or Ctrl-D; returns whether the session ended.
     pub(super) fn maybe_exit(&mut self, verdict: Verdict) -> bool {
         self.record_verdict(verdict);
         if self.remote.is_some() {

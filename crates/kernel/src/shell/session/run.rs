@@ -20,40 +20,40 @@ use rayos_editor::history::History;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 use rayos_editor::select;
 
-/// What is asked, and who asks.
+/// A command to run, with its caller and the session's capabilities.
 pub struct CommandInvocation<'a> {
     pub line: &'a str,
-    /// Which command of the line.
+    /// Index of the command in the line.
     pub command: usize,
     pub history: Option<&'a History>,
     pub is_terminal: bool,
-    /// Is there a terminal whose size is known?
+    /// Whether there is a terminal of known size.
     pub has_screen: bool,
-    /// Scripts that run already; `None` where there are none.
+    /// Script nesting depth; `None` if scripts are not allowed.
     pub script_depth: Option<usize>,
     pub caller: Caller,
 }
 
-/// What has become of a command besides its report.
+/// The state and effects of a started command, other than its report.
 pub struct CommandExecution {
-    /// The answer comes later.
+    /// The task that will produce the report.
     pub task: Option<Task>,
-    /// The permission under which it was begun, until it has been tried.
+    /// The command's permit, held until the task is first polled.
     pub permit: Option<Permit>,
-    /// What is to be done once the answer is out.
+    /// The action to run once the report has been sent.
     pub deferred: Option<DeferredAction>,
-    /// Who speaks with the person from now on.
+    /// The terminal to attach the session to.
     pub terminal: Option<Box<dyn Terminal>>,
     pub is_clearing: bool,
     pub is_exiting: bool,
-    /// Are long answers to be shown page by page from now on?
+    /// The new pager setting, if changed.
     pub paging: Option<bool>,
     pub watch: Option<Duration>,
-    /// As the command asked for.
+    /// The output format that the command requested.
     pub format: Option<OutputFormat>,
-    /// What is to be said of the command if it fails, now or later.
+    /// The verdict to report if the command fails, now or later.
     pub on_failure: Verdict,
-    /// Until its answer is there.
+    /// The trace span, open until the report is complete.
     pub span: Option<OpenSpan>,
 }
 
@@ -76,9 +76,9 @@ impl Default for CommandExecution {
 }
 
 impl CommandInvocation<'_> {
-    /// Runs the command; `None` when the line has not so many.
+    /// Runs the command; `None` if the index is past the end of the line.
     ///
-    /// A line that is wrong somewhere counts as one command that fails.
+    /// A line with a syntax error counts as a single failing command.
     pub fn run(
         &self,
         scratch: &mut TokenBuffer,
@@ -110,7 +110,7 @@ impl CommandInvocation<'_> {
                 }
             }
         };
-        // They are for the answer, which may come later.
+        // With a task, filters are applied later, once the report is complete.
         if execution.task.is_none() && report.error().is_none() {
             select::apply(command.filters, report);
         }
@@ -124,7 +124,7 @@ impl CommandInvocation<'_> {
         Some(execution)
     }
 
-    /// Runs the filters of the command over an answer that came later.
+    /// Applies the command's filters to the report of a finished task.
     pub fn apply_filters(&self, scratch: &mut TokenBuffer, report: &mut Report) {
         if report.error().is_none()
             && let Ok(line) = ParsedLine::parse(self.line, scratch)
@@ -218,7 +218,7 @@ impl CommandInvocation<'_> {
         }
     }
 
-    /// Can this session do with the answer what it is for?
+    /// Checks that this session supports the outcome.
     fn check(&self, outcome: CommandOutcome) -> Result<CommandOutcome, Failure> {
         let task = match &outcome {
             CommandOutcome::Wait(task) => task,
@@ -257,7 +257,7 @@ impl CommandInvocation<'_> {
 }
 
 impl CommandExecution {
-    /// The command's answer is there, or never comes.
+    /// Ends the span of a completed or abandoned command.
     pub fn end_span(&mut self, cx: &mut KernelContext, error: Option<&str>) {
         let now = cx.now();
         if let Some(open) = self.span.take() {
@@ -269,7 +269,7 @@ impl CommandExecution {
     }
 }
 
-/// What was allowed and not done is remembered; what made no sense is not.
+/// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
 pub fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
     if failure.verdict == Verdict::Failed {
         cx.each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));

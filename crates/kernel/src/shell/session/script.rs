@@ -1,8 +1,7 @@
-//! Scripts: lines that a session takes from a file, one after the other.
+//! Scripts: runs the lines of a file in order.
 //!
-//! Limits: `SCRIPT_DEPTH_MAX` within each other.
-//! Invariants: each line is announced and passes the gate like one that was typed; the
-//! first line that fails is the last.
+//! Limits: nesting up to `SCRIPT_DEPTH_MAX`.
+//! Invariants: each line is announced and authorised like a typed one; the script stops at the first failure.
 
 use super::run::CommandExecution;
 use super::{Progress, ShellSession, State};
@@ -13,14 +12,14 @@ use rayos_base::limits::LINE_MAX;
 use rayos_base::report::{Report, Value};
 use rayos_base::verdict::Verdict;
 
-/// A script that runs, and what was interrupted for it.
+/// A running script and the suspended line that invoked it.
 pub struct Script {
     text: String,
-    /// Bytes that are done, and lines.
+    /// Byte offset of the next line; `number` counts the lines read.
     at: usize,
     number: usize,
     lines_run: usize,
-    /// The line with the command that runs it, and how far that has come.
+    /// The invoking line; `progress` is the position in it.
     caller: Box<Text<LINE_MAX>>,
     source: Box<str>,
     progress: Progress,
@@ -28,7 +27,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// The next line with something to run.
+    /// The next line that is neither blank nor a comment.
     fn next_line(&mut self) -> Option<&str> {
         loop {
             let rest = self.text.get(self.at..).filter(|rest| !rest.is_empty())?;
@@ -45,7 +44,7 @@ impl Script {
     }
 }
 
-/// The lines of a report's text, as one; `None` when there is no memory for it.
+/// Joins a report's text lines; `None` if out of memory.
 fn text_of(report: &Report) -> Option<String> {
     let block = report.block(0)?;
     let line = |row| match block.value(row, 0) {
@@ -64,10 +63,10 @@ fn text_of(report: &Report) -> Option<String> {
 }
 
 impl ShellSession {
-    /// The report holds a script that is to be run; what comes of it is the answer.
+    /// Starts the script held in the report; its result becomes the command's report.
     pub(super) fn begin_script(&mut self, progress: Progress, execution: CommandExecution) {
         let source = self.report.command().into();
-        // A report that is too full for all lines is no script to be run in part.
+        // Never run a truncated script.
         let text = match self.report.is_truncated() {
             true => None,
             false if self.report.block_count() == 0 => Some(String::new()),
@@ -92,7 +91,7 @@ impl ShellSession {
         self.run_next_line();
     }
 
-    /// A line of the newest script has come to its end.
+    /// Called when a line of the innermost script has finished.
     pub(super) fn on_script_line(&mut self, verdict: Verdict) {
         match verdict {
             Verdict::Succeeded => self.run_next_line(),
@@ -112,7 +111,7 @@ impl ShellSession {
         self.state = State::Running(Progress::default());
     }
 
-    /// Answers the command that has run the newest script.
+    /// Ends the innermost script and reports its result to the invoking command.
     fn end_script(&mut self, failure: Option<&str>) {
         let Some(script) = self.scripts.pop() else {
             return;

@@ -1,4 +1,4 @@
-//! What a session does with what is typed and pasted at its prompt.
+//! Handles input typed or pasted at the prompt.
 
 use super::complete::SessionCompleter;
 use super::frontend::{CLEAR_SCREEN, InputOutcome};
@@ -40,7 +40,7 @@ impl ShellSession {
         self.start_editing();
     }
 
-    /// Puts bad news above the line that is being typed.
+    /// Prints logged warnings and errors above the line being typed.
     pub(super) fn maybe_show_notices(&mut self, cx: &KernelContext) {
         let needed = NOTICE_BYTES_MAX + self.frontend.space_per_byte();
         let has_space = self.output.space() >= needed.min(SESSION_OUTPUT_BYTES);
@@ -51,7 +51,7 @@ impl ShellSession {
         }
     }
 
-    /// Is there something to take that was typed or pasted?
+    /// Whether typed or pasted input is pending.
     pub(super) fn has_input(&self) -> bool {
         !self.input.is_empty() || self.next_key.is_some() || self.frontend.has_pasted()
     }
@@ -60,7 +60,7 @@ impl ShellSession {
         self.output.space() >= self.frontend.space_per_byte()
     }
 
-    /// Takes bytes until one of them changes more than the line.
+    /// Processes bytes until one does more than edit the line.
     pub(super) fn take_input(&mut self, now: Instant, cx: &mut KernelContext) -> bool {
         if self.has_space_for_byte()
             && let Some(outcome) = self.frontend.take_pasted(&mut self.output)
@@ -79,7 +79,7 @@ impl ShellSession {
             }
             if !matches!(outcome, InputOutcome::Nothing) {
                 self.on_input(outcome);
-                // A line waits for the next tick, for it is remembered before it runs.
+                // A line waits for the next tick, so that it is recorded before it runs.
                 return !self.has_started_line;
             }
         }

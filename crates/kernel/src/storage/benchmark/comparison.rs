@@ -1,15 +1,15 @@
 //! The same load with one scheduler after the other, on the real disk.
 //!
-//! Invariant: whatever ends a comparison, the disk gets its own scheduler back.
+//! Invariant: however a comparison ends, the disk's original scheduler is restored.
 
 use rayos_block::schedulers::IoPolicy;
 
 pub struct IoPolicyComparison {
-    /// The disk's own.
+    /// The scheduler to restore.
     original: IoPolicy,
-    /// What the disk has now.
+    /// The disk's current scheduler.
     applied: IoPolicy,
-    /// Whose turn it is, of all schedulers; behind the last, the disk's own is due.
+    /// Index into `IoPolicy::ALL`; past the end, the original scheduler is due.
     index: usize,
 }
 
@@ -27,25 +27,25 @@ impl IoPolicyComparison {
         current.copied().unwrap_or(self.original)
     }
 
-    /// Is it with the disk?
+    /// Whether the disk has the wanted scheduler.
     pub fn is_applied(&self) -> bool {
         self.applied == self.wanted()
     }
 
-    /// What the disk must get now, if it has another one.
+    /// The scheduler to switch to, if it differs from the current one.
     pub fn take_change(&mut self) -> Option<IoPolicy> {
         let is_applied = self.is_applied();
         self.applied = self.wanted();
         (!is_applied).then_some(self.applied)
     }
 
-    /// Goes on to the next scheduler; false behind the last.
+    /// Moves to the next scheduler; returns false after the last.
     pub const fn advance(&mut self) -> bool {
         self.index += 1;
         self.index < IoPolicy::ALL.len()
     }
 
-    /// Has everyone had a turn, and does the disk have its own again?
+    /// Whether all schedulers have run and the original is restored.
     pub fn is_over(&self) -> bool {
         self.index >= IoPolicy::ALL.len() && self.is_applied()
     }

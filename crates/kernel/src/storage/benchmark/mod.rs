@@ -1,7 +1,7 @@
 //! Benchmarks a disk: standard loads on the disk itself, through its queue.
 //!
-//! It reads, and writes only to a disk that a person named for that (`Overwrite`); never
-//! to one that RayOS has laid out, and not any more once the disk's contents have changed.
+//! Writing needs an `OverwritePermit`. It is refused on a disk that RayOS has formatted, and stops if the disk's
+//! contents change.
 //!
 //! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
 
@@ -31,9 +31,9 @@ use rayos_partition::DiskState;
 use task::{DiskBenchTask, LARGE, TASKS};
 pub use task::{NAMES, READS};
 
-/// Not used at both ends of a disk, where partition tables are.
+/// Sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
-/// Never more of a disk, so that results of different disks can be compared.
+/// Maximum range used, so that results of different disks can be compared.
 const SPAN_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
 pub const SECONDS_MAX: u64 = 10;
 pub const DEFAULT_SECONDS: u64 = 1;
@@ -44,31 +44,31 @@ pub struct DiskBenchConfig {
     pub disk: usize,
     /// How long each load runs.
     pub seconds: u64,
-    /// Only this load, and only at this depth.
+    /// Restrict the benchmark to one load and one depth.
     pub load: Option<&'static str>,
     pub depth: Option<usize>,
     /// Without it only loads that read are run.
     pub permission: Option<OverwritePermit>,
-    /// Runs with each scheduler in turn; this is the disk's own, which it gets back.
+    /// If set, runs with each scheduler in turn and then restores this one.
     pub compared_with: Option<IoPolicy>,
 }
 
 #[derive(Default)]
 pub struct DiskBenchmark {
-    /// Here while no disk has them.
+    /// Buffers that are not in flight.
     buffers: Box<Vec<Buffer, MEASURE_DEPTH_MAX>>,
     run: Option<Box<DiskBenchRun>>,
     refused: u64,
 }
 
-/// A benchmark; what it has measured once it is over.
+/// A running benchmark and its results.
 pub struct DiskBenchRun {
-    /// `None` once it was answered or nobody waits.
+    /// `None` once the result was sent or the caller has gone.
     reply: Option<Sender<Box<Self>>>,
     config: DiskBenchConfig,
     name: &'static str,
     span_sectors: u64,
-    /// What was on the disk when it began.
+    /// The disk's state at the start.
     state: DiskState,
     task: usize,
     load: Load,
@@ -81,27 +81,27 @@ pub struct DiskBenchRun {
 #[derive(Clone, Copy)]
 enum AbortReason {
     Io(IoError),
-    /// Somebody else has written to the disk, or laid it out.
+    /// Something else has written to the disk or formatted it.
     Changed,
 }
 
 /// One task while it runs.
 struct Load {
     started_at: Option<Instant>,
-    /// Answers to all of these must come before the next task.
+    /// Requests that must complete before the next task.
     in_flight: usize,
     next_sector: u64,
     prng: Prng,
     done: u64,
-    /// When each request that is on its way was made, by its number.
+    /// The submission time of each request in flight, by tag number.
     since: [Instant; MEASURE_DEPTH_MAX],
     latency: Histogram,
-    /// A write was answered, and its flush is due.
+    /// The tag number of a completed write that still needs its flush.
     flush_due: Option<usize>,
 }
 
 struct TaskResult {
-    /// In a comparison.
+    /// Set only in a comparison.
     scheduler: Option<IoPolicy>,
     task: DiskBenchTask,
     done: u64,
@@ -118,7 +118,7 @@ impl DiskBenchmark {
     pub const OURS: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
     pub const READ_ONLY: &str = "the disk is read-only; disk bench DISK measures reads";
 
-    /// `state`: what is on the disk now.
+    /// Starts a benchmark. `state` is the disk's current state.
     pub fn start(
         &mut self,
         reply: Sender<Box<DiskBenchRun>>,
@@ -145,7 +145,7 @@ impl DiskBenchmark {
         }
         while !self.buffers.is_full() {
             let buffer = memory.take_buffer(LARGE).ok_or(Self::NO_MEMORY)?;
-            // There is room for it.
+            // Cannot fail: the list is not full.
             let _ = self.buffers.push(buffer);
         }
         self.run = Some(DiskBenchRun::boxed(
@@ -169,7 +169,7 @@ impl DiskBenchmark {
         Some((run.config.disk, comparison.take_change()?))
     }
 
-    /// `state_of` says what is on a disk now.
+    /// `state_of` returns a disk's current state.
     pub fn step(
         &mut self,
         now: Instant,
@@ -208,7 +208,7 @@ impl DiskBenchmark {
         self.maybe_end();
     }
 
-    /// A measurement goes on by itself as long as answers come.
+    /// Needed only with nothing in flight; otherwise completions drive the benchmark.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let run = self.run.as_ref()?;
         let is_idle = run.load.in_flight == 0 && !run.is_over();
@@ -223,7 +223,7 @@ impl DiskBenchmark {
             .ring()
     }
 
-    /// Answers once the disk has given everything back; without anybody who waits it ends.
+    /// Sends the result once all requests have completed. Stops early if the caller has gone.
     fn maybe_end(&mut self) {
         let Some(run) = &mut self.run else {
             return;
@@ -281,7 +281,7 @@ impl DiskBenchRun {
         TASKS.get(self.task).copied().filter(|_| is_ok)
     }
 
-    /// Nothing more will be asked or answered.
+    /// Whether nothing is left to submit, complete or restore.
     fn is_over(&self) -> bool {
         let has_own_scheduler = self
             .comparison
@@ -304,7 +304,7 @@ impl DiskBenchRun {
             && config.depth.is_none_or(|depth| depth == task.depth)
     }
 
-    /// Stops when the disk was unplugged, and does not overwrite what has come onto it.
+    /// Aborts if the disk was unplugged, or if writing would overwrite new contents.
     fn maybe_abort(&mut self, io: &dyn SubmitIo, state_of: &dyn Fn(usize) -> DiskState) {
         let disk = self.config.disk;
         let failure = if io.facts(disk).is_none() {
@@ -339,7 +339,7 @@ impl DiskBenchRun {
             p50: self.load.latency.per_mille(500),
             p99: self.load.latency.per_mille(990),
         };
-        // There is a place for each task.
+        // Cannot fail: there is one entry per task.
         let _ = self.results.push(results);
         self.load = Load::new();
         if self
@@ -361,7 +361,7 @@ impl DiskBenchRun {
         is_ready && self.load.in_flight < task.depth && !self.is_time_up(now)
     }
 
-    /// Asks for the next one; gives the buffer back if it is not needed.
+    /// Submits the next request; returns the buffer on failure.
     fn submit(
         &mut self,
         now: Instant,
@@ -401,9 +401,9 @@ impl DiskBenchRun {
         Ok(())
     }
 
-    /// The second half of a write that is to last.
+    /// Submits the flush that follows a synchronous write.
     fn maybe_flush(&mut self, now: Instant, io: &mut dyn SubmitIo) {
-        // A place in a full queue is waited for; a disk that has gone has none.
+        // Wait if the queue is full, but not if the disk is gone and so never has space.
         let disk = self.config.disk;
         let may_submit = io.space(disk) > 0 || io.facts(disk).is_none();
         let Some(number) = self.load.flush_due.take_if(|_| may_submit) else {
@@ -455,7 +455,7 @@ impl Load {
             started_at: None,
             in_flight: 0,
             next_sector: 0,
-            // The same places each time, so that runs can be compared.
+            // A fixed seed, so that runs can be compared.
             prng: Prng::new(1),
             done: 0,
             since: [Instant::ZERO; MEASURE_DEPTH_MAX],

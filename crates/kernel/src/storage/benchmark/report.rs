@@ -1,4 +1,4 @@
-//! What a benchmark has measured, as a table.
+//! Benchmark results as a table.
 
 use super::DiskBenchRun;
 use rayos_base::disk::SECTOR_BYTES;
@@ -22,7 +22,7 @@ impl DiskBenchRun {
             .count("span_bytes", self.span_sectors * SECTOR_BYTES as u64)
             .text("written", written);
         let columns = columns![scheduler load depth requests_per_s bytes_per_s p50_us p99_us];
-        // Only a comparison has the first one.
+        // Only a comparison has the scheduler column.
         let from = usize::from(self.comparison.is_none());
         let mut table = report.table("loads", &columns[from..]);
         for result in &self.results {

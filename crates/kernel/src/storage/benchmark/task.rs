@@ -9,9 +9,9 @@ pub struct DiskBenchTask {
     pub operation: DiskOperation,
     pub bytes: usize,
     pub is_random: bool,
-    /// Requests at the same time.
+    /// Requests in flight.
     pub depth: usize,
-    /// Is each write followed by a flush before the next one?
+    /// Whether each write is flushed before the next one.
     pub is_synced: bool,
 }
 
@@ -38,7 +38,7 @@ const fn task(
 
 const DEEP: usize = MEASURE_DEPTH_MAX;
 
-/// Reads before writes, so that a disk that is filled as it is written is not read before.
+/// Sequential writes come first, so that a thinly provisioned disk is filled before it is read.
 pub const TASKS: [DiskBenchTask; 17] = {
     use DiskOperation::{Read, Write};
     [
@@ -65,7 +65,7 @@ pub const TASKS: [DiskBenchTask; 17] = {
     ]
 };
 
-/// Those that only read.
+/// The read-only loads.
 pub const READS: &[&str] = &["read-128k", "randread-128k", "read-4k", "randread-4k"];
 
 /// The names of the loads, in the order in which they run.

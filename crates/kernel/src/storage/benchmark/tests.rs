@@ -12,7 +12,7 @@ use std::string::String;
 const SECTORS: u64 = 16_384;
 const STATE: DiskState = DiskState::Known(DiskContents::Blank);
 
-/// A disk that can go, and whose queue others can fill.
+/// A disk that can be unplugged, and whose queue can be made to appear full.
 struct FakeIo {
     rig: Rig,
     is_gone: bool,
@@ -84,14 +84,14 @@ impl Fixture {
         self.benchmark.step(self.now, &mut self.io, &|_| state);
     }
 
-    /// The disk answers its oldest request.
+    /// Completes the oldest request.
     fn answer(&mut self) {
         if let Some(done) = self.io.rig.complete_next() {
             self.benchmark.on_done(self.now, done);
         }
     }
 
-    /// What it says once it has ended; `None` as long as it has not.
+    /// The result, or `None` while the benchmark runs.
     fn report(&mut self) -> Option<Result<(), String>> {
         let run = self
             .answer
@@ -135,7 +135,7 @@ fn a_disk_is_written_to_with_permission_and_never_at_its_edges() {
 
 const DEPTH: usize = MEASURE_DEPTH_MAX;
 
-/// Whatever the disk looks like: a file system may be left on one that looks blank.
+/// Even a disk that looks blank may hold a file system.
 #[test]
 fn without_permission_a_benchmark_only_reads() {
     let mut rig = Rig::new(&[SECTORS]);
@@ -254,7 +254,7 @@ fn cancelling_leaves_no_request_in_flight() {
     }
 }
 
-/// The schedulers of the disk, in the order in which it gets them, until there is an answer.
+/// Runs a comparison; returns the schedulers applied, in order.
 fn compare(cancelled_after: usize) -> std::vec::Vec<IoPolicy> {
     let mut rig = Rig::new(&[SECTORS]);
     let mut benchmark = DiskBenchmark::default();

@@ -1,4 +1,4 @@
-//! `storage read`, `storage put` and the others on what volumes hold.
+//! `storage read`, `storage put` and other commands on volume contents.
 
 use super::disk::too_long;
 use super::volumes::{VOLUME, bytes, name, not_a_size, submit};

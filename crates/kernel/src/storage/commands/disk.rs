@@ -176,7 +176,7 @@ fn bench_writes(
     cx: &mut KernelContext,
     _: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    // Before `force` is asked for, which would not help.
+    // Check this before asking for `force`, which would not help.
     let disk = disk_of(call, cx)?;
     let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
     let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);
@@ -195,7 +195,7 @@ fn bench_writes(
     measure(call, 2, Some(permission), cx)
 }
 
-/// `first` is where seconds, load and depth begin among the arguments.
+/// `first` is the index of the seconds argument; load and depth follow it.
 fn measure(
     call: &Call<'_>,
     first: usize,
@@ -215,7 +215,7 @@ fn measure(
     Ok(run_benchmark(request))
 }
 
-/// Runs a benchmark, once it is known what is on the disks.
+/// Runs a benchmark once the disks have been probed.
 pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
     CommandOutcome::wait(benchmark::TIMEOUT, async move |mut cx| {
         cx.until(|kernel| kernel.get::<Storage>().layouts.is_idle())
@@ -235,7 +235,7 @@ pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
     })
 }
 
-/// Every command that writes to a whole disk asks here; `index` is that of its `force`.
+/// Authorises a raw write to a disk. `index` is the position of the `force` argument.
 fn permission(
     call: &Call<'_>,
     index: usize,

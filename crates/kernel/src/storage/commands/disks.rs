@@ -52,7 +52,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-/// Details of a state.
+/// Passes the details of `state` to `row`.
 fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
     match state {
         DiskState::Known(DiskContents::Foreign { what }) => row((*what).into()),
@@ -116,7 +116,7 @@ fn run_layout(request: FormatRequest) -> Result<CommandOutcome, Failure> {
     ))
 }
 
-/// As `format` and `accept-loss` show it.
+/// Parses a confirmation code, as shown by `format` and `accept-loss`.
 pub fn code(word: &str) -> Result<u32, Failure> {
     let is_code = word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let code = u32::from_str_radix(word, 16).ok().filter(|_| is_code);

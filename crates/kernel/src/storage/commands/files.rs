@@ -182,7 +182,7 @@ fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     submit(call, FileAction::Script)
 }
 
-/// A wish about a path, if it is one.
+/// Builds a request; fails if `path` is invalid.
 pub fn request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
     FileRequest::new(path, action)
         .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", shown(path))))
@@ -198,7 +198,7 @@ fn submit(call: &Call<'_>, action: FileAction) -> Result<CommandOutcome, Failure
     Ok(CommandOutcome::Wait(task(request(path, action)?, purpose)))
 }
 
-/// Carries out a wish; the answer comes piece by piece.
+/// Returns a task that runs the request and streams its output.
 pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
     Task::new(files::TIMEOUT, purpose, async move |mut cx| {
         cx.until(is_ready).await;
@@ -213,7 +213,7 @@ pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
     })
 }
 
-/// Reads a file into memory, if it has at most so many bytes.
+/// Reads a file of at most `max` bytes into memory.
 pub async fn read_whole(cx: &mut TaskContext, path: &str, max: usize) -> Result<Vec<u8>, Failure> {
     let mut contents = Vec::new();
     read_chunks(cx, path, &mut |chunk| {
@@ -224,7 +224,7 @@ pub async fn read_whole(cx: &mut TaskContext, path: &str, max: usize) -> Result<
     Ok(contents)
 }
 
-/// Hands over a file piece by piece; it is too large for somebody who answers `None`.
+/// Passes a file to `consume` in chunks. `consume` returns `None` if the file is too large.
 pub async fn read_chunks(
     cx: &mut TaskContext,
     path: &str,
@@ -237,7 +237,7 @@ pub async fn read_chunks(
     .await
 }
 
-/// The same for somebody who waits in between.
+/// Like `read_chunks`, with an asynchronous callback.
 pub async fn stream_chunks(
     cx: &mut TaskContext,
     path: &str,
@@ -258,12 +258,12 @@ pub async fn stream_chunks(
     }
 }
 
-/// Writes a file; an older one stays until the new one is safe on the disk.
+/// Writes a file. An existing file is kept until the new one is durable.
 pub async fn write_whole(cx: &mut TaskContext, path: &str, bytes: &[u8]) -> Result<(), Failure> {
     execute(cx, path, FileAction::Receive, bytes).await
 }
 
-/// Does something that has no answer but its success.
+/// Runs an operation that has no output.
 pub async fn perform(cx: &mut TaskContext, path: &str, action: FileAction) -> Result<(), Failure> {
     execute(cx, path, action, &[]).await
 }
@@ -303,7 +303,7 @@ fn files(cx: &mut KernelContext) -> &mut Files {
     &mut cx.get_mut::<Storage>().files
 }
 
-/// The words behind the file's name with blanks between them, as one line.
+/// Joins the arguments after the file name into one space-separated line.
 fn line(call: &Call<'_>) -> Box<str> {
     let arguments = call.arguments.get(1..).unwrap_or_default();
     if arguments.is_empty() {

@@ -47,7 +47,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-/// The load that `io bench` compares with.
+/// Default load of `io bench`.
 const DEFAULT_LOAD: &str = "randread-4k";
 /// Removes a limit.
 const NONE: &str = "none";
@@ -180,7 +180,7 @@ fn set_policy(
 ) -> Result<CommandOutcome, Failure> {
     let disk = disk_of(call, cx)?;
     let Some(policy) = call.text(1).and_then(IoPolicy::parse) else {
-        // The catalog lets only names of schedulers through.
+        // The catalog accepts only scheduler names.
         return Ok(CommandOutcome::Done);
     };
     report
@@ -210,7 +210,7 @@ fn set_limit(
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let Some(tenant) = call.tenant(0) else {
-        // The catalog lets only tenants through.
+        // The catalog accepts only valid tenants.
         return Ok(CommandOutcome::Done);
     };
     let word = call.text(1).unwrap_or_default();
@@ -239,7 +239,7 @@ fn limit_value(limit: Option<u64>) -> Value<'static> {
     limit.map_or(Value::Text(NONE), Value::Count)
 }
 
-/// A whole number of bytes, one at least: with none a second nothing would ever end.
+/// Parses a positive whole number of bytes. With a limit of zero no request would complete.
 fn parse_limit(word: &str) -> Option<u64> {
     let Quantity {
         numerator,
@@ -261,7 +261,7 @@ fn bench(
         disk,
         seconds: 1,
         load: benchmark::READS.iter().find(|name| **name == load).copied(),
-        // With less there is nothing to choose from.
+        // With a shallower queue the scheduler has nothing to reorder.
         depth: Some(MEASURE_DEPTH_MAX),
         permission: None,
         compared_with: cx.get::<Storage>().queues.policy(disk),

@@ -96,7 +96,7 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
     }
 }
 
-/// Shows what would be lost and a code; with that code, deletes it.
+/// Shows the lost records and a confirmation code; given that code, deletes them.
 fn accept_loss(
     call: &Call<'_>,
     cx: &mut KernelContext,
@@ -127,7 +127,7 @@ fn accept_loss(
         (Some(code), Some(given)) if code != given => {
             Err("wrong code; run the command without one to see the current code".into())
         }
-        // A log that is not damaged refuses.
+        // An undamaged log returns an error.
         _ => {
             let storage = cx.get_mut::<Storage>();
             match name {
@@ -165,7 +165,7 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
 
 type VisitDamaged<'a> = dyn FnMut(&Log, &LogDamage, &[VolumeName]) + 'a;
 
-/// Each damaged log of that kind, with the volumes and snapshots that lost something.
+/// Visits each damaged log called `name`, with the volumes and snapshots that lost data.
 fn visit_damaged(storage: &Storage, name: &str, visit: &mut VisitDamaged<'_>) {
     for (log, _) in logs(storage).filter(|(_, of)| *of == name) {
         if let Some(damage) = log.damage() {

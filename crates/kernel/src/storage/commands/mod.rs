@@ -1,4 +1,4 @@
-//! The commands of `storage`, each with its row.
+//! Shell commands of the storage subsystem.
 
 pub mod contents;
 pub mod disk;

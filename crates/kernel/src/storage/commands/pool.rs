@@ -17,7 +17,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// Why the volumes are not in use, and what to do.
+/// The reason why the pool is not mounted. Its text includes the remedy.
 #[derive(Clone, Copy)]
 pub enum PoolProblem {
     Damaged { disk: usize },
@@ -73,7 +73,7 @@ impl fmt::Display for PoolProblem {
     }
 }
 
-/// The pool, in use or not: part of `storage status`.
+/// Reports the pool, mounted or not, for `storage status`.
 pub fn view(storage: &Storage, report: &mut Report) {
     if storage.volumes.is_mounted() {
         super::volumes::pool(&storage.volumes, report);

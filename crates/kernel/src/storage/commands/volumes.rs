@@ -1,4 +1,4 @@
-//! `storage volumes` and what is done with them.
+//! Commands that list and manage volumes and snapshots.
 
 use super::pool::PoolProblem;
 use crate::storage::Storage;
@@ -45,10 +45,10 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// What a volume can be; the last one needs a cluster.
+/// Volume types; the last one needs a cluster.
 pub const TYPES: &[&str] = &["block", "object", "file", "distributed"];
 
-/// The pool that is in use: part of `storage status`.
+/// Reports the mounted pool for `storage status`.
 pub fn pool(volumes: &Volumes, report: &mut Report) {
     let view = volumes.view();
     let mut fields = report.fields("pool");
@@ -87,7 +87,7 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
     });
 }
 
-/// It is known that there is none.
+/// Shows `None` as "none" rather than as unknown.
 fn none_or(number: Option<u64>) -> Value<'static> {
     number.map_or("none".into(), Value::from)
 }
@@ -116,7 +116,7 @@ fn walk(progress: &ScrubProgress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
     } else {
         "runs"
     };
-    // What was in use when it ended was all that was looked at.
+    // A finished walk has checked every block that was in use at the time.
     let of = progress.ended_at.map_or(of, |_| progress.checked);
     row(&[
         what.into(),
@@ -221,7 +221,7 @@ fn attach(
 ) -> Result<CommandOutcome, Failure> {
     submit_change(VolumeChange::Attach {
         volume: name(call, 0)?,
-        // The catalog lets only tenants through.
+        // The catalog accepts only valid tenants.
         tenant: call.tenant(1).unwrap_or(Tenant::KERNEL),
     })
 }

@@ -1,16 +1,15 @@
 //! Decides which disks make up the pool, and whose table is current.
 //!
-//! A log that calls a member stale has something that this member lacks. So a disk that no log
-//! calls stale has everything that was acknowledged, provided that no disk is missing that may
-//! know better. `docs/volumes.md` explains why.
+//! A log that marks a member as stale has data that this member lacks. So a disk that no log marks as stale has all
+//! acknowledged data, unless a missing disk has newer information. `docs/volumes.md` explains why.
 
 use rayos_base::limits::{DISKS_MAX, VOLUME_REPLICAS_MAX};
 use rayos_volumes::PoolRow;
 
-/// What the journal of one disk says.
+/// The state replayed from one disk's journal.
 #[derive(Clone, Debug)]
 pub struct JournalSummary {
-    /// The number that it got when it was made.
+    /// The id assigned to the journal at creation.
     pub journal: u64,
     pub generation: u64,
     pub pool: PoolRow,
@@ -20,25 +19,25 @@ pub type JournalSummaries = [Option<JournalSummary>; DISKS_MAX];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MountDecision {
-    /// No journal tells of a pool.
+    /// No journal describes a pool.
     NoPool,
     Mount {
-        /// The disk whose table is true.
+        /// The disk whose table is authoritative.
         source: usize,
-        /// The disk of each member that is there.
+        /// The disk of each member that is present.
         members: [Option<usize>; VOLUME_REPLICAS_MAX],
-        /// A bit for each that missed something.
+        /// Bitmask of stale members.
         stale: u8,
     },
-    /// So many disks are not there that may have what these have not.
+    /// Missing disks may hold newer data.
     MissingDisks { missing: u32, members: u8 },
-    /// Each disk that is there missed something that another one has.
+    /// Every present disk lacks data that another one has.
     AllStale,
-    /// Each of these disks went on without the others.
+    /// The disks were used independently and have diverged.
     SplitBrain,
 }
 
-/// `is_allowed`: a person has said that it is to go on without those that are missing.
+/// With `allow_degraded`, the pool is mounted even if disks are missing.
 pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision {
     let Some(first) = entries.iter().flatten().next() else {
         return MountDecision::NoPool;
@@ -47,13 +46,13 @@ pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision
     let is_of_pool = |disk: usize| {
         let entry = entries[disk].as_ref().filter(|it| it.pool.id == id)?;
         let is_copy = |other: &JournalSummary| other.journal == entry.journal;
-        // Of two disks with the same journal one is a copy.
+        // Ignore a cloned disk, which has the same journal id as an earlier one.
         (!entries[..disk].iter().flatten().any(is_copy)).then_some(entry)
     };
     let ours = || (0..DISKS_MAX).filter_map(|disk| Some((disk, is_of_pool(disk)?)));
     let marks_stale = |by: &JournalSummary, other: &JournalSummary| {
         let member = by.pool.disks.iter().position(|it| *it == other.journal);
-        // One that was not a member yet, or is none any more, has nothing to say.
+        // A disk that `by` does not list as a member counts as stale.
         member.is_none_or(|member| by.pool.stale >> member & 1 != 0)
     };
     let is_current = |entry: &JournalSummary| !ours().any(|(_, by)| marks_stale(by, entry));
@@ -86,7 +85,7 @@ pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision
     }
 }
 
-/// Every disk that is there is called stale by one of them.
+/// Decides the case where every present disk is marked as stale by some log.
 fn classify_all_stale<'a, I>(ours: &dyn Fn() -> I) -> MountDecision
 where
     I: Iterator<Item = (usize, &'a JournalSummary)>,
@@ -96,8 +95,8 @@ where
         member.is_none_or(|member| entry.pool.stale >> member & 1 != 0)
     };
     let own = ours().filter(|(_, entry)| !marks_itself_stale(entry));
-    // With two that take themselves for whole, each went on alone. With one, it was called
-    // so by another one that is stale itself: that one may have seen more.
+    // If two disks consider themselves current, they have diverged. If only one does, it was marked by a disk that is
+    // itself stale but may have newer data.
     match own.count() > 1 {
         true => MountDecision::SplitBrain,
         false => MountDecision::AllStale,
@@ -155,7 +154,7 @@ mod tests {
     fn a_stale_disk_never_wins_whatever_its_generation() {
         let all = [entry(A, 12, 2, 0), entry(B, 10, 2, 0b01)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0b01));
-        // Also when it is the first to say so.
+        // Also if its own log marks it as stale.
         let all = [entry(A, 12, 2, 0b01), entry(B, 12, 2, 0b01)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0b01));
     }
@@ -189,7 +188,7 @@ mod tests {
             chosen(&[is_newest], false),
             mount(0, &[None, Some(0)], 0b01)
         );
-        // One that knows that it missed something is never taken, whatever a person says.
+        // A disk that marks itself as stale is never used, even with `allow_degraded`.
         for allow_degraded in [false, true] {
             let alone = [entry(B, 9, 2, 0b10)];
             assert_eq!(chosen(&alone, allow_degraded), MountDecision::AllStale);
@@ -210,7 +209,7 @@ mod tests {
         assert_eq!(chosen(&all, false), mount(0, &[Some(0), None], 0b10));
         let all = [entry(A, 9, 2, 0b10), entry(A, 99, 2, 0)];
         assert_eq!(chosen(&all, false), mount(0, &[Some(0), None], 0b10));
-        // Another disk has got the place of B.
+        // Another disk has replaced B.
         let mut newest = entry(A, 9, 2, 0);
         newest.pool.disks[1] = C;
         let mut third = newest.clone();

@@ -1,4 +1,4 @@
-//! The volumes log of one disk, and what was read from it.
+//! The volume log of one disk, and its replayed state.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -15,26 +15,26 @@ use rayos_wal::{Log, LogError, LogStateView};
 pub struct JournalCopy {
     pub layout: DiskLayout,
     pub state: JournalCopyState,
-    /// When it is read anew after its disk has failed it.
+    /// Schedules reopening after a disk failure.
     pub retry: DiskBackoff,
 }
 
 pub enum JournalCopyState {
-    /// It is read, or was, or is damaged.
+    /// Recovering, recovered or damaged.
     Open(Box<Log>, JournalReplay),
-    /// It is appended to.
+    /// Receives the pool's records.
     Joined(Box<Log>, Joined),
-    /// Its disk is gone, but has requests of it.
+    /// The disk is gone, but requests are still in flight.
     Closing(Box<Log>),
-    /// It is read anew after a while.
+    /// Waiting to be reopened.
     Failed(Box<Log>),
-    /// There was no room for it.
+    /// The log could not be opened for lack of memory or space.
     OpenFailed,
 }
 
-/// What is known of the records.
+/// State built from the recovered records.
 pub struct JournalReplay {
-    /// Here until it is mounted, or of no use.
+    /// Taken when the pool is mounted.
     pub table: Option<Box<VolumeTable>>,
     pub pool: Option<PoolRow>,
     pub generation: u64,
@@ -46,10 +46,9 @@ pub struct JournalReplay {
 #[derive(Clone, Copy, Debug)]
 pub struct Joined {
     pub member: usize,
-    /// What its numbers are greater by than those of the pool's journal, modulo 2^64;
-    /// `None` until the next whole table, with which it begins.
+    /// This log's LSN minus the pool's, modulo 2^64. `None` until the log starts with the next full table.
     pub offset: Option<u64>,
-    /// Is the last record not yet in it?
+    /// Whether the log still lacks the last record.
     pub is_behind: bool,
 }
 
@@ -73,7 +72,7 @@ impl JournalReplay {
         self.generation = table.generation();
     }
 
-    /// A valid record behind the damage.
+    /// Handles a valid record found after the damage.
     pub fn record_loss(&mut self, record: &[u8]) {
         let (Some(table), lost) = (&self.table, &mut self.lost) else {
             return;
@@ -109,7 +108,7 @@ impl JournalCopy {
         }
     }
 
-    /// Also one that its disk has failed.
+    /// Like `log`, but includes a failed log.
     pub const fn visible_log(&self) -> Option<&Log> {
         match &self.state {
             JournalCopyState::Failed(log) => Some(log),
@@ -117,7 +116,7 @@ impl JournalCopy {
         }
     }
 
-    /// Also one that is given up: it gets its answers.
+    /// Includes failed and closing logs, which still receive completions.
     pub const fn log_mut(&mut self) -> Option<&mut Log> {
         match &mut self.state {
             JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
@@ -126,7 +125,7 @@ impl JournalCopy {
         }
     }
 
-    /// What was read, once all was.
+    /// The log and its replayed state, once recovery is complete.
     pub fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
         match &self.state {
             JournalCopyState::Open(log, replay) if log.is_open() => Some((log, replay)),
@@ -134,7 +133,7 @@ impl JournalCopy {
         }
     }
 
-    /// What the lost records changed.
+    /// Volumes and snapshots that the lost records changed.
     pub fn lost(&self) -> &[VolumeName] {
         match &self.state {
             JournalCopyState::Open(_, replay) => &replay.lost,
@@ -157,7 +156,7 @@ impl JournalCopy {
         }
     }
 
-    /// Where it is a member.
+    /// The disk's location as a pool member.
     pub fn location(&self) -> Option<MemberLocation> {
         Some(MemberLocation {
             region: self.layout.pool,
@@ -165,7 +164,7 @@ impl JournalCopy {
         })
     }
 
-    /// From now on it is appended to.
+    /// Starts appending the pool's records to this log.
     pub fn join(&mut self, member: usize, offset: Option<u64>) {
         self.change(|state| match state {
             JournalCopyState::Open(log, _) => JournalCopyState::Joined(
@@ -180,7 +179,7 @@ impl JournalCopy {
         });
     }
 
-    /// Nothing more is read from it or appended to it; without an error its disk is gone.
+    /// Stops reading and appending. `error` is `None` if the disk is gone.
     pub fn abandon(&mut self, error: Option<LogError>) {
         self.change(|state| match (state, error) {
             (JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _), Some(_)) => {
@@ -196,7 +195,7 @@ impl JournalCopy {
         });
     }
 
-    /// Reads it anew, if it is time for that.
+    /// Reopens a failed log if a retry is due.
     pub fn maybe_reopen(&mut self, now: Instant) {
         let may_reopen = match &self.state {
             JournalCopyState::Failed(log) => log.may_reopen(),
@@ -214,7 +213,7 @@ impl JournalCopy {
         }
     }
 
-    /// Is it time to look again whether there is room for it?
+    /// Whether it is time to retry a failed open.
     pub fn should_retry_open(&mut self, now: Instant) -> bool {
         matches!(self.state, JournalCopyState::OpenFailed) && self.retry.is_due(now)
     }
@@ -225,9 +224,9 @@ impl JournalCopy {
                 log.next_deadline()
             }
             JournalCopyState::Closing(_) => None,
-            // Its disk has something of it, or another try would not help.
+            // I/O is still in flight, or a retry would not help.
             JournalCopyState::Failed(log) if !log.may_reopen() => None,
-            // When it is tried again is said by the next step.
+            // The next step schedules the retry.
             JournalCopyState::Failed(_) | JournalCopyState::OpenFailed => {
                 self.retry.next_deadline().or(Some(Instant::ZERO))
             }
@@ -235,7 +234,6 @@ impl JournalCopy {
     }
 
     fn change(&mut self, to: impl FnOnce(JournalCopyState) -> JournalCopyState) {
-        // Never seen: it is replaced at once.
         let placeholder = JournalCopyState::OpenFailed;
         self.state = to(core::mem::replace(&mut self.state, placeholder));
     }
@@ -250,7 +248,7 @@ mod tests {
 
     const SECTORS: u64 = 24 << 11;
 
-    /// Memory that is all taken.
+    /// An allocator that always fails.
     struct NoMemory;
 
     impl IoMemory for NoMemory {

@@ -1,7 +1,7 @@
 //! Writes each record of the volumes to the logs of all members.
 //!
-//! Invariants: a log gets every record or is marked as lost; a record is durable when every
-//! log that has started confirms it. A log starts with the whole table.
+//! Invariants: a log gets every record or is marked as lost; a record is durable once it is durable in every started
+//! log. A log starts with the whole table.
 
 use super::DiskPool;
 use super::copy::{Joined, JournalCopyState};
@@ -9,7 +9,7 @@ use rayos_volumes::{Journal, JournalError, Lsn};
 use rayos_wal::{Log, LogError};
 
 impl DiskPool {
-    /// Those that are appended to, with their disks.
+    /// The joined logs, with their disk numbers.
     fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
         let copies = self.copies.iter_mut().enumerate();
         copies.filter_map(|(disk, copy)| match copy {
@@ -21,7 +21,7 @@ impl DiskPool {
         })
     }
 
-    /// The last record goes to those that had no room for it.
+    /// Retries the last record on the logs that could not accept it.
     pub(super) fn retry_pending(&mut self) {
         let record = core::mem::take(&mut self.pending_record);
         let mut lost = [None; rayos_base::limits::DISKS_MAX];
@@ -91,7 +91,7 @@ impl Journal for DiskPool {
         }
         if behind > 0 {
             self.pending_record.clear();
-            // As long as the longest record, from the beginning on.
+            // Preallocated for the longest record.
             self.pending_record.extend_from_slice(record);
         }
         self.next += 1;
@@ -103,7 +103,7 @@ impl Journal for DiskPool {
             let own = lsn.0.wrapping_add(joined.offset?);
             Some(log.durable().covers(rayos_wal::Lsn(own)))
         });
-        // One at least, and all of them.
+        // Requires at least one started log, and durability in all of them.
         begun.next() == Some(true) && begun.all(|is_durable| is_durable)
     }
 

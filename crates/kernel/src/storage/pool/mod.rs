@@ -1,10 +1,10 @@
 //! The disks of the pool: all hold the same blocks and the same log.
 //!
-//! The volumes log of every formatted disk is read, and the disks of one pool are mounted
-//! together. A disk that comes back later takes its place again and is filled.
+//! The volume log of every formatted disk is read, and the disks of one pool are mounted together. A disk that returns
+//! later rejoins and is resynced.
 //!
 //! Limits: `DISKS_MAX` logs are read, `VOLUME_REPLICAS_MAX` are written.
-//! Invariant: a disk whose log lacks a record is not a member until it was filled again.
+//! Invariant: a disk whose log lacks a record is not a member until it is resynced.
 
 mod assembly;
 mod copy;
@@ -28,12 +28,12 @@ use rayos_volumes::{MemberLocations, PoolFailure, VolumeName, Volumes};
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogError, LogId, LogStateView};
 
-/// What a person wants of the pool.
+/// An operator's request to the pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PoolChange {
-    /// This disk becomes a member.
+    /// Adds this disk as a member.
     Join { disk: usize },
-    /// It goes on without the disks that are missing.
+    /// Mounts without the missing disks.
     Degraded,
 }
 
@@ -41,11 +41,11 @@ pub struct DiskPool {
     copies: [Option<JournalCopy>; DISKS_MAX],
     /// The number of the next record.
     next: u64,
-    /// The last record, for those that had no room for it.
+    /// The last record, for logs that could not accept it yet.
     pending_record: Vec<u8>,
-    /// A bit for each member whose copy was lost and who was not told yet.
+    /// Bitmask of members whose log was lost since the last `take_lost`.
     lost: u8,
-    /// Did a person say that it goes on without those that are missing?
+    /// Whether an operator allowed mounting without the missing disks.
     allow_degraded: bool,
     decision: MountDecision,
 }
@@ -62,7 +62,7 @@ impl DiskPool {
         }
     }
 
-    /// Opens what is there, gives up what is gone, and has all logs go on.
+    /// Opens the logs of new disks, closes those of removed ones, and advances all logs.
     pub fn step(
         &mut self,
         now: Instant,
@@ -112,12 +112,12 @@ impl DiskPool {
         }
     }
 
-    /// What was appended goes to the disks in the same tick.
+    /// Submits appended records within the same tick.
     pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         (0..DISKS_MAX).for_each(|disk| self.step_log(disk, now, io));
     }
 
-    /// Gives up the copy of a disk; without an error its disk is gone.
+    /// Stops using a disk's log. `error` is `None` if the disk is gone.
     fn drop_copy(&mut self, disk: usize, error: Option<LogError>) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
@@ -131,7 +131,7 @@ impl DiskPool {
         }
     }
 
-    /// Has a copy read anew that is well but of no use without others.
+    /// Closes a healthy log that is useless on its own, so that it is replayed again.
     fn leave(&mut self, disk: usize) {
         let copy = self.copies[disk].as_ref();
         if copy.is_some_and(|copy| copy.joined().is_some()) {
@@ -139,8 +139,7 @@ impl DiskPool {
         }
     }
 
-    /// The memory of one that the disk has nothing of any more goes to others, and what
-    /// failed is tried again.
+    /// Retries a failed log, or releases the buffers of a closing one once it is idle.
     fn close_or_retry(&mut self, disk: usize, now: Instant, buffers: &mut DmaBufferPool) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
@@ -162,8 +161,8 @@ impl DiskPool {
         }
     }
 
-    /// Mounts what belongs together, or brings back who has come later. `home` is the disk
-    /// where a pool is made if there is none, with the number `fresh`.
+    /// Mounts the pool, or re-adds members that have returned. `system_disk` holds the disk and the id for a new pool,
+    /// in case none exists.
     pub fn update_mount(
         &mut self,
         now: Instant,
@@ -184,19 +183,19 @@ impl DiskPool {
                 self.mount(now, volumes, system_disk, memory);
             }
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
-            // The last whole member is gone, and those that are left are of no use alone: all
-            // is read anew, and waits for it.
+            // The last up-to-date member is gone, and the others are useless without it. Replay all logs and wait for
+            // it.
             (0..DISKS_MAX).for_each(|disk| self.leave(disk));
             volumes.force_unmount();
         } else if is_joined {
             self.rejoin_members(volumes);
         } else if !self.has_replay_error() {
-            // Whoever waits is told, and then all begins anew.
+            // Fail the waiting requests, then start over.
             volumes.force_unmount();
         }
     }
 
-    /// Is there a journal that cannot be understood? That is to be seen, and no fresh pool.
+    /// Whether a journal failed to replay. That must be reported, not hidden by a new pool.
     fn has_replay_error(&self) -> bool {
         let mut known = self
             .copies
@@ -206,7 +205,7 @@ impl DiskPool {
         known.any(|(_, replay)| replay.error.is_some())
     }
 
-    /// Is it about to be in use, if it is not?
+    /// Whether an unmounted pool is about to be mounted.
     pub fn is_preparing(&self) -> bool {
         let mut copies = self.copies.iter().flatten();
         let waits = matches!(
@@ -273,16 +272,16 @@ impl DiskPool {
                 && let Some(copy) = &mut self.copies[*disk]
             {
                 locations[member] = copy.location();
-                // The true one goes on, the others begin anew with the table.
+                // The source log continues; the others restart with a full table.
                 copy.join(member, (*disk == source).then_some(0));
             }
         }
         volumes.take_table(&mut table);
-        // What is wrong is to be seen in its view.
+        // Errors are reported through `Volumes::view`.
         let _ = volumes.mount(now, &locations, new_id, memory);
     }
 
-    /// Members that were missing and have come take their places again.
+    /// Re-adds missing members that have returned.
     fn rejoin_members(&mut self, volumes: &mut Volumes) {
         if self.lost != 0 || !volumes.is_ready() {
             return;
@@ -293,7 +292,7 @@ impl DiskPool {
                 let (log, replay) = copy.recovered()?;
                 let (own, pool) = (replay.pool.as_ref()?, volumes.pool()?);
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
-                // It went on without any of those that are whole here.
+                // Split brain: the disk continued without any of the members that are up to date here.
                 let is_split_brain =
                     own.disks == pool.disks && own.stale | pool.stale == member_mask(pool.members);
                 copy.location().filter(|_| is_ours && !is_split_brain)
@@ -360,8 +359,7 @@ impl DiskPool {
         logs.next().map(|log| log.view().region.disk)
     }
 
-    /// Volumes and snapshots that the lost records of that disk changed, as far as these can
-    /// be read.
+    /// Volumes and snapshots changed by the disk's lost records, as far as those are readable.
     pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies.get(disk).and_then(Option::as_ref) {
             Some(copy) => copy.lost(),
@@ -378,7 +376,7 @@ impl DiskPool {
         logs.for_each(|log| log_events(log, LogArea::VOLUMES.name, emit));
     }
 
-    /// Damaged ones give up what they have lost.
+    /// Discards the lost records of all damaged logs.
     pub fn accept_loss(&mut self) -> Result<(), &'static str> {
         let logs = self
             .copies
@@ -392,12 +390,12 @@ impl DiskPool {
             .unwrap_or(Err(accept_loss_message(LogError::NotDamaged)))
     }
 
-    /// What it waits for, while it is not mounted.
+    /// The last mount decision, which explains why the pool is not mounted.
     pub const fn decision(&self) -> MountDecision {
         self.decision
     }
 
-    /// Also those whose disk has failed them.
+    /// All logs, including failed ones.
     pub fn logs(&self) -> impl Iterator<Item = &Log> {
         self.copies
             .iter()

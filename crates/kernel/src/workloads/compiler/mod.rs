@@ -1,6 +1,6 @@
-//! Brings the compiler for programs of containers from the disk.
+//! Loads the compiler for container programs from disk.
 //!
-//! It is used if its digest is the one that the machine was booted with, in the setting `compiler`. Without it, programs are interpreted.
+//! The compiler is used only if its digest matches the boot setting `compiler`. Without it, programs are interpreted.
 
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -18,10 +18,10 @@ use rayos_fat::files::{FileAction, FileRequest};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry::of(|cx| Box::new(Compiler::new(cx)));
 
-/// Its file on the exchange partition.
+/// The compiler's file on the exchange partition.
 const FILE: &str = "compiler.bin";
 const FILE_BYTES_MAX: usize = 64 << 20;
-/// To hash it, and to load it.
+/// Estimated time to hash and load the compiler.
 const LOAD_ESTIMATE: Duration = Duration::from_millis(200);
 /// How long the disk may take to be ready.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Compiler(Stage);
 
 enum Stage {
-    /// For the disk; then when it is looked at again, and how long.
+    /// Waiting for the disk: the time of the next attempt, and the deadline.
     Waiting(Instant, Instant),
     Reading(FileId, Receiver<()>, Vec<u8>),
     Loading(Receiver<Result<(), ProgramError>>),
@@ -47,7 +47,7 @@ impl Compiler {
         })
     }
 
-    /// Is it clear whether programs are compiled?
+    /// Whether loading has finished, with or without a compiler.
     pub const fn is_done(&self) -> bool {
         matches!(self.0, Stage::Done)
     }

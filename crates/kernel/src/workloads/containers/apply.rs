@@ -1,4 +1,4 @@
-//! `containers apply`: makes the containers those of a Compose file.
+//! `containers apply`: reconciles the containers with a Compose file.
 //!
 //! Invariant: if a service fails to come up, the containers that were stopped for the file are brought back.
 
@@ -17,13 +17,13 @@ use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
-/// How long a service has for passing its probes.
+/// Time a service has to pass its probes.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The services of a file, and what has made way for them.
+/// The services of a file, and the containers they replace.
 struct Update {
     services: Vec<(ContainerSettings, Dependencies)>,
-    /// Containers that the file describes differently, or no longer, with their states.
+    /// Containers that the file changes or drops, with their previous states.
     outdated: Vec<(ContainerSettings, State)>,
     added: Vec<ContainerSettings>,
 }
@@ -47,7 +47,7 @@ pub fn apply(
             }
             let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
             let project = path.trim_start_matches('/').to_ascii_lowercase();
-            // Nothing is stopped before all images and secrets are known to be there.
+            // Check that all images and secrets exist before stopping anything.
             for (service, _) in &mut services {
                 service.project = Some(project.clone());
                 cx.with(|kernel, _| check_service(kernel.get(), service))?;
@@ -58,7 +58,7 @@ pub fn apply(
             if !failures.is_empty() && !update.outdated.is_empty() {
                 failures.push(update.roll_back(&mut cx).await);
             }
-            // The old programs stay until the disk knows that they are not needed.
+            // Keep the old programs until the new settings are persisted.
             wait_until_persisted(&mut cx).await;
             for (old, _) in &update.outdated {
                 remove_if_unused(&mut cx, old.digest).await;
@@ -71,7 +71,7 @@ pub fn apply(
     ))
 }
 
-/// Are its secrets there, and does its name belong to no other file?
+/// Checks that the service's secrets exist and that no other file owns its name.
 fn check_service(containers: &Containers, service: &ContainerSettings) -> Result<(), Failure> {
     for name in &service.secrets {
         containers.secrets.get(name)?;
@@ -108,16 +108,16 @@ impl Update {
         }
     }
 
-    /// Gives the failures. Unlike with `run`, a container that cannot start stays, and its policy tries again.
+    /// Returns the failures. Unlike with `run`, a container that cannot start is kept, and its restart policy applies.
     async fn perform(&mut self, cx: &mut TaskContext) -> Vec<String> {
-        // All that go do so first, because their ports may go to others.
+        // Remove first, because new containers may reuse the ports.
         for (old, _) in &self.outdated {
             remove(cx, &old.name).await;
             if self.services.iter().all(|it| it.0.name != old.name) {
                 cx.print_line(format_args!("removed {}", old.name));
             }
         }
-        // All are there before the first starts, so that it finds the volumes of its pod.
+        // Add all before starting any, so that each finds the volumes of its pod.
         let mut states = Vec::new();
         for (service, _) in &self.services {
             let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
@@ -142,7 +142,7 @@ impl Update {
         failures
     }
 
-    /// Has a service run, unless it is a job that is done; says what that took.
+    /// Starts a service unless it is running or a completed job. Returns the action taken.
     async fn start(
         &self,
         cx: &mut TaskContext,
@@ -162,7 +162,7 @@ impl Update {
         Ok(if is_replaced { "replaced" } else { "started" })
     }
 
-    /// Says how it went.
+    /// Restores the outdated containers, and returns a description of the outcome.
     async fn roll_back(&self, cx: &mut TaskContext) -> String {
         for new in &self.added {
             remove(cx, &new.name).await;
@@ -208,7 +208,7 @@ fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Resu
     })
 }
 
-/// Leaves its program on the disk.
+/// Stops and removes a container, but leaves its program on disk.
 async fn remove(cx: &mut TaskContext, name: &str) {
     halt(cx, name).await;
     // It may never have been added.
@@ -233,7 +233,7 @@ async fn wait_for(
 }
 
 impl Container {
-    /// `None` while it may still reach the goal.
+    /// `None` while the container may still meet the condition.
     fn outcome(&self, now: Instant, condition: DependencyCondition) -> Option<Result<(), String>> {
         match self.state {
             State::Starting | State::Stopping => None,

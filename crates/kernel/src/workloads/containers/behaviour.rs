@@ -1,4 +1,4 @@
-//! What the threat monitor sees of containers, and what it can do to them.
+//! Behaviour counters and controls for the threat monitor.
 
 use super::Containers;
 use super::container::{Container, SliceResult, State};
@@ -9,23 +9,23 @@ use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::oneshot::channel;
 use rayos_base::time::{Duration, Instant};
 
-/// How both engines describe an access outside of a program's memory or stack.
+/// Trap messages of both engines for an access outside the memory or stack.
 const MEMORY_TRAPS: [&str; 2] = ["out of bounds", "call stack exhausted"];
-/// The methods of Stratum, by which miners get work, begin like this.
+/// Prefix of the method names of the Stratum mining protocol.
 const MINING_METHOD: &[u8] = b"\"mining.";
 const INSPECTED_BYTES: usize = 96;
 
-/// What a container has done in all its runs.
+/// A container's behaviour counters, summed over all its runs.
 #[derive(Default)]
 pub struct BehaviourCounters {
     cpu_time: Duration,
     clock_reads: u64,
     slice_ended: Instant,
-    /// Percent of a core, below its own limit.
+    /// Extra cap in percent of a core, in addition to the container's own limit.
     cpu_cap: Option<u64>,
 }
 
-/// What a container has sent on connections that it has opened.
+/// Traffic that a container has sent on outgoing connections.
 #[derive(Default)]
 pub struct UploadStats {
     bytes: u64,
@@ -52,7 +52,7 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
-    /// Reports what a slice did wrong; says how long the program has to pause for its cap.
+    /// Reports a slice's violations, and returns the pause that the CPU cap requires.
     pub(super) fn watch_slice(
         &mut self,
         now: Instant,
@@ -111,7 +111,7 @@ impl Containers {
         })
     }
 
-    /// Can clients reach it, directly or through another container of its pod?
+    /// Whether clients can reach the container, directly or through its pod.
     pub fn has_clients(&self, name: &str) -> bool {
         let mut own = self.listed().filter(|it| it.settings.name == *name);
         own.any(|own| {
@@ -121,7 +121,7 @@ impl Containers {
         })
     }
 
-    /// Holds a container to 1 to 100 percent of a core, or no longer.
+    /// Caps a container at 1 to 100 percent of a core; `None` lifts the cap.
     pub fn cap_cpu(&mut self, name: &str, percent: Option<u64>) -> Result<(), &'static str> {
         self.find(name)?.behaviour.cpu_cap = percent.map(|it| it.clamp(1, 100));
         Ok(())

@@ -1,4 +1,4 @@
-//! `containers`: runs WebAssembly programs, and shows what becomes of them.
+//! `containers`: commands to run and inspect WebAssembly programs.
 
 use super::Containers;
 use super::image_commands::{self, COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
@@ -96,7 +96,7 @@ pub fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// Is it a program, or a compiled one, and not an image's name?
+/// Whether the argument names a program file rather than an image.
 pub fn is_file(argument: &str) -> bool {
     [".wasm", ".native"]
         .iter()
@@ -143,7 +143,7 @@ fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Fa
     ))
 }
 
-/// Binds the settings to the program that their image is now.
+/// Pins the settings to the current digest of their image.
 pub async fn resolve(
     cx: &mut TaskContext,
     subject: Subject,
@@ -154,7 +154,7 @@ pub async fn resolve(
     Ok(())
 }
 
-/// The image that a word names; a file or an artefact of a registry becomes one.
+/// Finds an image by name, or creates it from a file or a registry artefact.
 async fn image_of(
     cx: &mut TaskContext,
     subject: Subject,
@@ -245,7 +245,7 @@ fn start(
     ))
 }
 
-/// Runs the program of a container that is there.
+/// Starts an existing container.
 pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let started = cx.request(|kernel, reply| {
         let now = kernel.now();
@@ -282,7 +282,7 @@ fn stop(
 pub async fn halt(cx: &mut TaskContext, name: &str) {
     cx.with(|kernel, _| {
         let now = kernel.now();
-        // One that has ended meanwhile is fine, too.
+        // It may have ended already.
         let _ = kernel
             .get_mut::<Containers>()
             .find(name)
@@ -291,7 +291,7 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
     wait_until_ended(cx, name).await;
 }
 
-/// Until no core runs the program any more, and the disk knows that none is to.
+/// Waits until the program has ended and that state is persisted.
 pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
     while !cx.with(|kernel, _| kernel.get::<Containers>().has_ended(name)) {
         cx.until(|kernel| kernel.get::<Containers>().has_ended(name))
@@ -379,7 +379,7 @@ fn remove(
     ))
 }
 
-/// Removes a container that does not run, and its program if that has no name any more.
+/// Removes a container that is not running, and its program if nothing else refers to it.
 pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let digest = cx.with(|kernel, _| {
         let containers = kernel.get_mut::<Containers>();

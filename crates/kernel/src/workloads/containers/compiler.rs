@@ -1,7 +1,7 @@
-//! The compiler: a program as any other, which makes machine code of modules.
+//! The compiler: a sandboxed program that turns modules into machine code.
 //!
-//! It reaches one file with the module and writes one with the code. What it writes becomes a part of the kernel, so the
-//! compiler has to be the one whose digest the setting `compiler` names.
+//! It reads the module from one file and writes the code to another. That code becomes part of the kernel, so the
+//! compiler must match the digest in the `compiler` setting.
 
 use super::native::Program;
 use super::program::{EngineModule, ProgramError, SliceOutcome};
@@ -15,9 +15,9 @@ use rayos_base::wall_clock::WallClock;
 use rayos_wasi::{InodeContent, InodeId, WasiConfig, WasiContext};
 use spin::Once;
 
-/// What it may take to compile a large program.
+/// Memory limit of the compiler, enough for a large program.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// Code has some times the size of its module; this is for what it has besides.
+/// Fixed allowance for the output, on top of a multiple of the module size.
 const CODE_OVERHEAD_BYTES: usize = 1 << 20;
 const CODE_EXPANSION: usize = 16;
 const MODULE_NAME: &str = "module";
@@ -25,13 +25,13 @@ const CODE_NAME: &str = "code";
 
 static COMPILER: Once<Program> = Once::new();
 
-/// Takes the compiler into use if it is the trusted one.
+/// Installs the compiler if it has the trusted digest.
 pub fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     let compiler = COMPILER.try_call_once(|| Program::of_compiler(code, trusted));
     compiler.map(|_| ())
 }
 
-/// The code of a module; `None` without a compiler.
+/// Compiles a module; `None` without a compiler.
 pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, ProgramError>> {
     Some(run(COMPILER.get()?, module))
 }
@@ -45,7 +45,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
         mounts: Vec::new(),
         file_bytes: module.len() * (1 + CODE_EXPANSION) + CODE_OVERHEAD_BYTES,
         seed: [0; 32],
-        // Its code depends on nothing but the module.
+        // The output must depend only on the module.
         clock: Box::new(|| Instant::ZERO),
         wall: WallClock::default(),
     });

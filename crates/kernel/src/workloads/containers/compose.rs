@@ -1,7 +1,7 @@
-//! Reads services from a file as Docker Compose has it: a small part of YAML.
+//! Parser for Docker Compose files, in a small subset of YAML.
 //!
-//! Each service becomes the options of `containers run`, which are checked in one place. What is not understood is an
-//! error, so nothing in a file is silently left out.
+//! Each service is translated to the options of `containers run`, so there is one validator. Unknown keys are errors,
+//! so nothing is silently ignored.
 
 use super::CONTAINERS_MAX;
 use super::settings::ContainerSettings;
@@ -10,20 +10,20 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// More services than a node runs fit into it.
+/// Enough for more services than a node can run.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// The keys below `deploy` as options of `schedule run`, with their values.
 pub type DeployOptions = Vec<(String, String)>;
 
-/// The services that one depends on.
+/// A service's `depends_on` entries.
 pub type Dependencies = Vec<(String, DependencyCondition)>;
 
-/// What a service is waited for.
+/// The condition of a `depends_on` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DependencyCondition {
     Ready,
-    /// It has exited with 0.
+    /// Exited with code 0.
     Completed,
 }
 
@@ -38,11 +38,11 @@ struct Service {
     arguments: Vec<String>,
     deploy: DeployOptions,
     dependencies: Dependencies,
-    /// By their options.
+    /// Keyed by option name.
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
 
-/// The keys of Compose's `healthcheck` or of a probe of Kubernetes, as the two halves of an option's value.
+/// A Compose `healthcheck` or Kubernetes probe, as the two halves of an option's value.
 #[derive(Default)]
 struct ProbeKeys {
     action: String,
@@ -140,7 +140,7 @@ pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, Strin
         };
         let as_job = (rest[next].name.clone(), DependencyCondition::Completed);
         if rest.iter().any(|it| it.dependencies.contains(&as_job)) {
-            // It runs once, unless the file says something else.
+            // A job runs once by default.
             let once = ["--restart", "never"].map(String::from);
             rest[next].options.splice(..0, once);
         }
@@ -151,13 +151,13 @@ pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, Strin
     Ok(sorted)
 }
 
-/// Does a service have a section `deploy`, which only the cluster can follow?
+/// Whether any service has a `deploy` section, which requires the cluster.
 pub fn is_for_cluster(text: &str) -> bool {
     let mut services = read(text).into_iter().flatten();
     services.any(|it| it.settings().is_ok_and(|(_, deploy)| !deploy.is_empty()))
 }
 
-/// The services for a cluster, in their order.
+/// Parses services for the cluster, in file order.
 pub fn parse_deployed(text: &str) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
     let deployed = |it: Service| match it.dependencies.is_empty() {
         true => it.settings(),
@@ -179,7 +179,7 @@ fn read(text: &str) -> Result<Vec<Service>, String> {
             None => continue,
             Some(line) => line.map_err(located)?,
         };
-        // The items of a list may stand as far to the left as its key.
+        // List items may have the same indent as their key.
         let is_outer = |(indent, _): &(usize, &str)| {
             *indent < line.indent || (line.is_item && *indent == line.indent)
         };
@@ -218,7 +218,7 @@ fn read(text: &str) -> Result<Vec<Service>, String> {
                         .map_err(|why| located(&why))?;
                 }
             }
-            // Other tools want them there.
+            // Accepted for compatibility with other tools.
             ["services" | "version" | "name" | "volumes", ..] => {}
             ["secrets"] | ["secrets", _] | ["secrets", _, "external"] => {}
             ["secrets", ..] => return Err(located("secrets are external; see containers secrets")),
@@ -228,7 +228,7 @@ fn read(text: &str) -> Result<Vec<Service>, String> {
     Ok(services)
 }
 
-/// What stands behind a colon: nothing, a word, or a list such as `[a, b]`.
+/// Parses the text after a colon: nothing, a scalar, or a list such as `[a, b]`.
 fn values(text: &str) -> impl Iterator<Item = &str> {
     let inner = text
         .strip_prefix('[')
@@ -323,7 +323,7 @@ impl Service {
         if self.image.is_empty() {
             return Err(format!("service {name}: image is missing"));
         }
-        // A service is kept running unless the file says something else.
+        // Services always restart by default.
         let mut arguments = Vec::from(["--name", &name, "--restart", "always"]);
         arguments.extend(self.options.iter().map(String::as_str));
         if !self.arguments.is_empty() {

@@ -1,6 +1,6 @@
-//! One container: its program's state, and what follows from it.
+//! A container and its life cycle.
 //!
-//! Invariant: while a core runs its program, nothing of it is here.
+//! Invariant: while a worker core runs the program, that core owns the whole instance.
 
 use super::behaviour::BehaviourCounters;
 use super::links::Links;
@@ -21,36 +21,36 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::Mount;
 
-/// The first pause before a restart; each one that follows soon is twice as long.
+/// Initial restart delay; doubles with each restart in quick succession.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// A program that has run so long without waiting lets the others go first.
+/// A program that runs this long without blocking yields priority to the others.
 const BURST: Duration = Duration::from_millis(2);
-/// A program that has computed so long has started well.
+/// CPU time after which a program counts as started.
 const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
-/// A program that ran so long has not failed at once.
+/// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Was never started.
+    /// Never started.
     Created,
-    /// Waits for its program, which is read from the disk.
+    /// Waiting for the program to be read from disk.
     Starting,
     Running,
     Paused,
-    /// Until a core has given its program back.
+    /// Waiting for a worker core to return the instance.
     Stopping,
     Stopped,
-    /// Its program has ended by itself.
+    /// The program exited by itself.
     Exited,
     Failed,
-    /// Waits until it is started again.
+    /// Waiting for the restart delay.
     Restarting,
 }
 
 impl State {
-    /// Those without a program that runs, or will.
+    /// The states for which `is_alive` is false.
     pub const ENDED: [Self; 4] = [Self::Created, Self::Stopped, Self::Exited, Self::Failed];
 
     pub const fn name(self) -> &'static str {
@@ -67,7 +67,7 @@ impl State {
         }
     }
 
-    /// Does it have a program that runs, or will?
+    /// Whether the program is running or is going to run.
     pub const fn is_alive(self) -> bool {
         !matches!(
             self,
@@ -76,7 +76,7 @@ impl State {
     }
 }
 
-/// What a core gives back.
+/// The result of one time slice on a worker core.
 pub struct SliceResult {
     pub instance: Box<Instance>,
     pub outcome: SliceOutcome,
@@ -84,74 +84,71 @@ pub struct SliceResult {
 }
 
 pub enum InstanceSlot {
-    /// None is there.
     Empty,
     Idle(Box<Instance>),
-    /// A core runs it.
     OnWorker(Receiver<SliceResult>),
 }
 
-/// Answered once a program runs, or cannot.
+/// Reports whether a program has started.
 pub type StartSender = Sender<Result<(), ProgramError>>;
 
 pub struct Container {
     pub settings: ContainerSettings,
-    /// Once it was read.
+    /// `None` until loaded.
     pub program: Option<Program>,
     pub state: State,
     pub instance: InstanceSlot,
     pub links: Links,
-    /// A scheduled one has an address that goes with it from node to node.
+    /// Address of a scheduled container, which follows it from node to node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
-    /// When it goes on at the latest; `None` while only news lets it.
+    /// Deadline of the next slice; `None` if only an event can wake the program.
     pub due: Option<Instant>,
-    /// It has used its share of a core until then, whatever news there is.
+    /// The CPU share is used up until this time, regardless of events.
     pub(super) throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
-    /// Restarts that followed each other soon.
+    /// Number of restarts in quick succession.
     tries: u32,
     pub exit_reason: Text<160>,
-    /// Its ending has not been told yet.
+    /// The exit has not been reported yet.
     pub has_unreported_exit: bool,
     pub busy: Duration,
     pub behaviour: BehaviourCounters,
-    /// Since it has last waited for something.
+    /// CPU time since the program last blocked.
     burst: Duration,
     has_waited: bool,
     pub memory_bytes: usize,
-    /// Its memory limit, while it is alive.
+    /// The memory limit, while the container is alive.
     pub reserved_bytes: usize,
-    /// Its volumes, while it has a program.
+    /// Mounted volumes, while there is an instance.
     pub mounts: Vec<Mount>,
-    /// Another program has one of them now.
+    /// Another program currently holds one of the volumes.
     pub lacks_volume: bool,
-    /// Its own volumes and those of its pod, as they were at its start.
+    /// The container's and its pod's volumes, as of the start.
     pub volumes: Vec<(Name, String)>,
     pub probes: Probes,
-    /// The exec probe that waits for its end.
+    /// Receives the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
     pub outgoing: Outgoing,
     pub checked: Option<RightsSnapshot>,
-    /// Its pod's own tenant, from its first start on.
+    /// The pod's own tenant, leased at the first start.
     pub lease: Option<TenantLease>,
-    /// Its ports are open.
+    /// Whether the ports are open.
     pub has_ports: bool,
     pub attachment: Option<Box<NetworkAttachment>>,
-    /// Who waits for it to run.
+    /// The caller waiting for the start.
     pub starter: Option<StartSender>,
-    /// It has never run, and whoever wanted it to has heard why.
+    /// The first start failed and the caller has the error; to be removed.
     pub is_discarded: bool,
     pub has_run: bool,
-    /// It came from `run`, and is not kept if it cannot start.
+    /// Created by `run`, and discarded if it cannot start.
     pub is_provisional: bool,
-    /// Recovery has paused it.
+    /// Paused by recovery to shed load.
     pub is_shed: bool,
 }
 
 impl Container {
-    /// One that has never run.
     pub fn new(settings: ContainerSettings, now: Instant) -> Self {
         Self {
             settings,
@@ -192,7 +189,7 @@ impl Container {
         }
     }
 
-    /// Is to run, as soon as its program is there.
+    /// Requests a start as soon as the program is loaded.
     pub fn start(&mut self, now: Instant, starter: StartSender) -> Result<(), &'static str> {
         if self.state.is_alive() {
             return Err("the container is already running");
@@ -202,7 +199,7 @@ impl Container {
         Ok(())
     }
 
-    /// A core has given its program back.
+    /// Takes the instance back from a worker core.
     pub fn on_slice(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
         let SliceResult {
             mut instance,
@@ -219,7 +216,7 @@ impl Container {
         self.memory_bytes = instance.memory_bytes();
         let has_output = self.stdout.take(&mut instance.wasi_mut().output);
         self.instance = InstanceSlot::Idle(instance);
-        // Whoever uses less than a whole core pauses after each slice.
+        // A container limited to less than a whole core pauses after each slice.
         let share = (self.settings.cpu_percent >> halvings).max(1);
         let pause = Duration::from_nanos(elapsed.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
@@ -240,7 +237,7 @@ impl Container {
         }
     }
 
-    /// Its program is gone, and maybe comes back.
+    /// Records the program's end and applies the restart policy.
     pub fn end(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
         self.has_unreported_exit = true;
@@ -269,7 +266,7 @@ impl Container {
         }
     }
 
-    /// What the interpreter leaves of the limit as linear memory.
+    /// Linear memory limit: the container's limit minus the interpreter's share.
     pub fn memory_bytes_max(&self) -> usize {
         let footprint = self
             .program
@@ -280,12 +277,12 @@ impl Container {
             .saturating_sub(footprint.charged_bytes(self.reserved_bytes))
     }
 
-    /// Does it wait for a program that has to be read first?
+    /// Whether the start is waiting for the program to be loaded.
     pub const fn lacks_program(&self) -> bool {
         matches!(self.state, State::Starting) && self.program.is_none()
     }
 
-    /// Is it time to begin? Only once.
+    /// Moves a due restart to `Starting`. Returns whether the program can start now.
     pub fn take_start(&mut self, now: Instant) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         match self.state {
@@ -299,7 +296,7 @@ impl Container {
         self.program.is_some()
     }
 
-    /// Runs from now on, or cannot.
+    /// Completes a start with the new instance or the error.
     pub fn begin(&mut self, now: Instant, instance: Result<Box<Instance>, ProgramError>) {
         let starter = self.starter.take();
         let result = match instance {
@@ -365,12 +362,12 @@ impl Container {
         Ok(())
     }
 
-    /// Does it compute without end, as far as anybody can tell?
+    /// Whether the program appears to be CPU-bound.
     pub fn is_busy(&self) -> bool {
         self.burst >= BURST
     }
 
-    /// Is its program past its start: has it waited for something, or computed for a while?
+    /// Whether start-up is over: the program has blocked, or computed for a while.
     pub fn has_come_up(&self) -> bool {
         self.has_waited || self.burst >= STARTUP_CPU_TIME
     }
@@ -379,7 +376,7 @@ impl Container {
         self.due.map(|due| due.max(self.throttled_until))
     }
 
-    /// Takes the program out if it is to run now.
+    /// Takes the instance if its next slice is due.
     pub fn take_due(&mut self, now: Instant) -> Option<Box<Instance>> {
         let is_due =
             self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
@@ -393,7 +390,7 @@ impl Container {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        // Pipes are served in the next tick, and so is what an ended program has left.
+        // Pipes, and clean-up after an exit, are handled in the next tick.
         if self.links.has_pipe_activity
             || (matches!(self.instance, InstanceSlot::Idle(_))
                 && !matches!(self.state, State::Running | State::Paused))

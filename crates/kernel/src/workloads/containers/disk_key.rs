@@ -47,12 +47,12 @@ impl DiskKey {
         cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
     }
 
-    /// What is appended to bytes with this digest, to prove that this node wrote them.
+    /// The tag appended to data with this digest, to prove that this node wrote it.
     pub fn tag(self, digest: &Digest) -> [u8; cipher::TAG_BYTES] {
         cipher::seal(&self.derive(digest).0, 0, &[], &mut [])
     }
 
-    /// The bytes before the tag, if it is theirs.
+    /// Returns the bytes before the tag, if the tag is valid.
     pub fn verify(self, file: &[u8]) -> Option<Hashed<'_>> {
         let (bytes, &(mut tag)) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
         let hashed = Hashed::new(bytes);
@@ -64,9 +64,9 @@ impl DiskKey {
 pub enum DiskKeyLookup {
     #[default]
     Unneeded,
-    /// Until it is known whether there is a TPM, and the TPM takes a request.
+    /// Waiting for TPM detection, or for the TPM to accept a request.
     Needed,
-    /// With the new key, if that is being stored.
+    /// A TPM request is in flight; holds the new key if one is being stored.
     Requested(Receiver<TpmExchange>, Option<DiskKey>),
     /// The TPM has failed. It is asked again when it has recovered.
     Unavailable,

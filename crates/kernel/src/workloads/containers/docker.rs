@@ -53,7 +53,7 @@ fn remove(
     ))
 }
 
-/// The image and its options. If options stand before the image, what follows it is for the program.
+/// Separates the image from its options. If options precede the image, the arguments after it go to the program.
 pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {
@@ -68,7 +68,7 @@ pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)>
     ))
 }
 
-/// The same options as RayOS spells them.
+/// Translates Docker's options to those of RayOS.
 pub fn translate(arguments: &[&str]) -> Vec<String> {
     let (mut arguments, mut translated) = (arguments.iter().copied(), Vec::new());
     while let Some(argument) = arguments.find(|it| !DETACH.contains(it)) {
@@ -101,7 +101,7 @@ pub fn translate(arguments: &[&str]) -> Vec<String> {
     translated
 }
 
-/// Such as `10s` or `1m30s`.
+/// Parses a duration such as `10s` or `1m30s`.
 pub fn parse_go_duration(mut text: &str) -> Option<Duration> {
     let mut nanos = 0_u64;
     loop {

@@ -12,7 +12,7 @@ use wasmparser::{
     Parser, Payload, ValidPayload, Validator, ValidatorResources, WasmFeatures,
 };
 
-/// What `interpreted::config` enables.
+/// The features that `interpreted::config` enables.
 const FEATURES: WasmFeatures = WasmFeatures::WASM2
     .difference(WasmFeatures::SIMD)
     .union(WasmFeatures::TAIL_CALL)
@@ -22,15 +22,15 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
 const GROWTH: usize = 3;
 /// An empty engine, and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
-/// Of an open block, an operand and a local, in the validator and the translator together.
+/// Cost of an open block, an operand and a local, in validator and translator together.
 const FRAME_BYTES: usize = 160;
 const OPERAND_BYTES: usize = 48;
 const LOCAL_BYTES: usize = 24;
-/// Of a label, or of a branch to it.
+/// Cost of a label, or of a branch to it.
 const LABEL_BYTES: usize = 32;
-/// Of the instruction that copies one value.
+/// Size of the instruction that copies one value.
 const COPY_BYTES: usize = 24;
-/// For each byte of a constant expression.
+/// Cost per byte of a constant expression.
 const EXPRESSION_BYTES: usize = 96;
 
 /// Not charged, so that an ordinary program has its whole limit as linear memory.
@@ -186,14 +186,15 @@ fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (
         Call { .. } | CallIndirect { .. } | ReturnCall { .. } | ReturnCallIndirect { .. } => {
             (32 + inputs + COPY_BYTES * outputs, 0)
         }
-        // One instruction, and a copy of its result to the stack. Operands have paid for a copy that it saves them.
+        // One instruction, plus a copy of its result to the stack. Each operand was already charged for a copy that is
+        // now unnecessary.
         _ if inputs == 0 => (32, 0),
         _ if inputs == 1 => (24, 0),
         _ => (16, 0),
     }
 }
 
-/// What the declarations of a section take in the module and in an instance.
+/// Memory that a section's declarations take in the module and in an instance.
 fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanError> {
     let size = payload.as_section().map_or(0, |(_, range)| range.len());
     let (count, item_bytes, content_bytes) = match payload {

@@ -1,4 +1,4 @@
-//! `containers images`: programs on the disk, by their names.
+//! `containers images`: manages the named programs on disk.
 
 use super::Containers;
 use super::images::{FOLDER, Image, ImageName, code_path_of, parse_name, path_of};
@@ -17,13 +17,13 @@ use rayos_base::time::Duration;
 use rayos_fat::files::FileAction;
 use rayos_policy::{Object, Verb};
 
-/// A large program on a slow disk.
+/// Long enough for a large program on a slow disk.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a digest that are shown; enough to tell programs apart.
 pub const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
-/// The number of the HTTP request that has brought a file.
+/// The number of the HTTP request that uploaded a file.
 pub const REQUEST: Argument = required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
 pub const ROWS: CommandTable = &[extend_command(
@@ -51,7 +51,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-/// The name as it is kept.
+/// Parses an image name into its canonical form.
 pub fn name_of(text: &str) -> Result<ImageName, Failure> {
     parse_name(text).ok_or_else(|| {
         let text = shown(text);
@@ -110,20 +110,20 @@ pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
     wait_until_persisted(cx).await;
 }
 
-/// Removes a program's file if nobody needs it any more.
+/// Removes a program's files if no image or container refers to it.
 pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
     let is_needed = cx.with(|kernel, _| {
         let containers = kernel.get::<Containers>();
         containers.images.contains(&digest) || containers.users(digest).next().is_some()
     });
     if !is_needed {
-        // One that stays takes room and does no other harm.
+        // A leftover file only wastes space.
         let _ = files::perform(cx, &path_of(&digest), FileAction::Remove).await;
         let _ = files::perform(cx, &code_path_of(&digest), FileAction::Remove).await;
     }
 }
 
-/// Until the disk has what was changed.
+/// Waits until all changes are on disk.
 pub async fn wait_until_persisted(cx: &mut TaskContext) {
     cx.until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
         .await;
@@ -131,14 +131,14 @@ pub async fn wait_until_persisted(cx: &mut TaskContext) {
 
 /// Reads a program, if there is memory to check it.
 pub async fn read(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
-    // Checking it takes some times its size, which is there for a small one in any case.
+    // Validation needs several times the program's size; small programs are always allowed.
     let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
     let max_bytes = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
     files::read_whole(cx, path, max_bytes).await
 }
 
 impl Containers {
-    /// Would the gate allow `containers receive`? Nothing is counted or recorded.
+    /// Whether `containers receive` would be authorised. Nothing is counted or recorded.
     pub fn may_receive(cx: &KernelContext, subject: Subject) -> bool {
         let (policy, command) = (
             &cx.get::<Security>().policy,
@@ -170,7 +170,7 @@ fn receive(
     ))
 }
 
-/// The file of the request that a command names second.
+/// Takes the upload whose request number is the command's second argument.
 pub fn take_upload(call: &Call<'_>, cx: &mut KernelContext) -> Option<Vec<u8>> {
     let uploads = &mut cx.get_mut::<Containers>().uploads;
     let request = call.number(1)? as usize;
@@ -184,7 +184,7 @@ pub async fn report_stored(cx: &mut TaskContext, image: &Image) {
     cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
 }
 
-/// Checks a program, and keeps it on the disk under a name.
+/// Validates a program and stores it on disk under a name.
 pub async fn store_image(
     cx: &mut TaskContext,
     name: ImageName,
@@ -209,7 +209,7 @@ pub async fn store_image(
     })?;
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
-    // It is there after the first time.
+    // The directory may exist already.
     let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
     files::write_whole(cx, &path_of(&digest), &bytes).await?;
     let image = Image { name, digest, size };

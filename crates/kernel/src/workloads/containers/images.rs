@@ -1,7 +1,7 @@
-//! Images: programs on the disk, by the names that people give them.
+//! Images: named programs on disk.
 //!
 //! Limits: `IMAGES_MAX` names.
-//! Invariant: the file of a program is named after its SHA-256, so a name never changes what runs already.
+//! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
 use alloc::format;
 use alloc::string::String;
@@ -16,10 +16,10 @@ limits! {
 
 const NAME_BYTES_MAX: usize = 64;
 const DEFAULT_TAG: &str = "latest";
-/// On the exchange partition.
+/// Image directory on the exchange partition.
 pub const FOLDER: &str = "images";
 
-/// Such as `hello:1`.
+/// A name and tag, such as `hello:1`.
 pub type ImageName = Text<NAME_BYTES_MAX>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,13 +42,13 @@ impl Images {
         self.all.iter()
     }
 
-    /// The image that a word names, with or without its tag.
+    /// Finds an image by name; the tag is optional.
     pub fn find(&self, text: &str) -> Option<&Image> {
         let name = parse_name(text)?;
         self.all.iter().find(|image| image.name == name)
     }
 
-    /// Gives a program a name, which it takes from another one if need be; that one's digest comes back.
+    /// Adds an image, or replaces the one of that name and returns its digest.
     pub fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
         if let Some(old) = self.all.iter_mut().find(|old| old.name == image.name) {
             let old = core::mem::replace(old, image);
@@ -76,7 +76,7 @@ impl Images {
     }
 }
 
-/// A name with its tag; the usual one if there is none.
+/// Parses `NAME[:TAG]`; the tag defaults to `latest`.
 pub fn parse_name(text: &str) -> Option<ImageName> {
     let (name, tag) = text.split_once(':').unwrap_or((text, DEFAULT_TAG));
     let is_valid = |part: &str, punctuation: &[u8]| {
@@ -88,18 +88,18 @@ pub fn parse_name(text: &str) -> Option<ImageName> {
     is_valid.then(|| Text::format(format_args!("{name}:{tag}")))
 }
 
-/// The last part of a file's or image's name, without ending and tag.
+/// The last component of a file or image name, without extension and tag.
 pub fn stem(name: &str) -> &str {
     let file = name.rsplit('/').next().unwrap_or(name);
     file.split(['.', ':', '?']).next().unwrap_or(file)
 }
 
-/// Where the program of that digest is on the disk.
+/// Path of the program with this digest.
 pub fn path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.wasm", Hex(digest))
 }
 
-/// Where its machine code is kept.
+/// Path of the program's cached machine code.
 pub fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }

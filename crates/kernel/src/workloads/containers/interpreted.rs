@@ -22,14 +22,14 @@ use wasmi::{
     ResumableCall, ResumableCallHostTrap, ResumableCallOutOfFuel, Store, Val, ValType,
 };
 
-/// Instructions of a slice, about: some milliseconds.
+/// Approximate instructions per slice: a few milliseconds.
 const SLICE_FUEL: u64 = 500_000;
-/// Of a call to its surroundings, beside a unit for each nanosecond that it takes.
+/// Base cost of a host call; each nanosecond it takes costs one more unit.
 const CALL_FUEL: u64 = 50;
-/// Of a program's own stack, which lies in the heap.
+/// Maximum size of a program's stack, which is on the heap.
 const STACK_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 10_000;
-/// Of WebAssembly.
+/// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub struct Program {
 struct Instance {
     program: Program,
     store: Store<HostState>,
-    /// From its first slice on.
+    /// Instantiated in the first slice.
     instantiated: Option<wasmi::Instance>,
     next: Next,
 }
@@ -51,21 +51,21 @@ struct HostState {
     wasi: WasiContext,
     memory: Option<Memory>,
     limits: Limits,
-    /// The function that waits, with its arguments.
+    /// The blocked host call, with its arguments.
     waiting: Option<(HostFunction, WasiArguments)>,
     stop: Option<WasiStop>,
 }
 
 enum Next {
     Begin,
-    /// Its last slice was over.
+    /// The previous slice ran out of fuel.
     Resume(ResumableCallOutOfFuel),
-    /// A function that it has called has not answered yet.
+    /// A host call has not completed yet.
     RetryHostCall(ResumableCallHostTrap),
     Finished,
 }
 
-/// Ends a slice in the middle of a function; `Inside::stop` says why.
+/// Ends a slice inside a host call; the reason is in `HostState::stop`.
 #[derive(Debug)]
 struct Pause;
 
@@ -87,7 +87,7 @@ fn config() -> Config {
     config
         .consume_fuel(true)
         .ignore_custom_sections(true)
-        // Each would have the whole limit.
+        // Each memory would get the whole limit.
         .wasm_multi_memory(false)
         .set_max_recursion_depth(DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX)
@@ -101,7 +101,7 @@ impl Program {
         let footprint = Footprint::of(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
-        // Else its functions would be translated at their first call, which may be in the pause of a migration.
+        // Translate eagerly; lazy translation could fall into a migration's downtime.
         if module.get_export(transit::STATE).is_some() {
             drop(module);
             module = parse(Engine::new(
@@ -231,7 +231,7 @@ fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
     Ok(linker)
 }
 
-/// The program has called a function of its surroundings.
+/// Handles a host call from the program.
 fn call(
     mut caller: Caller<'_, HostState>,
     function: HostFunction,
@@ -249,7 +249,7 @@ fn call(
         ));
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
-    // `go_on` has the whole instance for a migration, and asks afterwards.
+    // A migration needs the whole instance, so defer the call to `advance`.
     if host.wasi.transit.as_ref().is_some_and(|it| it.wants_call()) && !outputs.is_empty() {
         host.waiting = Some((function, arguments));
         return Err(Error::host(Pause));
@@ -259,14 +259,14 @@ fn call(
         return Err(Error::host(Pause));
     };
     outputs.fill(Val::I32(errno));
-    // What its surroundings do for a program is a part of its slice, too.
+    // Time in host calls counts against the slice.
     let cost = host.wasi.now().since(started).as_nanos() + CALL_FUEL;
     let fuel = caller.get_fuel()?;
     caller.set_fuel(fuel.saturating_sub(cost))
 }
 
 impl HostState {
-    /// The answer, unless the program stops here.
+    /// Runs a host call. Returns its errno, or `None` if the program blocks or exits.
     fn try_call(
         &mut self,
         memory: &mut [u8],
@@ -307,7 +307,7 @@ impl EngineInstance for Instance {
 }
 
 impl Instance {
-    /// Calls the program's entry, unless a migration holds it back.
+    /// Calls the entry point, unless a migration holds it back.
     fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
         if self.instantiated.is_none() {
             let store = &mut self.store;
@@ -333,7 +333,7 @@ impl Instance {
             .map(Some)
     }
 
-    /// Without a migration, the answer is no.
+    /// Runs a migration hook. Returns `false` if there is no migration.
     fn with_transit(
         &mut self,
         hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,

@@ -1,4 +1,4 @@
-//! Brings bytes from the node's connections to a program's, and back.
+//! Moves bytes between the node's connections and a program's.
 
 use super::meter::{Forbidden, TrafficMeter};
 use super::pipe::Pipe;
@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};
 
-/// Pipes that wait for a place among the program's connections.
+/// Maximum number of pipes waiting for a connection slot.
 const BACKLOG_MAX: usize = 32;
 
 /// The other end of each of the program's connections.
@@ -18,9 +18,9 @@ const BACKLOG_MAX: usize = 32;
 pub struct Links {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
-    /// With the index of the listener that they want.
+    /// Pipes waiting for a slot, each with the index of its listener.
     backlog: VecDeque<(usize, Pipe)>,
-    /// The other end of a pipe has news, and may have had its turn in this tick.
+    /// A pipe has changed, and its other end may already have been served in this tick.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
 }
@@ -29,7 +29,7 @@ pub struct Links {
 pub struct Link {
     pub slot: usize,
     pub stream: StreamId,
-    /// The server's.
+    /// The server's port.
     pub port: u16,
 }
 
@@ -41,7 +41,7 @@ pub struct LinkIo<'a> {
 }
 
 impl Links {
-    /// Connects to one of the program's listeners, unless too many wait there.
+    /// Connects to one of the program's listeners, unless the backlog is full.
     pub fn connect(&mut self, listener: usize) -> Option<Pipe> {
         if self.backlog.len() >= BACKLOG_MAX {
             return None;
@@ -51,7 +51,7 @@ impl Links {
         Some(near)
     }
 
-    /// Has it no connection over the network?
+    /// Whether there are no network connections.
     pub const fn is_idle(&self) -> bool {
         self.streams.is_empty()
     }
@@ -64,7 +64,7 @@ impl Links {
         self.pipes.push((slot, pipe));
     }
 
-    /// Says whether the program may find something new.
+    /// Moves data on all connections. Returns whether the program should be woken.
     pub fn exchange(
         &mut self,
         instance: &mut Instance,
@@ -75,7 +75,7 @@ impl Links {
         self.has_pipe_activity = self.exchange_pipes(connections);
         let mut has_changed = self.has_pipe_activity;
         has_changed |= is_accepting && self.accept(connections, ports, io.streams);
-        // Connections take turns at a limited bandwidth.
+        // Share limited bandwidth round-robin.
         let is_released = self.meter.held_until.take_if(|at| *at <= io.now).is_some();
         if is_released && !self.streams.is_empty() {
             self.streams.rotate_left(1);
@@ -101,7 +101,7 @@ impl Links {
         has_changed
     }
 
-    /// The ports are those of its first listeners. Says whether a connection has come.
+    /// Accepts on `ports`, which belong to the program's first listeners. Returns whether a connection arrived.
     pub fn accept(
         &mut self,
         connections: &mut WasiConnections,
@@ -156,8 +156,8 @@ impl Links {
         has_changed
     }
 
-    /// The program is gone. What it has sent goes out if there is room, else the other side learns that something
-    /// is missing.
+    /// Closes all connections after the program has ended. Pending data is sent if it fits; otherwise the connection is
+    /// reset.
     pub fn end(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
         let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
         self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
@@ -186,7 +186,7 @@ impl Links {
 }
 
 impl Link {
-    /// Says whether any bytes have moved.
+    /// Returns whether any bytes were moved.
     fn transfer(
         self,
         connection: &mut WasiConnection,
@@ -229,7 +229,7 @@ impl Link {
         }
     }
 
-    /// Says whether the connection has begun or ended.
+    /// Copies the stream's state to the connection. Returns whether it changed.
     fn sync_state(self, connection: &mut WasiConnection, streams: &mut dyn Streams) -> bool {
         let id = self.stream;
         let before = (connection.dial, connection.is_ended, connection.is_broken);

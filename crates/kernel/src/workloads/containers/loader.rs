@@ -1,6 +1,6 @@
-//! Brings a program from the disk, and has another core check it.
+//! Loads a program from disk and validates it on a worker core.
 //!
-//! What the compiler makes of it is kept beside it, with a tag that binds it to this node, the compiler and the module.
+//! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
 
 use super::disk_key::DiskKey;
 use super::image_commands::SHOWN_BYTES;
@@ -18,28 +18,28 @@ use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::FileAction;
 use rayos_fat::files::FileTask;
 
-/// The largest program that is taken; a web server in Go has about 10 MiB.
+/// Maximum program size; a web server in Go is about 10 MiB.
 pub const PROGRAM_BYTES_MAX: usize = 32 << 20;
-/// About what it takes to check a program.
+/// Estimated time to validate a program.
 pub const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
-/// When it is tried again while the disk, its files or all cores are busy.
+/// Retry interval while the disk, the file system or all cores are busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A disk that is not in use by then is missing.
+/// A disk that is not ready within this time counts as missing.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct ProgramLoader {
     pub digest: Digest,
     began: Instant,
-    /// For the file and its footprint.
+    /// Heap budget for the file and its footprint.
     budget_bytes: usize,
-    /// Of the tag, if code is kept.
+    /// Key of the tag, if code is cached.
     key: Option<DiskKey>,
-    /// It tries the kept code first, and then the module.
+    /// The cached code is tried first, then the module.
     is_trying_cache: bool,
     stage: Stage,
 }
 
-/// A program, and maybe code to keep.
+/// A program, and any new code to cache.
 type CheckResult = Result<(Program, Option<Vec<u8>>), ProgramError>;
 
 enum Stage {
@@ -68,7 +68,7 @@ impl ProgramLoader {
         }
     }
 
-    /// The program, once it is here.
+    /// Returns the result once loading has finished.
     pub fn step(&mut self, cx: &mut KernelContext) -> Option<Result<Program, ProgramError>> {
         let result = self.advance(cx).transpose()?;
         let (Err(why), true) = (&result, self.is_trying_cache) else {
@@ -176,7 +176,7 @@ impl ProgramLoader {
         work.inspect_err(|why| self.warn(cx, why)).ok()
     }
 
-    /// The program runs without its kept code, too.
+    /// Logs a cache error; the program can run without cached code.
     fn warn(&self, cx: &mut KernelContext, why: &str) {
         let text = format_args!("kept code of {}: {why}", Hex(&self.digest[..SHOWN_BYTES]));
         cx.write_log(Level::Warn, "compiler", text);
@@ -185,7 +185,7 @@ impl ProgramLoader {
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
             Stage::Waiting(at) => Some(*at),
-            // The disk's answer is news by itself.
+            // Disk completion triggers a tick by itself.
             Stage::Reading(_) | Stage::Caching(..) => None,
             Stage::Checking(receiver) => receiver.is_ready().then_some(Instant::ZERO),
         }

@@ -27,7 +27,7 @@ pub fn basic(login: &[u8]) -> Option<String> {
     is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))
 }
 
-/// The header line with which to ask again, if there is a way; `login` is from `basic`.
+/// Returns the header line to retry with, if the challenge is supported. `login` comes from `basic`.
 pub async fn answer_challenge(
     cx: &mut TaskContext,
     registry: &Url,
@@ -61,7 +61,8 @@ pub async fn answer_challenge(
     Ok(Some(line.ok_or("the token server sent no valid token")?))
 }
 
-/// From parameters such as `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
+/// Builds the token URL from parameters such as
+/// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
 pub fn token_url(parameters: &str) -> Option<Url> {
     let value = |name: &str| {
         Some(

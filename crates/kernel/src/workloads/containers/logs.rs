@@ -1,4 +1,4 @@
-//! `containers logs`: what a program has printed, and what it prints next.
+//! `containers logs`: shows or follows a program's output.
 
 use super::Containers;
 use crate::subsystem::*;
@@ -55,7 +55,7 @@ fn logs(
 
 struct Follower {
     name: Name,
-    /// Bytes that were printed and shown.
+    /// Offset of the next output byte to show.
     offset: u64,
 }
 
@@ -67,7 +67,7 @@ impl Terminal for Follower {
         capacity: usize,
     ) -> Option<TerminalOutput> {
         let container = cx.get_mut::<Containers>().find(&self.name).ok()?;
-        // Each byte may be the end of a line, which takes two.
+        // Any byte may be a newline, which expands to two.
         let output = container.stdout.read_from(&mut self.offset, capacity / 2);
         let is_over = !container.state.is_alive() && output.is_empty() && capacity > 1;
         let is_leaving = is_over || keys.contains(&CTRL_C);
@@ -78,7 +78,7 @@ impl Terminal for Follower {
     }
 }
 
-/// A program cannot move the cursor, and so cannot pretend to be the shell.
+/// Strips control characters, so that a program cannot move the cursor and impersonate the shell.
 fn for_terminal(output: &[u8]) -> Vec<u8> {
     let mut shown = Vec::with_capacity(output.len());
     for byte in output {

@@ -1,4 +1,4 @@
-//! Holds a container's traffic to its own limit and to its tenant's rights.
+//! Enforces a container's bandwidth limit and its tenant's network rights.
 
 use super::behaviour::UploadStats;
 use crate::handlers::{DeviceHandlers, Operation};
@@ -6,9 +6,9 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 
-/// The most that is asked for at once, and the smallest burst.
+/// Maximum bytes taken at once, and the minimum burst.
 const CHUNK_BYTES: usize = 8 << 10;
-/// The burst is what the rate gives in this part of a second.
+/// The burst size is the rate divided by this.
 const BURSTS_PER_S: u64 = 10;
 
 pub struct TrafficMeter {

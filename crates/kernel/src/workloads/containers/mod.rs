@@ -1,9 +1,10 @@
-//! Containers: WebAssembly programs that run beside each other.
+//! Containers: isolated WebAssembly programs.
 //!
-//! Each has a world of its own. A program runs in slices, as jobs on other cores. Between two slices it is here, and its
-//! output and its connections are served. What it can reach is what `wasi::World` holds.
+//! A program runs in time slices, as jobs on worker cores. Between slices its instance is back in this subsystem, which
+//! serves its output and connections. It can reach only what its own WASI context holds.
 //!
-//! Limits: `CONTAINERS_MAX`; a part of the heap for all interpreted programs, and of the other memory for compiled ones.
+//! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
+//! compiled ones.
 
 mod apply;
 mod behaviour;
@@ -101,11 +102,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Containers::new(cx)))
 };
 
-/// The part of the heap that is kept for programs.
+/// Programs may use 1/N of the heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
-/// The part of the heap that a volume may take; it counts as memory of programs.
+/// A volume may use 1/N of the heap; this counts as program memory.
 const VOLUME_HEAP_DIVISOR: u64 = 32;
-/// Of what is free at the boot, devices and others keep this part.
+/// 1/N of the memory that is free at boot is left to devices and other users.
 const RESERVE_DIVISOR: u64 = 4;
 
 counters! {
@@ -135,25 +136,25 @@ pub struct Containers {
     images: Images,
     secrets: Secrets,
     leases: Vec<tenants::TenantLease>,
-    /// Programs and secrets that came by HTTP and have no name yet, with the number of their request.
+    /// Programs and secrets uploaded over HTTP and not yet named, by request number.
     pub uploads: Vec<(usize, Vec<u8>)>,
-    /// Answers of `containers serve` with their paths, until the web server takes them in the same tick.
+    /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: Option<ProgramLoader>,
     persistence: ContainerPersistence,
     migration: Option<Box<migration::Migration>>,
     high_water: usize,
-    /// Who is the first to run in this tick.
+    /// Round-robin cursor: the container that runs first in this tick.
     round_robin: usize,
-    /// Slices are short until then.
+    /// Slices are shortened until this time.
     contended_until: Instant,
-    /// Refused because there were `CONTAINERS_MAX`.
+    /// Number of containers refused because of `CONTAINERS_MAX`.
     too_many: u64,
     ports: ServicePorts,
-    /// For interpreted programs, and for compiled ones.
+    /// Memory budgets for interpreted and for compiled programs.
     memory_bytes: [usize; 2],
-    /// Of the memory for compiled ones; above 100 while cold pages are compressed.
+    /// Scales the budget for compiled programs; above 100 while cold pages are compressed.
     pub(super) overcommit_percent: usize,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
@@ -188,7 +189,7 @@ impl Containers {
         }
     }
 
-    /// The largest program that is taken: checking one takes some times its size.
+    /// Maximum program size; validation needs several times as much memory.
     pub fn file_bytes_max(cx: &KernelContext) -> usize {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
@@ -209,7 +210,7 @@ impl Containers {
     const NO_IMAGE: &str = "no image has that name; see containers images";
     const UNKNOWN: &str = "no container has that name; see containers list";
 
-    /// All but the exec probes that run now.
+    /// All containers except running exec probes.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
         self.all.iter().filter(|it| it.prober.is_none())
     }
@@ -220,14 +221,14 @@ impl Containers {
         found.ok_or(Self::UNKNOWN)
     }
 
-    /// The container that a command names first.
+    /// The container named by the command's first argument.
     fn named_by(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
         let name = call.text(0).unwrap_or_default();
         let found = self.listed().find(|it| it.settings.name == *name);
         found.ok_or(Self::UNKNOWN)
     }
 
-    /// Is everything gone that belonged to its program?
+    /// Whether the container has ended and its resources have been released.
     fn has_ended(&self, name: &str) -> bool {
         let mut all = self
             .all
@@ -236,12 +237,12 @@ impl Containers {
         all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
     }
 
-    /// What containers may still take of the memory, with compiled programs or with others.
+    /// Memory still available to compiled or to interpreted programs.
     fn free_bytes(&self, is_compiled: bool) -> usize {
         let same_engine = |it: &Program| it.is_compiled() == is_compiled;
         let alike = |it: &&Container| it.program.as_ref().is_some_and(same_engine);
         let taken = self.all.iter().filter(alike).map(|it| it.reserved_bytes);
-        // Volumes lie in the heap.
+        // Volumes are allocated on the heap.
         let (bytes, volumes) = match is_compiled {
             true => (self.memory_bytes[1] * self.overcommit_percent / 100, 0),
             false => (self.memory_bytes[0], self.volumes.reserved_bytes()),
@@ -249,7 +250,7 @@ impl Containers {
         bytes.saturating_sub(taken.sum::<usize>() + volumes)
     }
 
-    /// Is the name free?
+    /// Fails if the name is taken.
     fn check_name(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let has_name = |it: &Container| it.settings.name == settings.name;
         match self.all.iter().any(has_name) {
@@ -261,7 +262,7 @@ impl Containers {
         }
     }
 
-    /// Adds a container, which starts at once if somebody waits for that.
+    /// Adds a container, and starts it if `starter` is given.
     fn add(
         &mut self,
         now: Instant,
@@ -290,7 +291,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Forgets one that does not run.
+    /// Removes a container that is not running.
     fn remove(&mut self, name: &str) -> Result<(), &'static str> {
         if self.find(name)?.state.is_alive() {
             return Err("the container is running; stop it first");
@@ -300,7 +301,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Those that run a program of that digest, or would.
+    /// Names of the containers, running or not, that use this program.
     fn users(&self, digest: Digest) -> impl Iterator<Item = &str> {
         let users = self.listed().filter(move |it| it.settings.digest == digest);
         users.map(|it| it.settings.name.as_str())

@@ -1,7 +1,7 @@
-//! Runs compiled programs, with Wasmtime, at the speed of the processor.
+//! Runs compiled programs natively, with Wasmtime.
 //!
-//! A program runs in a fiber, so it can stop anywhere. Its slice ends by an interrupt when `slices` says
-//! so, or when a function that it has called has to wait; that one is then asked again.
+//! A program runs in a fiber, so it can be suspended anywhere. A slice ends with an interrupt from `slices`, or when a
+//! host call blocks; that call is retried later.
 
 use super::compiler;
 use super::migration::native::WasmtimeState;
@@ -36,16 +36,16 @@ use wasmtime::{
 const STACK_BYTES: usize = 256 << 10;
 /// The compiler's functions are large and call each other deeply.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
-/// Of `slices`: the first one may come at once.
+/// Slice length in ticks of `slices`; the first tick may come at once.
 pub const TICKS: u64 = 2;
-/// Of WebAssembly.
+/// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
 /// Compiled code begins with this.
 const MAGIC: &[u8] = b"\x7fELF";
 const LOST: &str = "out of memory: its compressed pages no longer fit into the node";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-/// Each has an engine of its own.
+/// Each linker has its own engine.
 static LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
@@ -56,7 +56,7 @@ pub fn trust(digests: &[Digest]) {
 
 #[derive(Clone)]
 pub struct Program {
-    /// Knows what the program imports.
+    /// The module with its imports resolved.
     instance_pre: InstancePre<HostState>,
     text: CodeRanges,
     stack_bytes: usize,
@@ -67,22 +67,22 @@ pub struct Program {
 struct Instance {
     program: Program,
     memory_bytes_max: usize,
-    /// `None` only while it runs.
+    /// `None` only while the program runs.
     wasi: Option<Box<WasiContext>>,
     shared: Arc<Mutex<Shared>>,
-    /// The call of its entry; `None` before it has begun, and once it has ended.
+    /// The fiber that runs the entry point; `None` before the start and after the end.
     call: Option<Fiber>,
     has_begun: bool,
 }
 
-/// What the call's own part of an instance leaves to the other one.
+/// State shared between the fiber and its `Instance`.
 #[derive(Default)]
 struct Shared {
-    /// While the program runs.
+    /// Set while the program runs.
     wasi: Option<Box<WasiContext>>,
-    /// Why it has stopped.
+    /// Why the program has stopped.
     stop: Option<WasiStop>,
-    /// Once the call has ended.
+    /// Set once the entry point has returned.
     result: Option<wasmtime::Result<()>>,
     memory_start: u64,
     memory_bytes: usize,
@@ -99,7 +99,7 @@ struct HostState {
 type WithCode = (Program, Option<Vec<u8>>);
 
 impl Program {
-    /// Of a module, or of code that is trusted; `None` for a module without a compiler.
+    /// Loads a module or trusted code; `None` for a module if there is no compiler.
     pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
@@ -116,7 +116,7 @@ impl Program {
         program.map_err(|error| error.to_string())
     }
 
-    /// The compiler itself.
+    /// Loads the compiler itself.
     pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
         let program = Self::load(
             (&COMPILER_LINKER, COMPILER_STACK_BYTES),
@@ -162,7 +162,7 @@ impl Program {
     }
 }
 
-/// They follow each other, and the engine's trampolines come after them.
+/// Address range of the module's functions. They are contiguous, and precede the engine's trampolines.
 fn functions_of(module: &Module) -> Range<u64> {
     let start = module.text().as_ptr() as u64;
     let ends = module.functions().map(|it| (it.offset + it.len) as u64);
@@ -217,7 +217,7 @@ impl EngineModule for Program {
     }
 }
 
-/// The life of a program, from its first slice on.
+/// The fiber's body: instantiates the program and runs it to its end.
 fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Result<()> {
     let mut store = Store::new(instance_pre.module().engine(), host);
     store.limiter(|host| host);
@@ -246,7 +246,7 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
     }
 }
 
-/// Without a migration, the answer is no.
+/// Runs a migration hook. Returns `false` if there is no migration.
 fn with_transit(
     mut store: impl AsContextMut<Data = HostState>,
     hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,
@@ -309,7 +309,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
     Ok(linker)
 }
 
-/// The program has called a function of its surroundings, or waits for its answer.
+/// Attempts or retries a host call.
 fn poll_host_call(
     caller: &mut Caller<'_, HostState>,
     function: HostFunction,
@@ -442,7 +442,7 @@ impl EngineInstance for Instance {
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        // A call that has not ended is wound up where it is dropped.
+        // An unfinished fiber is unwound on the core that drops it.
         sync_tlb();
     }
 }

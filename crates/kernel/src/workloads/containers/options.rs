@@ -1,4 +1,4 @@
-//! The options of `containers run`: from words to settings, and back.
+//! Parses and prints the options of `containers run`.
 
 use super::outgoing::Destination;
 use super::probe_settings::ProbeSettings;
@@ -37,11 +37,11 @@ pub const OPTIONS: &[&str] = &[
     "--",
 ];
 
-/// Those that can be changed later.
+/// Options that can be changed after creation.
 pub const CHANGEABLE: &[&str] = &["--memory", "--cpu", "--disk", "--bandwidth", "--restart"];
 
 impl ContainerSettings {
-    /// Follows the options that stand there, of those that are allowed.
+    /// Applies the given options; fails on any that is not in `allowed`.
     pub fn change(&mut self, arguments: &[&str], allowed: &[&str]) -> Result<(), Failure> {
         let arguments = super::docker::translate(arguments);
         let mut arguments = arguments.iter().map(String::as_str);
@@ -76,7 +76,7 @@ impl ContainerSettings {
         Ok(())
     }
 
-    /// The words that `parse` makes these settings of.
+    /// The arguments from which `parse` recreates these settings.
     pub fn to_arguments(&self) -> Vec<String> {
         let mut arguments = Vec::from(["--name".into(), self.name.to_string()]);
         let mut add = |option: &str, value: String| arguments.extend([option.into(), value]);

@@ -22,7 +22,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, StreamId};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
-/// After a denial the next attempt waits so long, or a program could flood the log and the audit trail.
+/// Delay after a denial, so that a program cannot flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
 
 /// A value of `--connect`.
@@ -79,7 +79,7 @@ impl Container {
         }
     }
 
-    /// The next connection that the program wants.
+    /// Takes the program's next connect request.
     fn take_dialed(&mut self, now: Instant) -> Option<(usize, Endpoint)> {
         self.outgoing.held_until.take_if(|until| *until <= now);
         match self.outgoing.held_until {
@@ -105,7 +105,7 @@ impl Container {
             if let Some(address) = neighbour.filter(|_| !is_allowed) {
                 sender.send(Ok(address));
             } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
-                // A refusal drops the reply, which ends the lookup.
+                // On failure the sender is dropped, which ends the lookup.
                 let _ = cx
                     .get_mut::<NetClients>()
                     .resolve(now, Box::new(name), sender);

@@ -1,7 +1,7 @@
-//! What the disk keeps of images, secrets and containers, for the next boot.
+//! Persists the lists of images, secrets and containers across boots.
 //!
-//! All of it is one text. When something has changed, the text goes to the log in parts; the newest one that is there
-//! whole counts.
+//! The state is one text snapshot. After a change it is appended to the log in parts; the newest complete snapshot
+//! wins.
 
 use super::Containers;
 use super::container::{Container, State};
@@ -19,33 +19,33 @@ use rayos_base::time::Instant;
 use rayos_wal::LogArea;
 
 pub const LOG: LogArea = LogArea::small("containers", 26, 4);
-/// Of the whole text; the log has room for some of them.
+/// Maximum snapshot size; the log holds several snapshots.
 pub const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
 const PART_BYTES: usize = 4096;
-/// Between entries, and between the words of one; neither can be typed.
+/// Separators of entries and of fields; neither can be typed.
 const ENTRY_END: char = '\0';
 const FIELD_END: char = '\n';
 
 #[derive(Default)]
 pub struct ContainerPersistence {
-    /// There is something that the log does not have.
+    /// There are changes that are not in the log yet.
     pub is_dirty: bool,
-    /// The text that goes to the log, and the parts of it that are there.
+    /// The snapshot being written, and the number of parts written.
     writing: Option<(String, usize)>,
-    /// What has come of a text, and in how many parts.
+    /// The snapshot being replayed, and the number of parts read.
     reading: (Vec<u8>, u8),
     replayed: Option<String>,
-    /// The disk in use was asked.
+    /// The current disk's log has been replayed.
     is_loaded: bool,
 }
 
 impl ContainerPersistence {
-    /// Is there a change whose writing can begin?
+    /// Whether a new snapshot should be written now.
     pub const fn is_due(&self) -> bool {
         self.is_dirty && self.is_loaded && self.writing.is_none()
     }
 
-    /// A record of the log; its first bytes are the part's number and how many there are.
+    /// Replays a log record. Its first two bytes are the part number and the part count.
     fn replay(&mut self, record: &[u8]) {
         let [number, count, part @ ..] = record else {
             return;
@@ -75,14 +75,14 @@ impl ContainerPersistence {
 }
 
 impl Containers {
-    /// Learns what the disk has, and tells it what is new.
+    /// Replays the log, and writes pending changes to it.
     pub(super) fn persist(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|storage: &mut Storage, _| {
             let persistence = &mut self.persistence;
             let log = storage.step_log(&LOG, now, &mut |_, record| persistence.replay(record));
             let Some(log) = log else {
-                // The next disk has its own images and secrets; what runs goes on.
+                // The next disk has its own images and secrets; running containers continue.
                 if core::mem::take(&mut self.persistence.is_loaded) {
                     self.images = Images::default();
                     self.secrets.all.clear();
@@ -97,7 +97,7 @@ impl Containers {
             if let Some(text) = self.persistence.replayed.take() {
                 match is_loaded {
                     false => self.restore(now, &text),
-                    // The log was read again; it may lack what came last.
+                    // The log was replayed again, and may lack the latest changes.
                     true => self.persistence.is_dirty = true,
                 }
             }
@@ -106,7 +106,7 @@ impl Containers {
                 self.persistence.writing = Some((self.snapshot(), 0));
             }
             while let Some(record) = self.persistence.next_record() {
-                // What a busy log does not take is tried again in the next tick.
+                // If the log is busy, retry in the next tick.
                 if log.append_evicting(&record).is_err() {
                     return;
                 }
@@ -118,7 +118,7 @@ impl Containers {
         });
     }
 
-    /// Is all on the disk that can be?
+    /// Whether all changes are durable, or there is no log to write to.
     pub(super) fn is_persisted(&self, cx: &KernelContext) -> bool {
         let logs = cx.get::<Storage>().system_disk.logs();
         logs.is_none_or(|logs| {
@@ -171,7 +171,7 @@ impl Containers {
                     let image = digest_of(digest).zip(size.parse().ok());
                     if let Some((digest, size)) = image {
                         let name = Text::truncated(name);
-                        // There was room for it when it was written.
+                        // It fitted when the snapshot was written.
                         let _ = self.images.set(Image { name, digest, size });
                     }
                 }
@@ -208,7 +208,7 @@ impl Containers {
     }
 }
 
-/// What ran when the power went is started again, unless its policy is to never do that.
+/// Recreates a container. One that was running is started again, unless its restart policy is `never`.
 fn restored(
     now: Instant,
     settings: ContainerSettings,

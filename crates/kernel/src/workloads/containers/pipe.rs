@@ -32,7 +32,7 @@ impl Pipe {
         (Self { own, peer }, other)
     }
 
-    /// Takes as many bytes as fit, and says how many. Without a reader they are dropped.
+    /// Writes as many bytes as fit, and returns the count. Without a reader they are dropped.
     pub fn write(&self, bytes: &[u8]) -> usize {
         if self.is_closed() {
             return bytes.len();
@@ -43,7 +43,7 @@ impl Pipe {
         count
     }
 
-    /// Offers what has arrived; `take` says how much of it was used.
+    /// Passes the received bytes to `take`, which returns how many it consumed.
     pub fn read(&self, take: impl FnOnce(&[u8]) -> usize) -> usize {
         let mut arrived = self.peer.written.borrow_mut();
         let count = take(&arrived);
@@ -51,12 +51,12 @@ impl Pipe {
         count
     }
 
-    /// Nothing more is written. Says whether that is new.
+    /// Closes the write side. Returns `true` the first time.
     pub fn finish(&self) -> bool {
         !self.own.is_finished.replace(true)
     }
 
-    /// The program at this end has accepted the connection. Says whether that is new.
+    /// Marks the connection as accepted at this end. Returns `true` the first time.
     pub fn accept(&self) -> bool {
         !self.own.is_accepted.replace(true)
     }
@@ -65,17 +65,17 @@ impl Pipe {
         self.peer.is_accepted.get()
     }
 
-    /// Is the other end gone?
+    /// Whether the other end has been dropped.
     pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.peer) == 1
     }
 
-    /// Has everything been read that will ever arrive?
+    /// Whether the end of the stream has been reached.
     pub fn is_ended(&self) -> bool {
         (self.is_closed() || self.peer.is_finished.get()) && self.peer.written.borrow().is_empty()
     }
 
-    /// Moves bytes to and from a program; says whether anything has changed.
+    /// Moves bytes to and from a program. Returns whether anything changed.
     pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
         let mut has_changed = self.read(|bytes| connection.received.push_some(bytes)) > 0;
         while let count @ 1.. = self.write(connection.sent.oldest()) {
@@ -92,7 +92,7 @@ impl Pipe {
         has_changed || before != (connection.is_ended, connection.is_broken)
     }
 
-    /// The program is gone. Its last bytes stay readable, even if the pipe is full.
+    /// Closes the end of a program that has exited. Its last bytes stay readable, even if the pipe is full.
     pub fn close_after(self, connection: &WasiConnection) {
         self.own.written.borrow_mut().extend(connection.sent.iter());
     }

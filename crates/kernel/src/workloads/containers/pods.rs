@@ -39,7 +39,7 @@ pub const ROWS: CommandTable = &[extend_command(
 )];
 
 impl ContainerSettings {
-    /// Does this container see the ports and volumes of the other one?
+    /// Whether this container shares ports and volumes with `other`.
     pub fn shares_with(&self, other: &Self) -> bool {
         self.owner() == other.owner() || (self.pod.is_some() && self.pod == other.pod)
     }
@@ -83,7 +83,7 @@ impl Containers {
         own.filter(move |it| it.settings.pod.as_deref() == Some(pod))
     }
 
-    /// Does a new container fit into its pod?
+    /// Checks that a new container fits into its pod.
     pub(super) fn check_pod(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let (Some(pod), None) = (&settings.pod, &settings.parent) else {
             return Ok(());
@@ -144,7 +144,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-/// The containers of the pod that a command names, if they are in a wanted state.
+/// Names of the containers in the command's pod whose state matches `is_wanted`.
 fn select_members(
     call: &Call<'_>,
     cx: &KernelContext,

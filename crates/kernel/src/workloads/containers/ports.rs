@@ -12,7 +12,7 @@ use rayos_tcp::{ServicePorts, TcpStreams};
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Container {
-    /// They stay open while it restarts.
+    /// Opens the ports; they stay open across restarts.
     pub fn open_ports(
         &mut self,
         now: Instant,
@@ -58,13 +58,13 @@ impl Container {
         }
     }
 
-    /// Takes the connections that have come to its own address.
+    /// Accepts connections to the container's own address.
     pub fn accept_neighbours(&mut self, now: Instant, network: &mut Network) {
         if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
             (&self.attachment, &mut self.instance, self.state)
             && self.probes.is_ready()
         {
-            // Without TLS, whose layer would hand it the node's own clients for a port of that number.
+            // Bypass the TLS layer, which would return the node's own clients on the same port number.
             let streams = &mut TcpStreams {
                 now,
                 tcp: network.tcp_mut(),

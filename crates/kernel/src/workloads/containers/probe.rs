@@ -1,4 +1,4 @@
-//! Probes: ask a program whether it has started, is alive, and is ready.
+//! Start-up, liveness and readiness probes.
 //!
 //! Invariant: a probe has one attempt at a time, and each attempt has a verdict by its timeout.
 
@@ -10,21 +10,21 @@ use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
-/// Until `--health` has passed for the first time it asks more often, and the program has so long.
+/// Period and grace time of `--health` until its first success.
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// As far as the status of `HTTP/1.1 200`.
+/// Enough for `HTTP/1.1 200`.
 const RESPONSE_BYTES: usize = 12;
 
 pub enum ProbeResult {
     Passed,
     Failed(String),
-    /// The node could not ask, which is not the program's fault.
+    /// The node could not run the probe, which is not the program's fault.
     Skipped(String),
 }
 
 pub enum ProbeAttempt {
-    /// With the beginning of the answer.
+    /// Holds the start of the response.
     Connection(Pipe, Vec<u8>),
     Program(Receiver<ProbeResult>),
 }
@@ -38,20 +38,19 @@ pub struct Probes(pub Vec<Probe>);
 pub struct Probe {
     pub settings: ProbeSettings,
     attempt: Option<ProbeAttempt>,
-    /// An answer is read to its end, so that the program gets no write error.
+    /// A response is read to its end, so that the program gets no write error.
     draining: Option<Pipe>,
     /// When the attempt times out, or the next one begins.
     due: Instant,
     began: Instant,
-    /// When it last passed.
     pub last_passed: Option<Instant>,
-    /// In a row.
+    /// Consecutive failures.
     pub failures: u32,
     pub error: String,
 }
 
 impl Probes {
-    /// For a program that begins now.
+    /// Creates the probes of a program that starts now.
     pub fn new(now: Instant, settings: &[ProbeSettings]) -> Self {
         let probe = |settings: &ProbeSettings| Probe {
             settings: settings.clone(),
@@ -72,7 +71,7 @@ impl Probes {
             .any(|it| it.is_startup() && it.last_passed.is_none())
     }
 
-    /// May the program get new clients?
+    /// Whether the program may get new clients.
     pub fn is_ready(&self) -> bool {
         let mut others = self
             .0
@@ -81,7 +80,7 @@ impl Probes {
         others.all(|it| it.last_passed.is_some() && it.failures < it.settings.failure_threshold)
     }
 
-    /// The probe because of which the program should be ended.
+    /// A failed probe that requires the program to be ended.
     pub fn fatal(&self, now: Instant) -> Option<&Probe> {
         let mut failed = self
             .0
@@ -101,7 +100,7 @@ impl Probes {
         }
     }
 
-    /// Says how many attempts have failed.
+    /// Returns the number of attempts that failed.
     pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
         let (is_starting, mut failed) = (self.is_starting(), 0);
         for probe in &mut self.0 {
@@ -229,7 +228,7 @@ mod tests {
         Probes::new(at(0), ProbeSettings::parse(option, "/well").as_slice())
     }
 
-    /// Plays a program that gives this answer until the time is over.
+    /// Simulates a program that sends `response` throughout `seconds`.
     fn simulate(probes: &mut Probes, seconds: core::ops::Range<u64>, response: &[u8]) {
         for now in seconds.map(at) {
             probes.step(now, &mut |_| {

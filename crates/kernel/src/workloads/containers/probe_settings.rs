@@ -1,4 +1,4 @@
-//! A probe as it is typed, such as `--liveness /health,period=5s`.
+//! Parses probe options, such as `--liveness /health,period=5s`.
 
 use super::docker::parse_go_duration;
 use alloc::string::String;
@@ -42,26 +42,26 @@ impl ProbeKind {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeAction {
-    /// Does it accept a connection?
+    /// Passes if a connection is accepted.
     Tcp,
-    /// Does it answer for this path with a status of success?
+    /// Passes if a GET of this path returns 2xx or 3xx.
     Http(String),
-    /// Does the program exit with 0 when it is run with these arguments?
+    /// Passes if the program exits with 0 when run with these arguments.
     Exec(Vec<String>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeSettings {
     pub kind: ProbeKind,
-    /// As it was typed.
+    /// The option's value as it was typed.
     pub text: String,
     pub action: ProbeAction,
-    /// In the container; `None` for the first one.
+    /// The container's port; `None` for its first one.
     pub port: Option<u16>,
     pub delay: Duration,
     pub period: Duration,
     pub timeout: Duration,
-    /// So many in a row, and the probe has failed.
+    /// Number of consecutive failures at which the probe fails.
     pub failure_threshold: u32,
 }
 

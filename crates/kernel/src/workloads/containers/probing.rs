@@ -1,6 +1,6 @@
 //! Runs the probes of all containers, and ends the programs that fail them.
 //!
-//! An exec probe is a container of its own, which is not listed and goes when it has ended.
+//! An exec probe runs in an unlisted container, which is removed when it ends.
 
 use super::Containers;
 use super::container::{Container, InstanceSlot, State};
@@ -56,7 +56,7 @@ impl Container {
                     .connect(probe.listener(self.settings.listeners())?)?;
                 return Some(ProbeAttempt::Connection(pipe, Vec::new()));
             };
-            // No other container can have a name with a blank.
+            // No other container's name can contain a space.
             let settings = self
                 .settings
                 .for_exec(Text::truncated("the probe"), arguments.clone());

@@ -1,11 +1,11 @@
-//! A WebAssembly program, run a slice at a time. It can go on on another core.
+//! A WebAssembly program, run one slice at a time on any core.
 //!
-//! There are two engines: one interprets, and starts at once; the other runs what the compiler has made of a program.
+//! There are two engines: an interpreter, which starts at once, and a native engine, which runs the compiler's output.
 
 pub use super::footprint::Footprint;
 use super::handler::HttpHandler;
 use super::interpreted;
-/// For the tests of WebAssembly itself.
+/// Exported for the WebAssembly specification tests.
 pub use super::interpreted::engine as interpreter;
 #[cfg(target_os = "none")]
 use super::native;
@@ -22,14 +22,14 @@ use rayos_wasi::{
     HostFunction, IMPORTS, LinearMemory, MODULE, WasiArguments, WasiContext, WasiStop,
 };
 
-/// About what a slice takes.
+/// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
-/// Of each of a program's tables.
+/// Maximum number of elements per table.
 pub(super) const TABLE_ELEMENTS_MAX: usize = 100_000;
-/// Compilers make one, for pointers to functions.
+/// Compilers emit one table, for function pointers.
 pub(super) const TABLES_MAX: usize = 4;
 
-/// Why a program cannot run, or runs no more.
+/// Why a program cannot start, or has failed.
 pub type ProgramError = String;
 
 /// A program that was checked and can be started.
@@ -43,11 +43,11 @@ enum Kind {
     Handler(Box<HttpHandler>),
 }
 
-/// A program as an engine has it.
+/// An engine's representation of a program.
 pub(super) trait EngineModule: Send + Sync {
     /// The digest of its machine code, if it was compiled.
     fn code(&self) -> Option<Digest>;
-    /// The memory that it has from the start.
+    /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
     /// Compiled programs translate nothing.
     fn footprint(&self) -> Footprint {
@@ -61,12 +61,12 @@ pub(super) trait EngineModule: Send + Sync {
     ) -> Result<Box<dyn EngineInstance>, ProgramError>;
 }
 
-/// An instance of a program.
+/// An engine's instance of a program.
 pub(super) trait EngineInstance: Send {
     fn wasi_mut(&mut self) -> &mut WasiContext;
     fn memory_bytes(&self) -> usize;
     fn run(&mut self) -> SliceOutcome;
-    /// Ends it, and gives its world to a new instance that has not begun yet.
+    /// Ends the instance, and moves its WASI context to a fresh one.
     fn renew(self: Box<Self>) -> Box<dyn EngineInstance>;
 }
 
@@ -74,17 +74,17 @@ pub(super) trait EngineInstance: Send {
 #[derive(Debug)]
 pub enum SliceOutcome {
     Preempted,
-    /// Until that time, or until its world has changed.
+    /// Blocked until the deadline, or until the WASI context changes.
     Blocked(Option<Instant>),
     Exited(u32),
     Failed(ProgramError),
 }
 
 impl Program {
-    /// Could it run? The interpreter gets at most `budget_bytes` of the heap.
+    /// Validates a program. The interpreter gets at most `budget_bytes` of the heap.
     pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
-        // The compiler knows more of WebAssembly.
+        // The compiler supports more WebAssembly features.
         interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
     }
 
@@ -94,7 +94,7 @@ impl Program {
         Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
-    /// Compiles it if this node has the compiler, which takes a while, and then returns the code, too.
+    /// Loads a program. If this node has the compiler, compiles it, which is slow, and also returns the code.
     pub fn of(
         file: Hashed<'_>,
         budget_bytes: usize,
@@ -116,7 +116,7 @@ impl Program {
         interpret()
     }
 
-    /// Of code that the trusted compiler is known to have made.
+    /// Loads code that is known to come from the trusted compiler.
     pub(super) fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
         #[cfg(target_os = "none")]
         return Ok(Self(Arc::new(native::Program::of_trusted(code)?)));
@@ -124,7 +124,7 @@ impl Program {
         Err(format!("{} cannot run here", Hex(&code.digest())))
     }
 
-    /// Which engine runs it.
+    /// Name of the engine that runs the program.
     pub fn engine(&self) -> &'static str {
         match self.is_compiled() {
             true => "native",
@@ -142,7 +142,7 @@ impl Program {
         self.0.code()
     }
 
-    /// The memory that it has from the start.
+    /// Initial size of the linear memory.
     pub fn memory_bytes(&self) -> usize {
         self.0.memory_bytes()
     }
@@ -155,12 +155,12 @@ impl Program {
         self.0.exports(name)
     }
 
-    /// An instance that has not begun yet. Its memory grows to `memory_bytes` at most.
+    /// Creates an instance without running it. Its memory may grow to `memory_bytes`.
     pub fn start(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
         Ok(Instance(Kind::Plain(self.0.start(wasi, memory_bytes)?)))
     }
 
-    /// An HTTP server at the world's ports that runs the program once for each request.
+    /// Creates an HTTP server on the context's ports that runs the program once per request.
     pub fn serve(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
         let spare = memory_bytes.saturating_sub(self.memory_bytes());
         let buffers = HttpHandler::buffer_bytes(spare);
@@ -187,7 +187,7 @@ impl Instance {
         }
     }
 
-    /// What its memory has grown to.
+    /// Current memory size.
     pub fn memory_bytes(&self) -> usize {
         match &self.0 {
             Kind::Plain(it) => it.memory_bytes(),
@@ -195,7 +195,7 @@ impl Instance {
         }
     }
 
-    /// Lets it run until its slice is over or it has to wait.
+    /// Runs until the slice is over or the program blocks.
     pub fn run(&mut self) -> SliceOutcome {
         match &mut self.0 {
             Kind::Plain(it) => it.run(),
@@ -212,13 +212,13 @@ pub fn trust(digests: &[Digest]) {
     let _ = digests;
 }
 
-/// Has compiled programs give their cores back at once, for others that have waited.
+/// Preempts compiled programs at once, in favour of waiting ones.
 pub(super) fn end_slices() {
     #[cfg(target_os = "none")]
     super::slices::end_all();
 }
 
-/// Says whether one program has the workers to itself.
+/// Sets whether one program has the workers to itself.
 pub(super) fn set_alone(is_alone: bool) {
     #[cfg(target_os = "none")]
     super::slices::set_alone(is_alone);
@@ -226,7 +226,7 @@ pub(super) fn set_alone(is_alone: bool) {
     let _ = is_alone;
 }
 
-/// How long a slice is at the moment.
+/// The current slice length.
 pub(super) fn slice() -> Duration {
     #[cfg(target_os = "none")]
     return super::slices::length();
@@ -234,7 +234,7 @@ pub(super) fn slice() -> Duration {
     SLICE
 }
 
-/// Has the compiler make machine code of the programs that are checked from now on, if it is the trusted one.
+/// Installs the compiler, if it is the trusted one, for programs loaded from now on.
 pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     #[cfg(target_os = "none")]
     return super::compiler::install(code, trusted);
@@ -246,7 +246,7 @@ pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramErro
     ))
 }
 
-/// Asks a program's surroundings; `Err` if the program has to wait for the answer, or ends.
+/// Runs a host call and returns its errno; `Err` if the program blocks or exits.
 pub(super) fn call_host(
     wasi: &mut WasiContext,
     memory: &mut [u8],
@@ -267,7 +267,7 @@ pub(super) fn call_host(
     }
 }
 
-/// Does the program find what it asks for, and have what is asked of it?
+/// Checks that all imports exist, and that the required exports are present.
 pub(super) fn check<'a>(
     mut imports: impl Iterator<Item = (&'a str, &'a str)>,
     has_memory: bool,

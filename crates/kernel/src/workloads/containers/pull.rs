@@ -1,4 +1,4 @@
-//! `containers pull` and `serve`: images from and for other machines.
+//! `containers pull` and `serve`: downloads and serves images.
 
 use super::Containers;
 use super::commands::is_file;
@@ -101,7 +101,7 @@ fn pull(
 }
 
 impl ImageDownload {
-    /// Stores the module of an artefact, if everything has the digest that it is named by.
+    /// Downloads and stores an artefact's module, verifying all digests.
     pub async fn pull(
         mut self,
         cx: &mut TaskContext,
@@ -156,7 +156,7 @@ impl ImageDownload {
         allowed.ok_or("fetching an image needs NET, which you may not use; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
-        // It is there after the first time.
+        // The directory may exist already.
         let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
         let part = format!("{FOLDER}/{}.part", self.name.replace(['/', ':'], "-"));
         let mut has_logged_in = false;

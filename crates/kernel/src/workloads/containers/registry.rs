@@ -8,7 +8,7 @@ use serde_json::Value;
 
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-/// That of an artefact with one layer has less than 1 KiB.
+/// The manifest of a single-layer artefact is under 1 KiB.
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
 /// The configuration of an artefact that has none.
 pub const EMPTY: &[u8] = b"{}";
@@ -21,19 +21,19 @@ const LAYERS: [&str; 3] = [
 const NO_MODULE: &str =
     "the image is not a WebAssembly artefact: it has no layer of type application/wasm";
 
-/// Such as `registry.example:5000/team/hello:1`, maybe with `@sha256:...`.
+/// An image reference such as `registry.example:5000/team/hello:1`, optionally with `@sha256:...`.
 #[derive(PartialEq, Eq, Debug)]
 pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
-    /// Without the host, with the tag.
+    /// Repository and tag, without the host.
     pub name: String,
     pub tag: String,
-    /// Of the manifest.
+    /// Digest of the manifest.
     pub digest: Option<Digest>,
 }
 
-/// What a manifest points to.
+/// The object that a manifest or an index refers to.
 #[derive(PartialEq, Eq, Debug)]
 pub enum ManifestTarget {
     Manifest(Digest),

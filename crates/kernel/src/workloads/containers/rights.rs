@@ -15,7 +15,7 @@ use rayos_base::subject::Subject;
 use rayos_policy::{Object, ObjectClass, Verb};
 use rayos_socket::packet::Endpoint;
 
-/// What a check depended on: the policy's epoch, and what the tenant held.
+/// The inputs of a rights check: the policy's epoch and the tenant's capabilities.
 pub type RightsSnapshot = (u64, CapabilitySet);
 
 impl Container {
@@ -49,7 +49,7 @@ impl Container {
         let now = cx.now();
         let is_between_slices =
             self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
-        // Those that wait cost nothing here.
+        // Blocked programs are not checked, and so cost nothing.
         if is_between_slices
             && self.due.is_some_and(|due| due <= now)
             && self.checked != Some(self.rights(cx))
@@ -74,7 +74,7 @@ impl Container {
         )
     }
 
-    /// What all files of the container may take: `--disk`, or the tenant's quota if that is less.
+    /// Disk limit for all the container's files: the lesser of `--disk` and the tenant's quota.
     pub fn disk_bytes_max(&self, cx: &KernelContext) -> usize {
         let mut quotas = cx.handlers.quotas(self.tenant());
         let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
@@ -113,7 +113,7 @@ impl Container {
     ) -> Result<(), ProgramError> {
         let (now, subject) = (cx.now(), Subject::Tenant(self.tenant()));
         let security = cx.get_mut::<Security>();
-        // An administrator has given a pod what its options name, so its own tenant needs no rule that allows it.
+        // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
         let is_given = self.lease.is_some() && !security.policy.has_denial(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
         security.check_access(now, subject, (verb, &object), self.settings.owner())

@@ -1,6 +1,6 @@
-//! What the cluster's scheduler may do with this node's containers and images.
+//! The cluster scheduler's interface to this node's containers and images.
 //!
-//! Invariant: a scheduled container is not kept on the disk. After a reboot it may already run elsewhere.
+//! Invariant: scheduled containers are not persisted, because after a reboot they may already run elsewhere.
 
 use super::container::{Container, State};
 use super::images::{Image, ImageName};
@@ -12,7 +12,7 @@ use rayos_base::digest::{Digest, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
 
-/// Images with such a name keep a program for the scheduler, whatever happens to its tags.
+/// Name prefix of images that pin a program for the scheduler, regardless of its tags.
 const PIN_PREFIX: &str = "scheduled:";
 
 impl Containers {
@@ -35,14 +35,14 @@ impl Containers {
             .find(|it| it.settings.is_scheduled && it.settings.name == *name)
     }
 
-    /// Stops it, and removes it once its program has ended; says whether it did.
+    /// Stops the container, and removes it once it has ended. Returns whether it was removed.
     pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
         // It may be stopping already.
         let _ = self.find(name).and_then(|it| it.stop(now));
         self.has_ended(name) && self.remove(name).is_ok()
     }
 
-    /// Containers and bytes of memory that those which were started by hand leave over.
+    /// Container slots and bytes of memory not taken by manually started containers.
     pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
         let manual = self.listed().filter(|it| !it.settings.is_scheduled).count();
         let alike = self.all.iter().filter(|it| {
@@ -74,14 +74,14 @@ impl Containers {
         self.images.contains(digest)
     }
 
-    /// Pins a program if it is here; says whether it is.
+    /// Pins a program if this node has it. Returns whether it does.
     pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
         let named = self.images.iter().filter(|it| it.digest == *digest);
         let known = named
             .map(|it| (it.name.starts_with(PIN_PREFIX), it.size))
             .max();
         if let Some((false, size)) = known {
-            // In a full table, its other name still keeps it.
+            // If the table is full, the program's other name still retains it.
             let _ = self.pin(*digest, size);
         }
         known.is_some()
@@ -95,7 +95,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Unpins one program that is neither needed nor used; gives its digest if its file can go.
+    /// Unpins one program that is neither needed nor used. Returns its digest if its file can be removed.
     pub fn unpin_unused(&mut self, needed: &BTreeSet<Digest>) -> Option<Digest> {
         let is_unused = |it: &&Image| {
             it.name.starts_with(PIN_PREFIX)

@@ -1,6 +1,6 @@
-//! Secrets: values that programs find in `/run/secrets`, and no command shows.
+//! Secrets: values that programs read in `/run/secrets` and no command shows.
 //!
-//! A value never stands in a command line, because those go to the history and the audit trail.
+//! A value never appears on a command line, because those are recorded in the history and the audit trail.
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
@@ -49,7 +49,7 @@ pub struct Secrets {
     pub key: DiskKeyLookup,
 }
 
-/// As the disk has it.
+/// A secret as stored on disk.
 pub struct Secret {
     pub bytes: Vec<u8>,
     pub is_encrypted: bool,
@@ -82,7 +82,7 @@ impl Secrets {
         value.map_err(|why| format!("cannot decrypt the secret {name}: {why}"))
     }
 
-    /// Copies them into the program's own files, which exist only in memory.
+    /// Copies the named secrets into the program's private in-memory files.
     pub fn inject(&self, names: &[Name], wasi: &mut WasiContext) -> Result<(), ProgramError> {
         if names.is_empty() {
             return Ok(());

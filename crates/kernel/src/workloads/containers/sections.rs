@@ -1,13 +1,14 @@
-//! Looks at how much a program declares, before any memory is taken for it.
+//! Checks a module's declaration counts before memory is allocated for it.
 
 use super::program::ProgramError;
 use alloc::format;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const DATA: u8 = 11;
-/// Go writes up to 100,000 data segments. A file may have one for so many bytes, since only large nodes take large files.
+/// Go emits up to 100,000 data segments. One is allowed per this many bytes of file, since only large nodes accept
+/// large files.
 const BYTES_PER_SEGMENT: usize = 32;
-/// The sections that begin with a count, by their numbers, and what ordinary compilers stay far below.
+/// Section ID, maximum count and name; ordinary compilers stay far below these.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
     (2, 1_000, "imports"),
@@ -19,7 +20,7 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (DATA, 50_000, "data segments"),
 ];
 
-/// The engine takes memory for each thing that is declared, and a few bytes declare many.
+/// Rejects excessive counts: the engine allocates per declaration, and a few bytes can declare many.
 pub fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes.strip_prefix(HEADER);
     let mut rest = rest.ok_or("not a WebAssembly module")?;
@@ -39,7 +40,7 @@ pub fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     Ok(())
 }
 
-/// A number of up to 32 bits as WebAssembly writes it, seven bits a byte.
+/// Decodes an unsigned LEB128 number of up to 32 bits.
 fn read_leb128(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let mut value = 0_u64;
     for (index, byte) in bytes.iter().enumerate().take(5) {

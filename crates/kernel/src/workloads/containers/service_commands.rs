@@ -1,4 +1,4 @@
-//! `containers apply`, `health` and `exec`: services and programs beside them.
+//! The commands `containers apply`, `health` and `exec`.
 
 use super::Containers;
 use super::apply::apply;
@@ -81,7 +81,7 @@ fn exec(
     ))
 }
 
-/// Such as `web-2` for a second program beside `web`.
+/// An unused name for an `exec` container, such as `web-2` for `web`.
 fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
     let names = (2..10).map(|number| Text::format(format_args!("{name}-{number}")));
     let is_free = |name: &Name| containers.all.iter().all(|it| it.settings.name != *name);

@@ -1,4 +1,4 @@
-//! What somebody wants of a container, such as `--name web --port 8081`.
+//! A container's settings, from options such as `--name web --port 8081`.
 
 use super::images::stem;
 use super::options::OPTIONS;
@@ -13,10 +13,10 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::tenant::Tenant;
 
-/// By which a program's memory may grow unless somebody says otherwise.
+/// Default allowance for memory growth beyond the initial size.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 
-/// What happens when its program has ended.
+/// Whether a program is restarted after it has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartPolicy {
     Never,
@@ -39,45 +39,45 @@ impl RestartPolicy {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ContainerSettings {
     pub name: Name,
-    /// As somebody has named it.
+    /// The image name as the user gave it.
     pub image: String,
-    /// Its program, whatever the image is called by now.
+    /// Identifies the program, even if the image name is reassigned.
     pub digest: Digest,
     pub pod: Option<Name>,
-    /// The kernel stands for a tenant of the pod's own.
+    /// `Tenant::KERNEL` means that the pod leases a tenant of its own.
     pub tenant: Tenant,
-    /// The Compose file that it belongs to.
+    /// The Compose file that the container belongs to.
     pub project: Option<String>,
-    /// The container for which it runs as `exec` or as a probe. Such a one is not kept on the disk.
+    /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
-    /// The cluster has placed it here. Such a one is not kept on the disk either.
+    /// Placed by the cluster scheduler. Such containers are not persisted either.
     pub is_scheduled: bool,
-    /// The number that each of `ports` has in the container.
+    /// The container-side port for each entry of `ports`.
     pub inner_ports: Vec<u16>,
-    /// Ports that only its pod reaches.
+    /// Ports that are not published on the node.
     pub exposed: Vec<u16>,
-    /// Where it may connect to.
+    /// Allowed destinations of outgoing connections.
     pub destinations: Vec<Destination>,
-    /// The virtual network in which it has an address.
+    /// The virtual network that the container is attached to.
     pub network: Option<Name>,
-    /// Of the node.
+    /// Ports published on the node.
     pub ports: Vec<u16>,
     /// The node speaks HTTP at its ports, and runs the program for each request.
     pub is_handler: bool,
     pub environment: Vec<String>,
-    /// Volumes, with the paths where the program finds them.
+    /// Volume names and their mount paths.
     pub volumes: Vec<(Name, String)>,
     pub secrets: Vec<Name>,
     /// At most one of each kind.
     pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
-    /// What its memory may grow to; 0 if nobody has said it.
+    /// Memory limit; 0 selects the default.
     pub memory_bytes: usize,
-    /// Of one core, in per cent.
+    /// CPU limit, in percent of one core.
     pub cpu_percent: u64,
-    /// What its files and volumes may take together.
+    /// Limit for files and volumes together.
     pub disk_bytes: Option<u64>,
-    /// Both directions together.
+    /// Bandwidth limit for both directions together.
     pub network_bytes_per_s: Option<u64>,
     pub restart: RestartPolicy,
 }
@@ -137,7 +137,7 @@ impl ContainerSettings {
         Ok(settings)
     }
 
-    /// The ports as the container knows them, in the order of their descriptors.
+    /// The container-side ports, in descriptor order.
     pub fn listeners(&self) -> impl Iterator<Item = u16> {
         self.inner_ports.iter().chain(&self.exposed).copied()
     }
@@ -163,12 +163,12 @@ impl ContainerSettings {
             .collect()
     }
 
-    /// Its own name, or that of the container beside which it runs.
+    /// The parent's name, or else the container's own.
     pub fn owner(&self) -> &Name {
         self.parent.as_ref().unwrap_or(&self.name)
     }
 
-    /// For running the program once more, without ports.
+    /// Settings for another instance of the program, without ports.
     pub fn for_exec(&self, name: Name, arguments: Vec<String>) -> Self {
         Self {
             name,
@@ -187,7 +187,7 @@ impl ContainerSettings {
         }
     }
 
-    /// What its memory may grow to, if it wants so much from the start.
+    /// Chooses the memory limit for a program that initially needs `min_bytes`.
     pub fn memory_limit(&self, min_bytes: usize, free: usize) -> Result<usize, String> {
         let limit = match self.memory_bytes {
             0 => min_bytes
@@ -213,7 +213,7 @@ impl ContainerSettings {
     }
 }
 
-/// That of the image, or of its file.
+/// The default container name, derived from the image or file name.
 fn name_of(image: &str) -> Name {
     name::parse(stem(image)).unwrap_or_else(|| Text::truncated("container"))
 }

@@ -1,4 +1,4 @@
-//! The time by which slices of compiled programs end, while any of them runs.
+//! The preemption timer for compiled programs; ticks only while one runs.
 
 use super::native;
 use super::program::SLICE;
@@ -34,7 +34,7 @@ pub fn start() -> Result<(), SpawnError> {
     THREAD.try_call_once(spawned).map(|_| ())
 }
 
-/// A program runs from now on.
+/// Marks the start of a slice.
 pub fn begin() {
     RUNNING.fetch_add(1, SeqCst);
     if !IS_TICKING.swap(true, SeqCst)
@@ -48,7 +48,7 @@ pub fn end() {
     RUNNING.fetch_sub(1, SeqCst);
 }
 
-/// The least that a slice may take.
+/// The tick interval, which is the minimum slice length.
 pub fn length() -> Duration {
     if IS_ALONE.load(SeqCst) {
         SLICE_ALONE
@@ -57,7 +57,7 @@ pub fn length() -> Duration {
     }
 }
 
-/// A long slice that is under way is cut short when somebody else wants a core.
+/// Selects long or short slices. Switching to short ones also shortens a slice in progress.
 pub fn set_alone(is_alone: bool) {
     if IS_ALONE.swap(is_alone, SeqCst)
         && !is_alone
@@ -67,7 +67,7 @@ pub fn set_alone(is_alone: bool) {
     }
 }
 
-/// Ends the slices that run.
+/// Preempts all running slices.
 pub fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
         fiber::advance(native::TICKS);
@@ -81,7 +81,7 @@ fn run(_: usize) {
             fiber::advance(1);
         }
         IS_TICKING.store(false, SeqCst);
-        // Whoever began before that has not woken this thread.
+        // A slice that began before the store above has not woken this thread.
         if RUNNING.load(SeqCst) == 0 || IS_TICKING.swap(true, SeqCst) {
             park();
         }

@@ -1,11 +1,11 @@
-//! What a program has printed, the newest of it.
+//! Ring buffer of a program's most recent output.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Queue;
 
-/// Some hundred lines.
+/// A few hundred lines.
 const RETAINED_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
@@ -15,7 +15,7 @@ pub struct StdoutBuffer {
 }
 
 impl StdoutBuffer {
-    /// Takes all of it; says whether there was any.
+    /// Drains `from`. Returns whether it held any output.
     pub fn take<const N: usize>(&mut self, from: &mut Queue<u8, N>) -> bool {
         let is_any = !from.is_empty();
         while !from.is_empty() {
@@ -33,7 +33,7 @@ impl StdoutBuffer {
         self.bytes.drain(..surplus);
     }
 
-    /// What was printed after the first `seen` bytes, at most so much; what is gone is left out.
+    /// Returns up to `max_bytes` from `offset`, and advances it. Output that has been evicted is skipped.
     pub fn read_from(&self, offset: &mut u64, max_bytes: usize) -> Vec<u8> {
         let first = self.total - self.bytes.len() as u64;
         let skipped = offset.saturating_sub(first) as usize;
@@ -48,7 +48,7 @@ impl StdoutBuffer {
         new
     }
 
-    /// How many bytes were printed before the last lines.
+    /// Offset at which the last `lines` lines start.
     pub fn start_of_last(&self, lines: usize) -> u64 {
         let backwards = self.bytes.iter().rev().enumerate();
         let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
@@ -56,7 +56,7 @@ impl StdoutBuffer {
             .map_or(0, |(back, _)| self.total - back as u64)
     }
 
-    /// The last lines. What is no text is shown as signs that say so.
+    /// Visits the last `count` lines. Invalid UTF-8 becomes replacement characters.
     pub fn visit_lines(&self, count: usize, mut visit: impl FnMut(&str)) {
         let is_truncated = self.total > self.bytes.len() as u64;
         let bytes: Vec<u8> = self.bytes.iter().copied().collect();

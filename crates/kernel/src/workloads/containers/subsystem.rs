@@ -1,4 +1,4 @@
-//! The turn in a tick: brings programs in, lets them run, and serves them.
+//! The subsystem's tick: loads programs, runs them and serves their I/O.
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
@@ -25,15 +25,15 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::{WasiConfig, WasiContext};
 
-/// What a program can keep in files, beside its memory.
+/// Size limit of a program's private files, in addition to its memory.
 const FILE_BYTES: usize = 1 << 20;
-/// Slices stay short for so long after two jobs have wanted a core at once.
+/// Slices stay short for this long after two jobs have competed for a core.
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
-/// When it is tried again to find a core.
+/// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Containers {
-    /// Does a container wait for its program, and nobody brings one? Key, compiler and saved networks come first.
+    /// Whether a load should start. The disk key, the compiler and saved networks must be ready first.
     fn is_loader_wanted(&self, cx: &KernelContext) -> bool {
         let is_wanted = self.loader.is_none() && self.all.iter().any(|it| it.lacks_program());
         is_wanted
@@ -42,7 +42,7 @@ impl Containers {
             && cx.get::<Compiler>().is_done()
     }
 
-    /// Brings the programs that containers wait for, one after the other.
+    /// Loads the programs that containers are waiting for, one at a time.
     fn load(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if self.is_loader_wanted(cx) {
@@ -95,7 +95,7 @@ impl Containers {
         }
     }
 
-    /// Starts those that have their program, and again those that have waited long enough.
+    /// Starts containers whose program is loaded, and restarts those whose backoff has expired.
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         for index in 0..self.all.len() {
@@ -129,7 +129,7 @@ impl Containers {
         }
     }
 
-    /// Gives a container all that its program needs.
+    /// Reserves memory, creates the instance and opens the ports.
     fn prepare(
         &mut self,
         index: usize,
@@ -156,7 +156,7 @@ impl Containers {
         Ok(instance)
     }
 
-    /// Takes back what cores have run.
+    /// Collects finished slices from the worker cores.
     fn take_slices(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
         for container in &mut self.all {
             let InstanceSlot::OnWorker(receiver) = &container.instance else {
@@ -184,7 +184,7 @@ impl Containers {
         }
     }
 
-    /// Serves the connections of those that are here.
+    /// Serves the connections of all containers that are between slices.
     fn exchange(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let (all, ports, volumes) = (&mut self.all, &self.ports, &mut self.volumes);
@@ -208,7 +208,7 @@ impl Containers {
                         InstanceSlot::Idle(instance)
                             if matches!(state, State::Running | State::Paused) =>
                         {
-                            // Others wait until it has said that it is ready.
+                            // New clients wait until the container is ready.
                             let ports = (&settings.ports[..], probes.is_ready());
                             let mut io = LinkIo {
                                 now,
@@ -231,10 +231,10 @@ impl Containers {
         });
     }
 
-    /// Has those run whose time has come.
+    /// Starts a slice for each container that is due.
     fn start_slices(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        // Another one is the first each time, lest it keep a volume from the others.
+        // Rotate the order, so that no container can monopolise a shared volume.
         let count = self.all.len();
         self.round_robin = (self.round_robin + 1) % count.max(1);
         let mut has_urgent = false;
@@ -281,7 +281,7 @@ impl Containers {
         }
     }
 
-    /// Keeps what programs have written, and wakes those that wait for it.
+    /// Loads and writes back volumes, and wakes the programs waiting for them.
     fn step_volumes(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let (all, volumes) = (&self.all, &mut self.volumes);
@@ -304,7 +304,7 @@ impl Containers {
         }
     }
 
-    /// Says what has become of those that have ended, and closes the ports of those that stay so.
+    /// Logs exits, and closes the ports of containers that will not restart.
     fn report_exits(&mut self, cx: &mut KernelContext) {
         for container in self
             .all
@@ -331,7 +331,7 @@ impl Containers {
     }
 }
 
-/// A program with a fresh world around it.
+/// Creates an instance with a fresh WASI context.
 fn instance(
     cx: &mut KernelContext,
     container: &Container,
@@ -401,7 +401,7 @@ impl Subsystem for Containers {
         self.collect_probes();
     }
 
-    /// By now, all jobs of this tick are ordered.
+    /// All of this tick's jobs have been submitted by now.
     fn send(&mut self, cx: &mut KernelContext) {
         if self.all.is_empty() {
             return;

@@ -17,7 +17,7 @@ use rayos_base::tenant::Tenant;
 pub type TenantLease = Arc<Tenant>;
 
 impl Container {
-    /// In whose name it acts.
+    /// The tenant that the container acts as.
     pub fn tenant(&self) -> Tenant {
         self.lease
             .as_deref()
@@ -41,7 +41,7 @@ impl Container {
 }
 
 impl Containers {
-    /// At a container's first start; what an operator takes away later is not given back by a restart.
+    /// Assigns the tenant at a container's first start. A restart does not restore rights that an operator has revoked.
     pub(super) fn join_tenant(
         &mut self,
         index: usize,
@@ -72,7 +72,7 @@ impl Containers {
 
     fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
         let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        // Only its options limit it, until an operator sets a quota.
+        // Only the container's options limit the tenant, until an operator sets a quota.
         cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
         self.leases.push(lease.clone());
         Ok(lease)

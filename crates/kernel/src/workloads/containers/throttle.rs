@@ -1,6 +1,6 @@
-//! What forecasts and recovery may ask of containers.
+//! Throttling and load shedding, for forecasts and recovery.
 //!
-//! Invariant: none of it is kept on the disk, or changes the settings of a container.
+//! Invariant: throttling is never persisted, and never changes a container's settings.
 
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
@@ -18,7 +18,7 @@ pub struct ContainerThrottle {
     pub reserve_cpu_percent: u64,
     /// No new container starts.
     pub is_closed: bool,
-    /// So often the CPU share of every container is halved.
+    /// Number of times every container's CPU share is halved.
     pub halvings: u32,
 }
 
@@ -33,12 +33,12 @@ pub struct ProgramUsage<'a> {
     pub is_on_core: bool,
     pub is_paused: bool,
     pub is_scheduled: bool,
-    /// Its owner has said that it may be started again.
+    /// The restart policy allows a restart.
     pub has_restart_policy: bool,
 }
 
 impl ContainerThrottle {
-    /// Restarts, probes and what the cluster has placed here are not new.
+    /// Admission check for new containers. Restarts, probes and scheduled containers are exempt.
     pub(super) fn admit(
         &self,
         container: &Container,
@@ -75,7 +75,7 @@ impl Containers {
         })
     }
 
-    /// Pauses a container until `lift_restraints`.
+    /// Pauses a container until `lift_throttle`.
     pub fn shed(&mut self, name: &str) -> Result<(), &'static str> {
         let container = self.find(name)?;
         container.pause()?;
@@ -87,7 +87,7 @@ impl Containers {
         self.all.iter().filter(|it| it.is_shed).count()
     }
 
-    /// Undoes throttling, shedding and closing; says whether there was any.
+    /// Undoes throttling, shedding and closing. Returns whether any was in effect.
     pub fn lift_throttle(&mut self, now: Instant) -> bool {
         let mut was_any = core::mem::take(&mut self.throttle.is_closed);
         was_any |= core::mem::take(&mut self.throttle.halvings) > 0;

@@ -1,7 +1,7 @@
-//! One volume: brings its files into memory, and what has changed to the disk.
+//! One volume: loads its files into memory and writes changes back.
 //!
-//! Each file is written whole, and what was removed goes last. So a program that writes a new file and gives it the name
-//! of the old one finds one of the two after a power cut.
+//! Files are written whole, and removals come last. So if a program renames a new file over an old one, one of the two
+//! survives a power cut.
 
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
@@ -16,33 +16,33 @@ use rayos_fat::files::FileTask;
 use rayos_fat::files::{FileAction, Files, listing};
 use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, WritebackState};
 
-/// What a program has written and not synced is on the disk after that.
+/// Write-back interval for data that the program has not synced.
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
-/// When it is tried again while others keep the files busy.
+/// Retry interval while the file system is busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 pub struct ContainerVolume {
     pub name: Name,
-    /// `None` while a program has it.
+    /// `None` while lent to a program.
     pub tree: Option<Box<FileTree>>,
-    /// Why its files cannot be read.
+    /// Why loading failed.
     pub failure: Option<String>,
     pub is_loaded: bool,
-    /// What the disk has: files with the change that they were written after.
+    /// Paths on disk, with the version written for files and `None` for directories.
     on_disk: BTreeMap<String, Option<u64>>,
-    /// A write has failed, so the disk may have less.
+    /// A write has failed, so `on_disk` may be wrong.
     needs_resync: bool,
     steps: VecDeque<Step>,
     running: Option<(Step, u64, FileTask)>,
-    /// The last change when these steps were planned.
+    /// The tree's version when `steps` was planned.
     planned: Option<u64>,
     next_at: Instant,
-    /// What programs that have ended had open.
+    /// Nodes left open by ended programs, still to be released.
     pub released: Vec<InodeId>,
     bytes_max: usize,
 }
 
-/// Something to do with a path below the volume's folder.
+/// A disk operation on a path relative to the volume's directory.
 enum Step {
     List(String),
     Read(String),
@@ -138,7 +138,7 @@ impl ContainerVolume {
         Ok(false)
     }
 
-    /// All steps are done.
+    /// Completes a load or write-back after its last step.
     fn end(&mut self, now: Instant) -> bool {
         let Some(tree) = &mut self.tree else {
             return false;
@@ -171,7 +171,7 @@ impl ContainerVolume {
     }
 
     fn start(&mut self, now: Instant, step: Step, files: &mut Files) -> Result<(), String> {
-        // It is tried again then, unless it begins now.
+        // Schedule a retry; this is undone if the step starts now.
         let at = core::mem::replace(&mut self.next_at, now + RETRY_INTERVAL);
         let Some(tree) = &self.tree else {
             self.steps.push_front(step);
@@ -184,7 +184,7 @@ impl ContainerVolume {
             Step::MakeDirectory(path) => (path, FileAction::MakeDirectory),
             Step::Remove(path) => (path, FileAction::Remove),
             Step::Write(path) => {
-                // Removed meanwhile: the next plan sees to that.
+                // The file was removed meanwhile; the next plan handles that.
                 let Some(node) = find(tree, path).and_then(|id| tree.node(id).ok()) else {
                     self.next_at = at;
                     return Ok(());
@@ -222,7 +222,7 @@ impl ContainerVolume {
         result: Result<Vec<u8>, String>,
     ) -> Result<(), String> {
         match step {
-            // One that is there already; if it is not, what follows fails.
+            // The directory may exist already; after any other error, the next steps fail.
             Step::MakeDirectory(path) => drop(self.on_disk.insert(path, None)),
             Step::Remove(path) => {
                 if !self.needs_resync {
@@ -254,7 +254,7 @@ impl ContainerVolume {
         Ok(())
     }
 
-    /// Something that the disk has.
+    /// Adds a file or directory read from disk to the tree.
     fn add(&mut self, path: &str, content: InodeContent) -> Result<(), String> {
         let tree = self.tree.as_mut().ok_or("its files are in use")?;
         let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -268,7 +268,7 @@ impl ContainerVolume {
         Ok(())
     }
 
-    /// What has to be done for the disk to have what is in memory.
+    /// Plans the steps that bring the disk up to date with memory.
     fn plan(&mut self, now: Instant) {
         let Some(tree) = &self.tree else { return };
         let mut wanted = BTreeMap::new();
@@ -291,7 +291,7 @@ impl ContainerVolume {
         if self.needs_resync {
             self.steps.push_back(Step::MakeDirectory(String::new()));
         }
-        // What was a file and is a folder now, or the other way round, makes room first.
+        // Paths that changed between file and directory are removed first.
         let gone = self
             .on_disk
             .iter()

@@ -1,4 +1,4 @@
-//! Volumes: folders of the exchange partition that programs use as theirs.
+//! Volumes: directories of the exchange partition that containers mount.
 //!
 //! While a container uses a volume, its files are in memory, and lent to one program at a time.
 //!
@@ -24,7 +24,7 @@ pub struct ContainerVolumes {
     pub bytes_max: usize,
 }
 
-/// How far a volume is that a container wants.
+/// The state of a volume being opened.
 pub enum VolumeOpenState {
     Ready(u8),
     Pending,
@@ -39,12 +39,12 @@ impl ContainerVolumes {
         }
     }
 
-    /// Memory that is kept for those in use.
+    /// Memory reserved for the volumes in use.
     pub fn reserved_bytes(&self) -> usize {
         self.slots.iter().flatten().count() * self.bytes_max
     }
 
-    /// The number of a volume's tree, once its files are here.
+    /// Opens a volume; yields its tree number once it is loaded.
     pub fn open(&mut self, now: Instant, name: &Name) -> VolumeOpenState {
         let has_name =
             |it: &Option<ContainerVolume>| it.as_ref().is_some_and(|it| it.name == *name);
@@ -67,7 +67,7 @@ impl ContainerVolumes {
         }
     }
 
-    /// Where a container finds its volumes, once all of them are here.
+    /// Opens a container's volumes; yields the mounts once all are loaded.
     pub fn open_all(
         &mut self,
         now: Instant,
@@ -87,7 +87,7 @@ impl ContainerVolumes {
         (mounts.len() == wanted.len()).then_some(Ok(mounts))
     }
 
-    /// Gives a program its volumes for a slice; says whether all of them are here.
+    /// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
     pub fn lend(&mut self, wasi: &mut WasiContext) -> bool {
         let numbers: Vec<u8> = wasi.files.mounts.iter().map(|it| it.number).collect();
         let is_available = |it: &ContainerVolume| it.is_loaded && it.tree.is_some();
@@ -111,7 +111,7 @@ impl ContainerVolumes {
         }
     }
 
-    /// A program has ended.
+    /// Releases the nodes that an ended program left open.
     pub fn release(&mut self, wasi: &WasiContext) {
         for node in wasi.descriptors.nodes().filter(|node| node.tree() > 0) {
             if let Some(volume) = self.slot_mut(node.tree()) {
@@ -120,7 +120,7 @@ impl ContainerVolumes {
         }
     }
 
-    /// A program is gone with the volumes that it had; the disk has what was synced.
+    /// Reloads volumes that were lost with an instance; only data already on disk survives.
     pub fn reload(&mut self, now: Instant, mounts: &[Mount]) {
         let bytes_max = self.bytes_max;
         for number in mounts.iter().map(|it| it.number) {
@@ -130,7 +130,7 @@ impl ContainerVolumes {
         }
     }
 
-    /// The power is to go soon.
+    /// Requests immediate write-back before a shutdown.
     pub fn flush(&mut self) {
         let trees = self
             .slots
@@ -141,7 +141,7 @@ impl ContainerVolumes {
         writeback.for_each(|writeback| writeback.is_requested = true);
     }
 
-    /// Goes on with reading and writing; says whether programs may find something new.
+    /// Advances loading and write-back. Returns whether programs should be woken.
     pub fn step(
         &mut self,
         now: Instant,
@@ -165,7 +165,7 @@ impl ContainerVolumes {
         volumes.filter_map(ContainerVolume::next_deadline).min()
     }
 
-    /// Is all on the disk that programs have written?
+    /// Whether all changes are on disk.
     pub fn are_saved(&self) -> bool {
         let is_unsaved =
             |it: &ContainerVolume| it.tree.as_ref().is_some_and(|tree| tree.is_unsaved());

@@ -54,7 +54,7 @@ fn add_interface(
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
-        // On the first port, where addresses come from outside.
+        // Use the first NIC, where addresses are assigned externally.
         let added = network.add_tenant_interface(now, 0, tenant, nics, handlers);
         added.map_err(|_| "cannot add an interface: no network port, or too many interfaces")
     })?;
@@ -94,7 +94,7 @@ fn start(
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let Some(tenant) = call.tenant(0) else {
-        // The catalog lets only numbers of tenants through.
+        // The command table only accepts valid tenant numbers.
         return Ok(CommandOutcome::Done);
     };
     let work = match call.text(1).unwrap_or_default() {
@@ -130,7 +130,7 @@ fn stop(
     Ok(CommandOutcome::Done)
 }
 
-/// A load is measured before it runs, in a context of its own.
+/// Measures a load's launch, then starts it in its own security context.
 fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(), &'static str> {
     let now = cx.now();
     if !loads.is_busy(spec.tenant) {

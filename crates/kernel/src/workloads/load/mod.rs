@@ -1,7 +1,7 @@
-//! Loads: generate device operations for tenants, and measure them.
+//! Load generator: issues and measures device operations for tenants.
 //!
-//! They demonstrate that quotas hold, and that a tenant over its quota does not slow down
-//! others. A load issues operations at its own rate and does not retry denied ones.
+//! Loads demonstrate that quotas are enforced, and that a tenant over its quota does not slow down others. A load
+//! issues operations at its own rate and does not retry denied ones.
 //!
 //! Limits: one load per tenant; `LOAD_BUFFERS_MAX` concurrent reads.
 //! Invariants: a load releases everything when it ends; tenants take turns, so all get the
@@ -84,12 +84,12 @@ impl Loads {
         }
     }
 
-    /// Has no tenant had a load since boot?
+    /// Whether no load has been started since boot.
     pub fn is_unused(&self) -> bool {
         self.runs.is_empty()
     }
 
-    /// Is a load of the tenant running, or are disk reads pending?
+    /// Whether the tenant has a running load or pending disk reads.
     pub fn is_busy(&self, tenant: Tenant) -> bool {
         self.runs.get(&tenant).is_some_and(LoadRun::is_busy)
     }

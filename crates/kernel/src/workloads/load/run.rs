@@ -15,7 +15,7 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_block::{IoDone, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 const READ_SECTORS: u64 = (READ_BYTES / SECTOR_BYTES) as u64;
-/// A load that is late catches up at most this fraction of a second at once: a 50th.
+/// A load that is late catches up by at most 1/50 s at once.
 const BURSTS_PER_S: u64 = 50;
 
 pub struct LoadRun {
@@ -28,7 +28,7 @@ pub struct LoadRun {
     socket: Option<UdpSocket>,
     /// Operations that hold resources until the load ends.
     held: u64,
-    /// Their tickets, for concurrency constraints.
+    /// Tickets of the held operations, for concurrency constraints.
     tickets: alloc::vec::Vec<ConcurrencyTicket>,
     /// The tickets of pending reads, by sector.
     read_tickets: Vec<(u64, ConcurrencyTicket), LOAD_BUFFERS_MAX>,
@@ -75,7 +75,7 @@ impl LoadRun {
         self.ended_at.is_none()
     }
 
-    /// Is it running, or are disk reads pending?
+    /// Whether the load is running or has pending disk reads.
     pub const fn is_busy(&self) -> bool {
         self.is_running() || self.in_flight > 0
     }
@@ -103,7 +103,7 @@ impl LoadRun {
         }
     }
 
-    /// Is an operation due?
+    /// Whether an operation is due; if so, consumes its tokens.
     fn is_due(&mut self, now: Instant) -> bool {
         self.pace.take(now, self.spec.work.cost()).is_ok()
     }

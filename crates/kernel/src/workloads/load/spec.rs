@@ -56,7 +56,7 @@ impl LoadKind {
         }
     }
 
-    /// What one operation counts towards the rate.
+    /// The amount that one operation counts towards the rate.
     pub const fn cost(self) -> u64 {
         match self {
             Self::Network { .. } => DATAGRAM_BYTES as u64,

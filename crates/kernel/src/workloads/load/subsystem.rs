@@ -1,4 +1,4 @@
-//! The turn of loads in a tick, and their entry in the roster.
+//! The load generator's subsystem and its registry entry.
 
 use super::{Loads, READ_BYTES};
 use crate::net::network::Network;
@@ -42,7 +42,7 @@ impl Subsystem for Loads {
             }
             self.step_disks(now, &mut cx.handlers, &mut storage.queues);
         });
-        // Tenants whose loads have ended are in their own contexts again.
+        // Tenants whose loads have ended return to their own security contexts.
         let policy = &mut cx.get_mut::<Security>().policy;
         for tenant in self
             .runs

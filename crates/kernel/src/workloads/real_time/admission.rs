@@ -23,7 +23,7 @@ pub fn online(cx: &KernelContext) -> Vec<usize> {
 }
 
 impl RealTime {
-    /// The analysis of a core, perhaps with a new or changed task.
+    /// Runs the schedulability analysis of a core, optionally with a new or changed task.
     pub(super) fn checks(
         &self,
         core: usize,
@@ -44,7 +44,7 @@ impl RealTime {
         analyze(&tasks, PERIOD_MAX / 100 * percent)
     }
 
-    /// The name of a test, and whom it is about.
+    /// The name and the subject of a test.
     pub(super) fn describe(&self, core: usize, test: SchedulabilityTest) -> (&'static str, &str) {
         let name = |index| self.at(core, index).map_or("the new task", |it| &it.name);
         match test {
@@ -85,7 +85,7 @@ impl RealTime {
         )))
     }
 
-    /// The first place where the task fits, else the first that was tried. Isolated cores come first, core 0 last.
+    /// The first slot where the task fits, or else the first candidate. Isolated cores come first, core 0 last.
     pub(super) fn find_slot(
         &self,
         options: &TaskOptions,

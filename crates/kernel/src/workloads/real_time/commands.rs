@@ -28,7 +28,7 @@ const TIMING_OPTIONS: Argument =
 const PROBE_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
 const PERCENT: ArgumentKind = ArgumentKind::Number { min: 1, max: 90 };
-/// A test keeps the control loop and the watchdog off its core.
+/// Bounded, because a test keeps the control loop and the watchdog off its core.
 const MILLISECONDS: ArgumentKind = ArgumentKind::Number { min: 1, max: 1000 };
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -176,7 +176,7 @@ fn reserve(
     )
 }
 
-/// Like cyclictest: a task of the highest fixed priority that only notes how late it starts.
+/// Like cyclictest: runs a task at the highest fixed priority that only records its wake-up latency.
 fn latency(
     call: &Call<'_>,
     _: &mut KernelContext,

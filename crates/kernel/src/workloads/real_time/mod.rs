@@ -1,4 +1,4 @@
-//! Real-time tasks by name: admits them, and binds them to what they run.
+//! Named real-time tasks: admission, and binding to their workloads.
 //!
 //! Limits: `REAL_TIME_TASKS_MAX` tasks, and the last `MISSES_KEPT` misses.
 //! Invariant: the tasks of each core pass every required check of the analysis.
@@ -48,7 +48,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// Tasks do not wake the control loop when they miss; that would make them later.
+/// Misses are polled: waking the control loop would delay a late task further.
 const COLLECT_EVERY: Duration = Duration::from_millis(250);
 
 counters! {
@@ -63,7 +63,7 @@ counters! {
     }
 }
 
-/// Whose jobs a task runs. Names stay valid across restarts, which change the tenant.
+/// The workload whose jobs a task runs. Names stay valid across restarts, which change the tenant.
 #[derive(Clone)]
 enum Client {
     Tenant(Tenant),
@@ -93,11 +93,11 @@ struct NamedTask {
     spec: RealTimeSpec,
     client: Option<Client>,
     tenant: Option<Tenant>,
-    /// As far as they are in the counters.
+    /// Misses already added to the counters.
     misses: u64,
 }
 
-/// It outlives the tasks that it names.
+/// A miss with task names, so that it can outlive the tasks.
 struct NamedMiss {
     miss: DeadlineMiss,
     task: Name,
@@ -116,7 +116,7 @@ struct Probe {
 pub struct RealTime {
     tasks: Vec<NamedTask>,
     is_isolated: [bool; CORES_MAX],
-    /// What admission leaves to ordinary threads on cores that are not isolated.
+    /// CPU share reserved for ordinary threads on cores that are not isolated.
     reserve_percent: u64,
     misses: VecDeque<NamedMiss>,
     probe: Option<Probe>,
@@ -146,7 +146,7 @@ impl RealTime {
         self.on(core).find(|it| it.id.index == index)
     }
 
-    /// Misses name tasks by their places, so they are collected before a place becomes free.
+    /// Deletes a task. Misses refer to tasks by slot, so they are collected before the slot is freed.
     fn delete(&mut self, id: TaskId, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
         self.collect(cores, cx);
         cores.delete(id);
@@ -174,7 +174,7 @@ impl RealTime {
     }
 
     fn update_io_priorities(&self, cx: &mut KernelContext) {
-        // Most requests count as the kernel's, so raising those would raise nothing.
+        // Most requests are attributed to the kernel, so prioritising those would have no effect.
         let urgent = self
             .tasks
             .iter()

@@ -28,7 +28,7 @@ fn time(word: &str) -> Option<Nanos> {
     Some(parse_duration(word)?.as_nanos())
 }
 
-/// These can change later.
+/// Options that can be changed on an existing task.
 pub const TIMING: &[Choice<TaskOptions>] = choices! { it, word;
     "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
     "--budget" TIME => it.spec.budget = time(word)?;
@@ -73,7 +73,7 @@ impl TaskOptions {
         (self.spec.work, self.client) = (work, client);
     }
 
-    /// For a new task.
+    /// Parses the options of a new task.
     pub fn read(arguments: &[&str]) -> Result<Self, Failure> {
         let defaults =
             RealTimeSpec::new(SchedulingAlgorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
@@ -81,7 +81,7 @@ impl TaskOptions {
         read(arguments, &[TIMING, PLACEMENT], &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
-        // The rest of the budget is for interrupts and switches.
+        // The rest of the budget is for interrupts and context switches.
         let run = if spec.has_budget() {
             spec.budget / 10 * 9
         } else {

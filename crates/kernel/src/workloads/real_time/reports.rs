@@ -1,4 +1,4 @@
-//! What `rt` shows: reservations, tasks, misses and the analysis.
+//! Output of `rt`: reservations, tasks, misses and the analysis.
 
 use super::admission::online;
 use super::options::TaskOptions;
@@ -14,7 +14,7 @@ use rayos_realtime::analysis::{SchedulabilityCheck, SchedulabilityTest};
 use rayos_realtime::spec::{PERIOD_MAX, RealTimeWork, Resource, SchedulingAlgorithm};
 use rayos_realtime::task::RealTimeStatistics;
 
-/// Of a longer computation, the middle is left out.
+/// The middle of a longer computation is elided.
 const STEPS_SHOWN: usize = 6;
 
 pub fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -77,7 +77,7 @@ pub fn tasks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
         "measured",
         columns![name jobs misses throttled cpu_ns max_latency_ns max_response_ns],
     );
-    // A service's time counts for its callers.
+    // A service's time is charged to its callers.
     for task in real_time
         .tasks
         .iter()

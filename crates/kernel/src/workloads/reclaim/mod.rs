@@ -1,7 +1,7 @@
-//! Wins memory back: compresses cold pages, compacts frames, shrinks the heap.
+//! Memory reclaim: compresses cold pages, compacts frames, shrinks the heap.
 //!
-//! It decides when; the work is done by `memory`, in one short job after the other. A pass visits the compiled programs
-//! and then each virtual machine.
+//! This module decides when to reclaim; `memory` does the work, in a series of short jobs. A pass visits the compiled
+//! programs and then each virtual machine.
 
 mod commands;
 mod policy;
@@ -28,18 +28,19 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const JOB: JobOptions = JobOptions::normal(Duration::from_millis(5));
-/// A burst that comes again soon finds its memory still mapped.
+/// Delay before shrinking, so that a recurring burst finds its memory still mapped.
 const SHRINK_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Reclaim {
     level: CompressionLevel,
     policy: ReclaimPolicy,
     overcommit_percent: u64,
-    /// When the policy is asked next.
+    /// When the policy is next evaluated.
     due: Option<Instant>,
     shrinks_at: Option<Instant>,
     pass: Option<Pass>,
-    /// Where the next step begins: 0 for programs or the index of a machine plus 1, and the position there.
+    /// Start of the next step: the owner (0 for programs, otherwise the VM's index plus 1) and the position in its
+    /// memory.
     cursor: (usize, u64),
 }
 
@@ -47,7 +48,7 @@ struct Pass {
     goal: SweepMode,
     job: Option<Receiver<SweepProgress>>,
     sum: SweepProgress,
-    /// `None` if the policy has begun it.
+    /// `None` if the policy started the pass.
     reply: Option<Sender<SweepProgress>>,
 }
 

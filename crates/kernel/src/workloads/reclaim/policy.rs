@@ -1,4 +1,4 @@
-//! When cold pages are compressed before anybody has to wait for memory.
+//! Policies for compressing cold pages before allocations have to wait.
 
 use core::fmt;
 use rayos_base::time::Duration;
@@ -6,14 +6,14 @@ use rayos_platform::memory::view::MemoryView;
 
 const DEFAULT_PERCENT: u64 = 85;
 const DEFAULT_SECONDS: u64 = 60;
-/// Programs compress their pages themselves below that; virtual machines have to do their part, too.
+/// Below this much free memory, programs compress their own pages, and VM pages are compressed too.
 const DEMAND_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReclaimPolicy {
-    /// While more than so many percent of the memory are in use.
+    /// While more than this percentage of memory is in use.
     Threshold(u64),
-    /// Pages that were not used for so many seconds.
+    /// Pages unused for this many seconds.
     Time(u64),
     /// Only when memory has run out.
     Demand,
@@ -33,7 +33,7 @@ impl ReclaimPolicy {
         }
     }
 
-    /// A page is cold once so many passes have found it unused.
+    /// The number of passes that must find a page unused before it is cold.
     pub const fn cold_age(self) -> u64 {
         match self {
             Self::Time(_) => 4,

@@ -17,14 +17,14 @@ use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 use rayos_tcp::Tcp;
 
-/// A program that fails at once must not count as ready before that.
+/// Minimum uptime for readiness, so that a program that fails at once never counts as ready.
 const READY_AFTER: Duration = Duration::from_millis(300);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Other nodes may still send requests until they have seen the plan.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
-/// As long as the mesh waits for an answer by default.
+/// Equal to the mesh's default response timeout.
 pub const DRAIN_MAX: Duration = Duration::from_secs(15);
-/// Of a failed program's output, in each report.
+/// Limits on a failed program's output in a report.
 const OUTPUT_LINES: usize = 4;
 const OUTPUT_BYTES: usize = 256;
 
@@ -40,7 +40,7 @@ struct Started {
 }
 
 impl ContainerAgent {
-    /// Gives the status of each replica that is here or is to be.
+    /// Returns the status of each replica that is on this node or assigned to it.
     pub fn step(
         &mut self,
         now: Instant,
@@ -209,12 +209,12 @@ impl Started {
         tcp: &Tcp,
     ) -> bool {
         match action {
-            // One that was stopped by hand is created again.
+            // A replica that was stopped manually is recreated.
             _ if !container.state.is_alive() => true,
             ReplicaAction::Run | ReplicaAction::Keep => false,
             ReplicaAction::Drain => {
                 let drained = now.since(*self.draining_since.get_or_insert(now));
-                // Its address goes with it, and so would the ends of answers to slow clients.
+                // Removal drops the address, and would truncate responses to slow clients.
                 let is_sending = tcp.connections().any(|(_, it)| {
                     Some(it.local.address) == container.address && it.send_queue_bytes > 0
                 });

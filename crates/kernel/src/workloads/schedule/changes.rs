@@ -1,4 +1,4 @@
-//! `schedule run`, `scale`, `drain` and the others that store a wish.
+//! `schedule run`, `scale` and other commands that set the desired state.
 
 use super::commands::{SERVICE, service};
 use super::options::{OPTIONS, ServiceSpec, is_unique};
@@ -57,7 +57,7 @@ fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
         .for_each(offer);
 }
 
-/// The state as this node knows it now.
+/// Refreshes and returns this node's view of the state.
 pub fn state(cx: &mut KernelContext) -> &ScheduleState {
     cx.with(Scheduler::round);
     &cx.get::<Scheduler>().state
@@ -139,7 +139,7 @@ async fn deploy(
     // Nothing changes unless all images are there.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve(cx, subject, settings).await {
-            // Only the node that got an image has its tag; the others know it from the services that use it.
+            // Only the node that received an image has its tag; the others find it through the services that use it.
             let known = cx.with(|kernel, _| {
                 let rollouts = state(kernel).plan.rollouts.values();
                 let names = [settings.image.clone(), format!("{}:latest", settings.image)];
@@ -183,7 +183,7 @@ async fn deploy(
     Ok(())
 }
 
-/// An update replaces all options, which is easy to forget.
+/// Lists the options that an update drops; it is easy to forget that it replaces all of them.
 fn dropped_options(old: Option<&Service>, new: &Service) -> String {
     let has =
         |service: &Service, option: &str| service.template.options.iter().any(|it| it == option);

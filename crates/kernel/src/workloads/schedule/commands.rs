@@ -75,7 +75,7 @@ fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str
         .unwrap_or("running")
 }
 
-/// What is wrong with this node, and so with what it shows.
+/// Warns of problems on this node that may affect the output.
 fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
         state,

@@ -1,4 +1,4 @@
-//! Measures what this node has, and what its containers use.
+//! Measures this node's capacity and its containers' load.
 
 use super::state::Resources;
 use crate::storage::Storage;
@@ -10,11 +10,11 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.
+/// Values are rounded to these steps, so that noise neither decides a placement nor causes a new plan.
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
-/// One of these stays free for the node and for the machines' page tables.
+/// One step stays free for the node and for the machines' page tables.
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct ResourceGauge {
     pub machine_bytes: u64,
     hardware: Resources,
     measured_at: Option<Instant>,
-    /// Nanoseconds of CPU time and bytes of traffic of each container, at that time.
+    /// Each container's CPU nanoseconds and traffic bytes at `measured_at`.
     totals: Vec<(Name, [u64; 2])>,
 }
 
@@ -61,7 +61,7 @@ impl ResourceGauge {
         self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
     }
 
-    /// Without what is reserved for forecast growth; a degraded node has room for no container.
+    /// Capacity minus the reserve for forecast growth. A degraded node offers no container slots.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
         let is_compiled = cx.boot().config.compiler.is_some();
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);

@@ -22,13 +22,13 @@ use rayos_fat::files::{FileAction, FileTask};
 use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
 
-/// Small enough not to hold up the leader's heartbeats behind it.
+/// Small enough not to delay the leader's heartbeats.
 const PART_BYTES: usize = 16 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
-/// Questions in a row without an answer.
+/// Maximum consecutive unanswered requests.
 const TRIES_MAX: usize = 40;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// An image that nobody has asked for in this time leaves the memory.
+/// A served image is dropped from memory after this long without a request.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
@@ -72,7 +72,7 @@ enum Offer {
     Cached(Instant, Vec<u8>),
 }
 
-/// How reports name an image.
+/// The digest prefix that identifies an image in reports.
 pub fn short_id(digest: &Digest) -> u64 {
     digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
@@ -90,7 +90,8 @@ pub fn holders<'a>(
 }
 
 impl ImageReplicator {
-    /// Keeps the images that are needed, fetches a missing one, and removes one that is not needed. Gives those here.
+    /// Pins the needed images, starts fetching a missing one, and removes an unneeded one. Returns the needed images
+    /// that this node has.
     pub fn follow(
         &mut self,
         state: &ScheduleState,
@@ -121,7 +122,7 @@ impl ImageReplicator {
                 .as_ref()
                 .is_none_or(|(.., at)| now >= *at + RETRY_AFTER)
             {
-                // Those behind a failed one get their turn before it does again.
+                // Try the other images before retrying the one that failed.
                 let failed = self.failure.as_ref().map(|(digest, ..)| digest);
                 let offered = missing
                     .iter()
@@ -241,7 +242,7 @@ impl ImageReplicator {
 }
 
 impl Fetch {
-    /// Says whether the image is stored.
+    /// Returns whether the image is stored.
     fn step(
         &mut self,
         digest: Digest,
@@ -286,7 +287,7 @@ impl Fetch {
                     digest,
                     offset: bytes.len(),
                 });
-                // It is sent again in any case.
+                // The request is retried anyway.
                 let _ = cx
                     .get_mut::<Cluster>()
                     .send(node, ClusterChannel::Images, &request);
@@ -305,7 +306,7 @@ impl Fetch {
                     bytes,
                 );
             }
-            // It is no error that the folder exists.
+            // The directory may exist already.
             Self::MakingFolder(work, bytes) => {
                 if work.step(files).is_some() {
                     let (size, bytes) = (bytes.len() as u64, core::mem::take(bytes));

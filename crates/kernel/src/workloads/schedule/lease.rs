@@ -1,8 +1,8 @@
-//! Who is alive: every report carries a random beat through the log.
+//! Liveness: every report carries a random heartbeat through the log.
 //!
-//! A node that finds its own beat in the log knows all plans before it, and has a lease that counts from when it *sent*
-//! the beat. Others count from when they *saw* it, and wait longer. So clocks need not agree; they only must not differ
-//! in speed by more than a fifth.
+//! A node that finds its own heartbeat in the log knows all earlier plans, and holds a lease that counts from when it
+//! *sent* the heartbeat. Others count from when they *saw* it, and wait longer. So clocks need not agree, as long as
+//! their rates differ by at most a fifth.
 
 use super::state::{NodeNumber, Replica};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,27 +11,27 @@ use rayos_base::time::{Duration, Instant};
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(2);
 const GONE_AFTER: Duration = Duration::from_millis(2500);
-/// After a time without a majority, all nodes look gone until they have had this long to report.
+/// Time for nodes to report after a loss of quorum, when all of them appear gone.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct NodeLeases {
-    /// The last beat of each node, and when it was first seen.
+    /// The last heartbeat of each node, and when it was first seen.
     seen: BTreeMap<NodeNumber, (u64, Instant)>,
     sent: Option<(u64, Instant)>,
-    /// When the last beat that came back was sent.
+    /// Send time of the last own heartbeat seen in the log.
     renewed: Option<Instant>,
-    /// Since when this node has had a lease without a gap.
+    /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,
 }
 
-/// What a node does about one of its replicas.
+/// The action that a node takes for one of its replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaAction {
     Run,
-    /// The plan may be outdated: what runs goes on, and nothing starts.
+    /// The plan may be outdated: running replicas continue, and none starts.
     Keep,
-    /// It may finish its requests.
+    /// The replica may finish its requests.
     Drain,
     Stop,
 }
@@ -41,7 +41,7 @@ impl NodeLeases {
         self.sent = Some((heartbeat, now));
     }
 
-    /// The log has this beat of a node. The caller has read the plan at the same point of the log.
+    /// Records a heartbeat found in the log. The caller must have read the plan at the same log position.
     pub fn on_seen(&mut self, now: Instant, node: NodeNumber, heartbeat: u64) {
         if self
             .seen
@@ -70,7 +70,8 @@ impl NodeLeases {
         self.is_held(now) && self.since.is_some_and(|since| now >= since + GRACE_PERIOD)
     }
 
-    /// Silence counts only up to this node's own last beat, so a node that lags behind the log accuses nobody.
+    /// Nodes whose leases have expired. Silence counts only up to this node's own last heartbeat, so a lagging node
+    /// never declares another gone.
     pub fn gone(&self) -> BTreeSet<NodeNumber> {
         let silent = self
             .seen

@@ -17,15 +17,15 @@ use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
 
-/// A system that fails at once must not count as ready before that.
+/// Minimum uptime for readiness, so that a guest that fails at once never counts as ready.
 const READY_AFTER: Duration = Duration::from_secs(1);
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct MachineAgent {
-    /// The name of each that may be here, and when it is killed if it is being stopped.
+    /// Each machine that may be on this node: its name, and its kill deadline if it is stopping.
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
-    /// Those that came by migration were ready before; else a drain that follows at once would replace them.
+    /// Machines that migrated here count as ready at once; otherwise an immediate drain would replace them.
     migrated: BTreeSet<ReplicaId>,
     active: Option<ActiveMigration>,
 }
@@ -39,7 +39,7 @@ struct ActiveMigration {
 }
 
 impl MachineAgent {
-    /// Gives the status of each machine that is here or is to be.
+    /// Returns the status of each machine that is on this node or assigned to it.
     pub fn step(
         &mut self,
         (node, plan, leases): (NodeNumber, &Plan, &NodeLeases),
@@ -57,7 +57,7 @@ impl MachineAgent {
                 .find(|it| it.id == *id)
                 .map(|it| leases.action(now, it));
             if !matches!(action, Some(ReplicaAction::Run | ReplicaAction::Keep)) {
-                // Without a lease, another node may soon use its disk.
+                // Without a lease, kill at once: another node may soon use the machine's disk.
                 let grace_period = if action.is_some() && leases.is_held(now) {
                     DRAIN_MAX
                 } else {
@@ -77,7 +77,7 @@ impl MachineAgent {
             .as_mut()
             .filter(|it| !self.started.contains_key(&it.replica.id))
         {
-            // Nobody would stop it if it arrived now.
+            // If the machine arrived now, nothing would stop it.
             active
                 .failure
                 .get_or_insert_with(|| "it has stopped".into());
@@ -119,7 +119,7 @@ impl MachineAgent {
         };
         let mut settings = VmSettings::parse(&name, &template.options)?;
         if settings.mac.is_none() {
-            // The same after a reboot of its node, so that it keeps its lease.
+            // Derive a stable MAC address, so that the machine keeps its DHCP lease after the node reboots.
             let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
             settings.assign_mac([a, b, c, d]);
         }
@@ -156,7 +156,7 @@ impl MachineMover<'_> {
             Some(leaving) => leaving.ended.try_recv().and_then(Result::ok),
             None if active.failure.is_some() => None,
             None => {
-                // The destination takes it only once it knows the plan.
+                // The destination accepts the machine only once it has seen the plan.
                 self.state.reports.get(&to)?.migrations.get(&number)?;
                 let begun = MigrationHandle::begin(self.cx, &active.replica.name(), to);
                 begun.map(|it| active.leaving = Some(it)).err().map(Err)
@@ -211,7 +211,7 @@ impl Mover for MachineMover<'_> {
         migration: PlannedMigration,
     ) -> Result<bool, String> {
         if migration.to == self.node {
-            // What is left of an earlier attempt goes first.
+            // First remove any remains of an earlier attempt.
             let (name, guests) = (replica.name(), self.cx.get_mut::<Guests>());
             if !guests.maybe_unschedule(&name, false) {
                 return Ok(false);

@@ -1,4 +1,4 @@
-//! Does this node's part of the plan's migrations, one after the other.
+//! Runs this node's side of the planned migrations, one at a time.
 //!
 //! The source begins, and the destination follows when it sees that in the source's report.
 //! Invariant: once a migration has an outcome here, this node does nothing more for it.
@@ -9,10 +9,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// What carries a workload to another node.
+/// Migrates one kind of workload to another node.
 pub trait Mover {
     fn has(&self, replica: &Replica) -> bool;
-    /// Says whether it has begun; else it is asked again.
+    /// Returns whether the migration has begun; if not, it is called again.
     fn maybe_begin(
         &mut self,
         replica: &Replica,
@@ -22,7 +22,7 @@ pub trait Mover {
     fn take_outcome(&mut self) -> Option<MigrationOutcome>;
 }
 
-/// The mover of containers, and that of virtual machines; at most one is at work.
+/// Dispatches to the container mover or the VM mover; at most one is active.
 impl Mover for [&mut dyn Mover; 2] {
     fn has(&self, replica: &Replica) -> bool {
         self[usize::from(replica.needs.is_machine())].has(replica)
@@ -47,7 +47,7 @@ impl Mover for [&mut dyn Mover; 2] {
 
 #[derive(Default)]
 pub struct Migrator {
-    /// As in the node's report.
+    /// Outcomes by migration number, as in the node's report.
     pub known: BTreeMap<u32, Option<MigrationOutcome>>,
 }
 
@@ -106,7 +106,7 @@ impl Migrator {
     }
 }
 
-/// Why the other node will not go on with it.
+/// The reason, if any, why the other node will not continue the migration.
 fn abort_reason(
     node: NodeNumber,
     state: &ScheduleState,

@@ -1,4 +1,4 @@
-//! `schedule migrate`, `move` and `drain`: containers leave their nodes.
+//! `schedule migrate`, `move` and `drain`: move containers between nodes.
 
 use super::changes::{state, store, store_and_report};
 use super::placement::PlacementRequest;
@@ -30,7 +30,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-/// Looks after each change of the state, until there is something to see.
+/// Calls `check` after each state change, until it returns a value.
 async fn watch<T>(
     cx: &mut TaskContext,
     check: impl Fn(&KernelContext) -> Option<T>,
@@ -45,7 +45,7 @@ async fn watch<T>(
     }
 }
 
-/// By its name, or by that of a service that has no other.
+/// Finds a replica by its name, or by that of its service if it is the only one.
 fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Failure> {
     let staying = state.plan.replicas.iter().filter(|it| !it.is_leaving());
     let mut named = staying.filter(|it| it.name() == name || it.service == name);
@@ -218,7 +218,7 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
     replicas.any(|it| it.is_on(subsystem::node(cx)))
 }
 
-/// Containers of this node that are leaving it, or that another node has room for.
+/// Number of this node's containers that are moving away or would fit on another node.
 pub fn movable_count(cx: &KernelContext) -> usize {
     let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
     let here = state.plan.replicas.iter().filter(|it| it.is_on(node));
@@ -241,7 +241,7 @@ pub fn movable_count(cx: &KernelContext) -> usize {
     here.filter(is_movable).count()
 }
 
-/// Before the power goes. Fails if containers stay that `--node` does not keep here.
+/// Drains this node before a shutdown. Fails if any container remains that is not pinned by `--node`.
 pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     let node = cx.with(|kernel, _| subsystem::node(kernel));
     begin_drain(cx, node).await?;

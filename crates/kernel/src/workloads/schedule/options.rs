@@ -18,23 +18,23 @@ pub const OPTIONS: [&str; 7] = [
     "--gpus",
     "--exclusive",
 ];
-/// Leaves room for the number of a replica in a container's name.
+/// Leaves space for the replica number in a container's name.
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Enough for a small program with the 1 MiB stack that Rust gives it.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
 
-/// Would two virtual machines with these options be in each other's way?
+/// Whether two virtual machines with these options would conflict.
 pub fn is_unique(options: &[String]) -> bool {
     options
         .iter()
         .any(|it| it.starts_with("disk=") || it.starts_with("mac="))
 }
 
-/// A service as somebody has described it.
+/// A service as specified by the user.
 pub struct ServiceSpec {
     pub settings: ContainerSettings,
-    /// `None` keeps the number that the service has.
+    /// `None` keeps the service's current count.
     pub replicas: Option<usize>,
     pub needs: Requirements,
     /// The options of `vm create`; of `settings`, a virtual machine uses only name and image.

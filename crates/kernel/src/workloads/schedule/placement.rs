@@ -1,4 +1,4 @@
-//! Which node gets a replica, and why the others do not.
+//! Chooses a node for a replica, and explains why others are ineligible.
 
 use super::state::{
     NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
@@ -58,14 +58,14 @@ impl fmt::Display for IneligibleReason {
     }
 }
 
-/// A replica that looks for a node.
+/// A replica to be placed.
 #[derive(Clone, Copy)]
 pub struct PlacementRequest<'a> {
     pub service: &'a str,
     pub needs: &'a Requirements,
 }
 
-/// A node as a request sees it.
+/// A node evaluated for a placement request.
 #[derive(Default)]
 pub struct CandidateNode {
     pub node: NodeNumber,
@@ -73,7 +73,7 @@ pub struct CandidateNode {
     capacity: Resources,
     used: Resources,
     load: Resources,
-    /// Its containers use nine tenths of its CPU or of its link, whatever they have reserved.
+    /// Measured CPU or link usage exceeds 90%, regardless of reservations.
     is_saturated: bool,
     /// Replicas of the request's group that stay there.
     members: i64,
@@ -160,7 +160,7 @@ impl<'a> PlacementRequest<'a> {
         )
     }
 
-    /// The rule of either one counts.
+    /// Whether the placement rule of either replica forbids sharing a node.
     fn conflicts_with(self, member: &Replica) -> bool {
         let rules = [self.needs.placement, member.needs.placement];
         rules.contains(&Placement::AntiAffinity)

@@ -1,9 +1,9 @@
-//! Computes the next plan: one step from what runs towards what is wished.
+//! Computes the next plan: one step towards the desired state.
 //!
-//! It has no memory and no clock, so any node can take over at any time, and repeating a step does no harm.
+//! The planner is stateless and has no clock, so any node can take over at any time, and repeating a step is harmless.
 //! Invariants: a replica leaves the plan only when it cannot be running, or its node is gone; an exclusive service gets
-//! no new replica while the plan has as many as it wants; a ready replica gives way to an update only when its
-//! replacement is ready, unless there is no room for both.
+//! no new replica while the plan has the desired number; an update stops a ready replica only when its replacement is
+//! ready, unless both do not fit.
 
 mod migrations;
 
@@ -49,12 +49,13 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 
 struct Planner {
     state: ScheduleState,
-    /// Nodes on which room is being made, and for which priority.
+    /// Nodes on which a preemption is in progress, and the priority it is for.
     nominated: BTreeMap<NodeNumber, u8>,
 }
 
 impl Planner {
-    /// Removal takes two plans: a node that comes back between them finds the order to stop before it gets a lease.
+    /// Removal takes two plans, so that a node that returns between them sees that it must stop the replica before it
+    /// gets a lease.
     fn forget_stopped(&mut self) {
         let ScheduleState {
             desired,
@@ -75,7 +76,7 @@ impl Planner {
             let is_gone = gone.contains(&replica.node) && replica.migration.is_none();
             replica.phase = match is_gone || !desired.services.contains_key(&replica.service) {
                 true => ReplicaPhase::Leaving(plan.number + 1),
-                // Whoever still needs its room says so again.
+                // `preempt` sets `Yielding` again if the capacity is still needed.
                 false => ReplicaPhase::Active,
             };
             true
@@ -139,7 +140,7 @@ impl Planner {
         self.set_phase(id, ReplicaPhase::Leaving(self.state.plan.number + 1));
     }
 
-    /// Stops replicas that are too many, and outdated ones that can be spared.
+    /// Stops surplus replicas, and outdated ones that are no longer needed.
     fn shrink(&mut self, service: &str, wanted: usize) {
         loop {
             let state = &self.state;
@@ -178,7 +179,7 @@ impl Planner {
                 self.add(service, template, node);
                 continue;
             }
-            // Replacing an old replica does not bring a missing one.
+            // Replacing an old replica does not make up for a missing one.
             let is_short = self.count(service, |_, it| !it.is_leaving()) < wanted;
             let is_replacing = self.maybe_stop_first(request, wanted);
             if !is_full && (is_short || !is_replacing) {
@@ -226,7 +227,7 @@ impl Planner {
         });
     }
 
-    /// Where old and new cannot run side by side, one old replica stops first. Says whether that makes room.
+    /// Stops one old replica first if old and new cannot run side by side. Returns whether that frees enough capacity.
     fn maybe_stop_first(&mut self, request: PlacementRequest<'_>, wanted: usize) -> bool {
         let state = &self.state;
         if wanted == 1 && !request.needs.is_exclusive {
@@ -248,7 +249,8 @@ impl Planner {
         true
     }
 
-    /// Makes room on the node where that takes the fewest replicas of lower priority. They move if they can.
+    /// Frees capacity on the node where that evicts the fewest lower-priority replicas. Victims move elsewhere if they
+    /// can.
     fn preempt(&mut self, request: PlacementRequest<'_>) {
         let is_preemptible =
             |it: &Replica| it.is_leaving() || it.needs.priority < request.needs.priority;
@@ -261,7 +263,7 @@ impl Planner {
             return;
         };
         self.nominated.insert(node, request.needs.priority);
-        // Where the others end up is seen later.
+        // Victims that are migrating are reconsidered afterwards.
         for victim in victims.iter().filter(|it| it.migration.is_none()) {
             let state = &self.state;
             let wanted = state
@@ -292,7 +294,7 @@ impl Planner {
         }
     }
 
-    /// Begins with all of lower priority, and spares each one that is not in the way, the most important first.
+    /// Starts with all lower-priority replicas, and spares each one that need not go, highest priority first.
     fn victims(&self, request: PlacementRequest<'_>, node: NodeNumber) -> Vec<Replica> {
         let on_node = self
             .state

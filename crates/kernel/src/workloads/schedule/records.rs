@@ -22,7 +22,7 @@ const REPORTS: &str = "schedule:reports";
 /// The first byte of every value. Change it with the types in `state.rs`.
 const FORMAT: u8 = 2;
 
-/// One field of the wishes.
+/// One field of the desired state.
 #[derive(Serialize, Deserialize)]
 pub enum DesiredEntry {
     Service(String, Service),
@@ -79,22 +79,23 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
 }
 
-/// The value, and what follows it.
+/// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
 }
 
-/// Keeps a `State` up to date with the store.
+/// Keeps a `ScheduleState` up to date with the store.
 #[derive(Default)]
 pub struct ScheduleReader {
-    /// Of each hash, when it was last read.
+    /// The version of each table when it was last read.
     versions: [u64; 3],
     /// A plan that a later one has replaced.
     superseded: Option<u64>,
 }
 
 impl ScheduleReader {
-    /// Says whether more than beats has changed. `None` if a value has an unknown format; then no lease is renewed.
+    /// Returns whether anything but heartbeats has changed. `None` if a value has an unknown format; then no lease is
+    /// renewed.
     pub fn read<'a>(
         &mut self,
         now: Instant,
@@ -142,7 +143,7 @@ impl ScheduleReader {
         Some(has_changed || before != state.gone)
     }
 
-    /// A request that deletes one field that nobody needs any more.
+    /// An update that deletes one obsolete field.
     pub fn garbage(&self, state: &ScheduleState) -> Option<TableUpdate> {
         if let Some(number) = self.superseded {
             return Some(TableUpdate::new(PLANS).delete(&number.to_string()));

@@ -1,6 +1,7 @@
-//! What all nodes know: people's wishes, the plan, and the nodes' reports.
+//! The replicated state: desired state, plan and node reports.
 //!
-//! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
+//! Each part has one kind of writer: commands write the desired state, the leader the plan, and each node its own
+//! report.
 
 pub use crate::workloads::containers::migration::{MigrationOutcome, MigrationStats};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,17 +15,17 @@ use serde::{Deserialize, Serialize};
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
-/// Stands for the connections of a virtual machine, which its node does not see. An `Option` would change the records.
+/// Connection count of a virtual machine, which its node cannot see. An `Option` would change the record format.
 pub const UNCOUNTED: usize = usize::MAX;
 
 /// Replicas listen on these ports of their nodes.
 const PORTS: core::ops::Range<u32> = 20_000..30_000;
-/// Their own addresses begin here, one for each port.
+/// Start of the replicas' addresses, one for each port.
 const ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 77, 128, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Resources {
-    /// Of one core.
+    /// In percent of one core.
     pub cpu_percent: u64,
     pub memory_bytes: u64,
     pub containers: u64,
@@ -132,21 +133,21 @@ impl Default for PlacementPolicy {
     }
 }
 
-/// What placement needs to know of a replica.
+/// A replica's placement requirements.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Requirements {
     pub resources: Resources,
     pub group: String,
     pub placement: Placement,
-    /// The only node that it may run on.
+    /// The only node that the replica may run on.
     pub node: Option<NodeNumber>,
     pub priority: u8,
-    /// Never more replicas run than were asked for, not even in an update or a partition.
+    /// The desired replica count is never exceeded, even during an update or a partition.
     pub is_exclusive: bool,
 }
 
 impl Requirements {
-    /// A virtual machine takes neither the place nor the memory of a container.
+    /// Whether this is a virtual machine, which uses no container slot or container memory.
     pub const fn is_machine(&self) -> bool {
         self.resources.containers == 0
     }
@@ -160,9 +161,9 @@ pub struct ServiceTemplate {
     pub needs: Requirements,
     pub image: String,
     pub digest: Digest,
-    /// Of `containers run`, or of `vm create`.
+    /// Options of `containers run` or `vm create`.
     pub options: Vec<String>,
-    /// It has a port, to which the mesh sends requests.
+    /// The service has a port to which the mesh sends requests.
     pub is_served: bool,
 }
 
@@ -177,7 +178,7 @@ pub struct DesiredState {
     pub services: BTreeMap<String, Service>,
     pub drained: BTreeSet<NodeNumber>,
     pub moves: BTreeMap<ReplicaId, NodeNumber>,
-    /// Each with a random number, and tried once.
+    /// Requested migrations: target node and random request ID. Each is tried once.
     pub migrations: BTreeMap<ReplicaId, (NodeNumber, u32)>,
     pub policy: PlacementPolicy,
 }
@@ -186,9 +187,9 @@ pub struct DesiredState {
 pub enum ReplicaPhase {
     #[default]
     Active,
-    /// It makes room for a higher priority as soon as its replacement is ready.
+    /// Preempted by a higher priority; stops once its replacement is ready.
     Yielding,
-    /// It is to stop, since the plan of that number. It holds its resources until it is known to have stopped.
+    /// Stopping since the plan with this number. Holds its resources until it is known to have stopped.
     Leaving(u64),
 }
 
@@ -201,17 +202,17 @@ pub struct Replica {
     pub node: NodeNumber,
     pub needs: Requirements,
     pub phase: ReplicaPhase,
-    /// Meanwhile it holds resources on both nodes, and neither starts it anew.
+    /// While migrating, the replica holds resources on both nodes, and neither starts it afresh.
     pub migration: Option<PlannedMigration>,
-    /// The number of the last wish to migrate it that was taken up.
+    /// ID of the last migration request that was processed.
     pub last_request_id: Option<u32>,
-    /// Attempts in a row, without those that somebody has asked for.
+    /// Consecutive failures, not counting requested migrations.
     pub failed_migrations: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PlannedMigration {
-    /// All nodes do theirs in this order, so none waits for another in a circle.
+    /// All nodes run migrations in this order, which prevents deadlock.
     pub number: u32,
     pub to: NodeNumber,
     pub request_id: Option<u32>,
@@ -238,7 +239,7 @@ pub enum MigrationResult {
 }
 
 impl Replica {
-    /// Those on which it may be running.
+    /// The nodes on which the replica may be running.
     pub fn nodes(&self) -> impl Iterator<Item = NodeNumber> + use<> {
         [self.node]
             .into_iter()
@@ -249,7 +250,7 @@ impl Replica {
         self.nodes().any(|it| it == node)
     }
 
-    /// Where it is to stay.
+    /// The replica's node once any migration has completed.
     pub fn target_node(&self) -> NodeNumber {
         self.migration.map_or(self.node, |it| it.to)
     }
@@ -302,7 +303,7 @@ pub struct Plan {
     pub rollouts: BTreeMap<String, Rollout>,
     pub replicas: Vec<Replica>,
     pub last_migration: u32,
-    /// The latest ones.
+    /// The most recent migrations.
     pub past_migrations: Vec<PastMigration>,
 }
 
@@ -319,10 +320,10 @@ impl Plan {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReplicaStatus {
-    /// Its node does not have the image yet.
+    /// The node does not have the image yet.
     Pulling,
     Starting,
-    /// With the error of a probe.
+    /// Holds the reason, such as a probe's error.
     Unready(String),
     Ready,
     Failed(ReplicaCrash),
@@ -331,35 +332,35 @@ pub enum ReplicaStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaCrash {
     pub reason: String,
-    /// The end of what the program has printed.
+    /// The tail of the program's output.
     pub output: String,
 }
 
-/// What a node says of itself.
+/// A node's status report.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// The number of the plan that it follows.
+    /// The number of the plan that the node follows.
     pub plan: u64,
     pub address: Option<IpAddr>,
     pub region: Option<String>,
-    /// What is left for the scheduler beside containers that were started by hand.
+    /// Resources available to the scheduler, after manually started containers.
     pub capacity: Resources,
-    /// CPU, memory and bandwidth that all its containers were measured to use.
+    /// Measured CPU, memory and bandwidth usage of all the node's containers.
     pub load: Resources,
     /// Replicas whose programs can be saved.
     pub savable: BTreeSet<ReplicaId>,
-    /// By their numbers; the one without an outcome is under way.
+    /// Outcomes by migration number; `None` for the one in progress.
     pub migrations: BTreeMap<u32, Option<MigrationOutcome>>,
     /// Every replica that may be running there.
     pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
-    /// How the digests of the plan's images begin, as far as it has them.
+    /// Digest prefixes of the needed images that the node has.
     pub images: BTreeSet<u64>,
-    /// Memory for the scheduler's virtual machines. It follows the report, so older kernels can leave it out.
+    /// Memory for scheduled virtual machines. Encoded after the report, so that older kernels can omit it.
     #[serde(skip)]
     pub machine_bytes: u64,
 }
 
-/// All of it as one node has it at one point of the log.
+/// One node's view of the scheduler's state at one log position.
 #[derive(Clone, Debug, Default)]
 pub struct ScheduleState {
     pub desired: DesiredState,
@@ -392,7 +393,7 @@ impl ScheduleState {
             .as_ref()
     }
 
-    /// That of a node to which the addresses of replicas can be routed.
+    /// A node's address, if replica addresses can be routed to it.
     pub fn cluster_address(&self, node: NodeNumber) -> Option<IpAddr> {
         self.reports
             .get(&node)?
@@ -404,7 +405,7 @@ impl ScheduleState {
         !replica.is_leaving() && self.status(replica) == Some(&ReplicaStatus::Ready)
     }
 
-    /// Is it to stay, instead of being replaced?
+    /// Whether the replica is up to date and not due for replacement.
     pub fn is_current(&self, replica: &Replica) -> bool {
         let rollout = self.plan.rollouts.get(&replica.service);
         replica.phase == ReplicaPhase::Active

@@ -1,4 +1,4 @@
-//! The scheduler's turn: reads the store, follows the plan, reports, plans.
+//! The scheduler's tick: reads the store, follows the plan, reports, plans.
 
 use super::agent::{ContainerAgent, ContainerMover};
 use super::gauge::ResourceGauge;
@@ -39,11 +39,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
 };
 
-/// Between two rounds; busy nodes have thousands of ticks in that time.
+/// Interval between rounds; a busy node has thousands of ticks in that time.
 const ROUND: Duration = Duration::from_millis(50);
-/// Without services, a node only looks whether there are any.
+/// Interval at which a node without services checks for new ones.
 const IDLE_ROUND: Duration = Duration::from_millis(500);
-/// Before the programs of containers.
+/// Planning has priority over container programs.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
     ..JobOptions::normal(Duration::from_millis(1))
@@ -295,7 +295,7 @@ impl Scheduler {
         Some(Planning::Computing(receiver))
     }
 
-    /// Has the store answered, one way or the other?
+    /// Whether the write has completed, successfully or not.
     fn is_written(&mut self, receiver: &Receiver<SystemResult>) -> bool {
         let Some(reply) = receiver.try_recv() else {
             return false;
@@ -313,7 +313,7 @@ fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> 
     cx.get_mut::<Database>().update(update)
 }
 
-/// During a migration, its two nodes know better than the plan where the address is.
+/// Updates the routes to replicas. During a migration, a route that its two nodes have set overrides the plan.
 fn route(state: &ScheduleState, network: &mut Network) {
     network.route_floating(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
@@ -386,7 +386,7 @@ fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
 }
 
 impl Subsystem for Scheduler {
-    /// Before the containers' step: after a pause of the machine, none gets a slice on a lease that has run out.
+    /// Runs before the containers' step, so that after a pause of the machine no container runs on an expired lease.
     fn receive(&mut self, cx: &mut KernelContext) {
         if self.due.is_none_or(|due| due <= cx.now()) {
             self.round(cx);

@@ -1,4 +1,4 @@
-//! Tables that tell the guest which devices it has, in the words of ACPI.
+//! ACPI tables that describe the guest's devices.
 
 use super::devices::{self, VmDeviceKind};
 use super::{io_apic, serial};
@@ -17,19 +17,19 @@ use acpi_tables::sdt::Sdt;
 use acpi_tables::xsdt::XSDT;
 use alloc::vec::Vec;
 
-/// The guest writes there to switch itself off, and to restart.
+/// Ports that the guest writes to power off and to reset.
 pub const SLEEP_PORT: u16 = 0x600;
 pub const RESET_PORT: u16 = 0x602;
 pub const RESET: u8 = 1;
-/// Of a value at `SLEEP_PORT`: do it now.
+/// The `SLP_EN` bit of the sleep control register.
 pub const SLEEP_ENABLE: u8 = 1 << 5;
-/// The state without power, as these tables number it.
+/// The sleep type that these tables assign to S5 (soft off).
 const SLEEP_TYPE_S5: u8 = 5;
 /// The interrupt of the power button.
 pub const BUTTON_PIN: usize = 3;
 
 const LOCAL_APIC: u32 = 0xfee0_0000;
-/// How Linux calls virtio devices whose registers are in memory.
+/// The hardware ID by which Linux recognises virtio-mmio devices.
 const VIRTIO: &str = "LNRO0005";
 const OEM_ID: [u8; 6] = *b"RAYOS ";
 const OEM_TABLE_ID: [u8; 8] = *b"GUEST   ";
@@ -41,7 +41,7 @@ fn bytes(table: &dyn Aml) -> Vec<u8> {
     bytes
 }
 
-/// All tables as they lie from `address` on; the one that leads to the others comes first.
+/// Builds all tables for loading at `address`, with the RSDP first.
 pub fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) -> Vec<u8> {
     let rsdp_bytes = Rsdp::len().next_multiple_of(TABLE_ALIGNMENT);
     let mut all = alloc::vec![0; rsdp_bytes];
@@ -73,7 +73,7 @@ fn port(port: u16) -> GAS {
     )
 }
 
-/// There are no chips of old; what is left of them is a way to switch off.
+/// A hardware-reduced FADT: only sleep and reset registers.
 fn fadt(devices: u64) -> acpi_tables::fadt::FADT {
     let mut fadt = FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1)
         .dsdt_64(devices)
@@ -85,7 +85,7 @@ fn fadt(devices: u64) -> acpi_tables::fadt::FADT {
     fadt.sleep_status_reg = port(SLEEP_PORT + 1);
     fadt.reset_reg = port(RESET_PORT);
     fadt.reset_value = RESET;
-    // No VGA, no keyboard controller's clock: bits 2 and 5.
+    // No VGA (bit 2), no CMOS RTC (bit 5).
     fadt.iapc_boot_arch = (1 << 2 | 1 << 5).into();
     fadt.finalize()
 }

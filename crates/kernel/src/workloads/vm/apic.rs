@@ -3,7 +3,7 @@
 use rayos_base::virtual_processor::{InjectedEvent, VcpuState};
 use serde::{Deserialize, Serialize};
 
-/// Its registers among those of the processor, and the timer's deadline.
+/// The x2APIC MSR range, and the TSC deadline MSR.
 pub const MSR_FIRST: u32 = 0x800;
 pub const MSR_LAST: u32 = 0x83f;
 pub const TSC_DEADLINE: u32 = 0x6e0;
@@ -16,7 +16,7 @@ const SELF_IPI: u32 = 0x83f;
 
 const MASKED: u64 = 1 << 16;
 
-/// An interrupt on its way to processors, as in the command register.
+/// An interrupt message, in the format of the interrupt command register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApicMessage(pub u64);
 
@@ -35,7 +35,7 @@ impl ApicMessage {
     }
 }
 
-/// What the processor of an APIC does.
+/// Activity state of the APIC's vCPU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VcpuActivity {
     /// Waits for a start-up interrupt.
@@ -67,7 +67,7 @@ impl Vectors {
         Some((index as u32 * 64 + word.ilog2()) as u8)
     }
 
-    /// 32 of them.
+    /// The 32-bit register `index` of the bitmap.
     fn part(&self, index: u32) -> u64 {
         self.0[index as usize / 2] >> (index % 2 * 32) & 0xffff_ffff
     }
@@ -78,11 +78,11 @@ pub struct Apic {
     pub activity: VcpuActivity,
     has_pending_nmi: bool,
     requested: Vectors,
-    /// Those that the guest works on.
+    /// The in-service register (ISR).
     in_service: Vectors,
     task_priority: u8,
     timer: u64,
-    /// Of the time stamp counter; 0 while the timer is off.
+    /// TSC deadline; 0 while the timer is off.
     deadline: u64,
     others: [[u32; 32]; 2],
 }
@@ -107,7 +107,7 @@ impl Apic {
         match register {
             TSC_DEADLINE => self.deadline,
             0x802 => processor as u64,
-            // Version, and the number of its last local entry.
+            // Version, and the index of the last LVT entry.
             0x803 => 5 << 16 | 0x14,
             TASK_PRIORITY => self.task_priority.into(),
             0x80d => 1 << processor,
@@ -152,7 +152,7 @@ impl Apic {
         }
     }
 
-    /// Has its processor something to do?
+    /// Whether the vCPU is runnable.
     pub fn is_awake(&self) -> bool {
         match self.activity {
             VcpuActivity::Runs | VcpuActivity::StartsAt(_) => true,
@@ -162,7 +162,7 @@ impl Apic {
         }
     }
 
-    /// The first 16 belong to faults.
+    /// Requests an interrupt. Ignores the first 16 vectors, which are reserved for exceptions.
     pub fn request(&mut self, vector: u8) {
         if vector >= 16 {
             self.requested.insert(vector);
@@ -183,7 +183,7 @@ impl Apic {
         }
     }
 
-    /// The interrupt that would come next, if it is more urgent than what the guest does.
+    /// The highest pending vector, if it exceeds the processor priority.
     pub fn next(&self) -> Option<u8> {
         let priority = self
             .in_service
@@ -196,7 +196,7 @@ impl Apic {
             .filter(|vector| vector >> 4 > priority)
     }
 
-    /// Interrupts the guest, or asks to be told when it can be interrupted.
+    /// Injects a pending interrupt, or requests an interrupt-window exit.
     pub fn deliver(&mut self, state: &mut VcpuState) {
         state.wants_interrupt_window = false;
         if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {

@@ -1,4 +1,4 @@
-//! What the threat monitor sees of virtual machines, and can do to them.
+//! The threat monitor's interface for observing and controlling VMs.
 
 use super::Guests;
 use super::guest::{GuestPhase, KILLED};
@@ -8,7 +8,7 @@ use crate::workloads::name::Name;
 use rayos_base::digest::Digest;
 use rayos_base::subject::Subject;
 
-/// What a machine has done since its start.
+/// A VM's behaviour counters since it started.
 pub struct GuestBehaviour<'a> {
     pub name: &'a Name,
     pub program: &'a Digest,

@@ -1,6 +1,6 @@
-//! Lets a command work on a machine over many ticks.
+//! Gives a command exclusive use of a VM across ticks.
 //!
-//! Invariant: a machine has one claim at a time, and runs on when that is dropped, also after Ctrl-C.
+//! Invariant: a VM has at most one claim, and resumes when the claim is dropped, including on Ctrl-C.
 
 use super::Guests;
 use super::guest::OFF;
@@ -18,9 +18,9 @@ use rayos_base::oneshot::channel;
 use rayos_base::time::Duration;
 use rayos_volumes::VolumeChange;
 
-/// Gigabytes to a slow disk or over a slow network.
+/// Long enough to move gigabytes to a slow disk or over a slow network.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// For waits whose end causes a tick anyway.
+/// Poll interval for events that trigger a tick anyway.
 pub const SLOW_POLL: Duration = Duration::from_millis(20);
 
 pub struct VmClaim {
@@ -45,7 +45,7 @@ impl VmClaim {
         })
     }
 
-    /// Fails if the machine has ended, even if it was started again.
+    /// The claimed instance. Fails if the VM has stopped, even if it was restarted since.
     pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
         (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
@@ -53,7 +53,7 @@ impl VmClaim {
             .ok_or(OFF)
     }
 
-    /// Works on the locked machine.
+    /// Runs `work` with the VM locked.
     pub async fn with<R>(
         &self,
         cx: &mut TaskContext,
@@ -69,7 +69,7 @@ impl VmClaim {
         .await
     }
 
-    /// Stops the machine; returns all of its state but its memory.
+    /// Suspends the VM and returns its serialised state, excluding memory.
     pub async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
         self.mode.set(ClaimMode::Suspended);
         retry(cx, SLOW_POLL, |guests, _| {
@@ -96,7 +96,7 @@ pub fn with_guests<R>(
     cx.with(|kernel, _| kernel.with(work))
 }
 
-/// Tries in every tick, and at least so often, until there is a result.
+/// Calls `attempt` on every tick, and at least once per `interval`, until it returns a result.
 pub async fn retry<R>(
     cx: &mut TaskContext,
     interval: Duration,

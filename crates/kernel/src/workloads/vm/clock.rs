@@ -1,15 +1,15 @@
-//! The guest's clock, as KVM has it.
+//! The guest's paravirtual clock (kvmclock).
 //!
-//! The guest reads the time stamp counter, and a page that says what it means.
+//! The guest reads the time stamp counter and converts it with parameters from a shared page.
 
-/// The guest writes there where it wants the wall time of its start, and where the page.
+/// MSRs in which the guest sets the addresses of its boot time and of the clock page.
 pub const WALL_TIME: u32 = 0x4b56_4d00;
 pub const SYSTEM_TIME: u32 = 0x4b56_4d01;
 
 const SECOND: u64 = 1_000_000_000;
 const TSC_STABLE: u8 = 1;
 
-/// A time stamp counter of `hz` in nanoseconds: ticks are doubled `shift` times, then multiplied by `factor` / 2^32.
+/// Returns `(factor, shift)` for a counter running at `hz`: nanoseconds = `(ticks << shift) * factor / 2^32`.
 fn scale(hz: u64) -> (u32, u8) {
     let (mut hz, mut shift) = (hz.max(1), 0);
     while hz <= SECOND {
@@ -23,7 +23,7 @@ fn scale(hz: u64) -> (u32, u8) {
 pub fn system_time(hz: u64) -> [u8; 32] {
     let (factor, shift) = scale(hz);
     let mut page = [0; 32];
-    // Even versions are complete.
+    // An even version means that no update is in progress.
     page[..4].copy_from_slice(&2_u32.to_le_bytes());
     page[24..28].copy_from_slice(&factor.to_le_bytes());
     (page[28], page[29]) = (shift, TSC_STABLE);

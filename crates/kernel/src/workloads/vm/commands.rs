@@ -1,4 +1,4 @@
-//! `vm`: runs virtual machines, and shows what becomes of them.
+//! `vm`: manages and inspects virtual machines.
 
 use super::claim::{SLOW_POLL, VmClaim, retry};
 use super::devices::VmDeviceKind;
@@ -17,12 +17,12 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
 
-/// Two large files from a slow disk.
+/// Long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a guest has to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINES_DEFAULT: usize = 20;
-/// Whoever connects sees what was said last.
+/// Bytes of recent output replayed when a console is attached.
 const REPLAY_BYTES: u64 = 1024;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -178,7 +178,7 @@ fn console(
     })))
 }
 
-/// A person at the serial line of a machine.
+/// A terminal attached to a VM's serial line.
 struct SerialLine {
     name: Name,
     seen: u64,

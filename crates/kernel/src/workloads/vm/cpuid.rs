@@ -1,13 +1,13 @@
-//! What the guest's processor says of itself.
+//! The CPUID leaves that a guest sees.
 //!
-//! That is what the real one says, without what is not there.
+//! They are the host's, with unsupported features masked.
 
-/// Linux knows how to live on this hypervisor.
+/// KVM's signature, which Linux recognises.
 const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
-/// The clock, and that it never jumps.
+/// kvmclock, and its stable bit.
 const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
 
-/// `real` is what the real processor answers to the same.
+/// Filters `host`, the host's result for the same leaf and subleaf.
 pub fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {
     const X2APIC: u32 = 1 << 21;
     const DEADLINE_TIMER: u32 = 1 << 24;
@@ -24,7 +24,7 @@ pub fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 
             d & !(1 << 7 | 1 << 12 | 1 << 14 | 1 << 28),
         ],
         2..=4 => host,
-        // Nothing that needs XSAVE, and nothing that needs a register or a mode which is not switched.
+        // Mask features that need XSAVE, or a register or mode that is not context-switched.
         7 if subleaf == 0 => [
             0,
             b & !(1 << 5 | 1 << 14 | 1 << 16 | 1 << 17 | 1 << 21 | 0xdc00_0000 | 1 << 25),

@@ -1,4 +1,4 @@
-//! One machine in the list of a node, from its start to its end.
+//! One VM of this node, and its life cycle.
 
 use super::launch::VmLaunch;
 use super::running::{RunningVm, VmStatistics};
@@ -18,16 +18,16 @@ use rayos_base::time::{Duration, Instant};
 
 pub const OFF: &str = "the machine is off";
 pub const KILLED: &str = "killed";
-/// A machine that reboots sooner after its start stays off.
+/// A VM that reboots sooner than this after starting stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
-/// About what it takes to clear a machine's memory.
+/// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
 pub enum GuestPhase {
     Off,
     Starting(Box<VmLaunch>),
     On(Box<RunningVm>),
-    /// Another core clears its memory.
+    /// Another core is clearing the VM's memory.
     Clearing(Option<Receiver<()>>, AfterStop),
 }
 
@@ -43,9 +43,9 @@ pub struct Guest {
     pub phase: GuestPhase,
     pub console_log: StdoutBuffer,
     pub statistics: VmStatistics,
-    /// Of what it was started from, as in PCR 11.
+    /// Digest of the boot files or snapshot, as measured into PCR 11.
     pub digest: Option<Digest>,
-    /// When it was switched on or off.
+    /// When the VM was last powered on or off.
     pub since: Instant,
     pub stop_reason: Text<128>,
 }
@@ -82,7 +82,7 @@ impl Guest {
         }
     }
 
-    /// Another node has it now.
+    /// Whether the VM has migrated to another node.
     pub fn has_migrated(&self) -> bool {
         matches!(self.phase, GuestPhase::Clearing(_, AfterStop::Remove))
             || self.running().is_some_and(|it| it.has_migrated)
@@ -102,7 +102,7 @@ impl Guest {
         }
     }
 
-    /// Says what has become of a machine that has ended in this step.
+    /// Advances the VM. Returns the follow-up action if it finished stopping in this step.
     pub fn step(
         &mut self,
         cx: &mut KernelContext,
@@ -151,7 +151,7 @@ impl Guest {
         };
         self.record_stop(cx, level, reason);
         let machine = running.release(cx);
-        // Without room for a job, it is cleared here.
+        // If no job slot is free, the memory is cleared here.
         let job = cx.start_job(JobOptions::long(CLEAR_DURATION), move || drop(machine));
         self.phase = GuestPhase::Clearing(job.ok(), after_stop);
     }

@@ -1,4 +1,4 @@
-//! `vm import`: a disk image from a file becomes the contents of a volume.
+//! `vm import`: writes a disk image file to a volume.
 
 use super::Guests;
 use super::claim::{COPY_TIMEOUT, transfer};
@@ -47,7 +47,7 @@ pub fn import(
     }))
 }
 
-/// Reads the image once without writing, so that one that is refused costs no data; answers its length.
+/// Validates the image before anything is overwritten; returns its length.
 async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, Failure> {
     let mut bytes = 0;
     stream_chunks(cx, path, async |_, data| {

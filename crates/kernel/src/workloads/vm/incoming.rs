@@ -1,7 +1,7 @@
 //! Receives a machine that migrates to this node.
 //!
-//! If the stream ends before the machine is whole, nothing of it stays. If it ends between that and the commit, this
-//! node cannot know whether the other one has given it up, so the machine stays here, paused.
+//! If the stream ends before the VM is complete, everything is discarded. If it ends after that but before the commit,
+//! this node cannot know whether the source has released the VM, so the VM stays here, paused.
 
 use super::devices::link::GuestLink;
 use super::devices::network_card::FRAMES_MAX;
@@ -28,7 +28,7 @@ pub struct IncomingMigration {
     stage: Stage,
     records: VmRecordBuffer,
     creation: Option<Receiver<Result<(), VolumeError>>>,
-    /// The volume that was created for it, until the machine is whole.
+    /// The volume created for the VM, until the VM is complete.
     volume: Option<VolumeName>,
     transfer: Option<Receiver<VolumeTransferResult>>,
     is_flushed: bool,
@@ -78,7 +78,7 @@ impl Guests {
 }
 
 impl IncomingMigration {
-    /// Takes at most the stream's window.
+    /// Processes received records, at most one stream window.
     fn step(
         &mut self,
         guests: &mut Guests,
@@ -108,7 +108,7 @@ impl IncomingMigration {
     ) -> Result<bool, Failure> {
         if let Some(created) = self.creation.as_ref().and_then(Receiver::try_recv) {
             self.creation = None;
-            // A volume that was there before is not ours to delete.
+            // Never delete a volume that already existed.
             created?.inspect_err(|_| self.volume = None)?;
         }
         if let Some(done) = self.transfer.as_ref().and_then(Receiver::try_recv) {
@@ -239,7 +239,7 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// Does all that can fail, so that the commit cannot.
+    /// Performs every fallible step, so that the commit cannot fail.
     fn finish(
         &mut self,
         guests: &mut Guests,
@@ -274,7 +274,7 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// The other node waits for each answer, so there is room for it.
+    /// Sends a response. The source waits for each one, so the stream has space for it.
     fn answer(
         &self,
         cx: &mut KernelContext,
@@ -287,7 +287,7 @@ impl IncomingMigration {
     }
 
     fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
-        // The stream may be what has failed.
+        // The stream itself may have failed.
         let _ = self.answer(cx, VmRecordKind::Refused, reason);
         bulk(cx).into_iter().for_each(|it| it.close(self.stream));
         if let Some(name) = self.volume.take() {

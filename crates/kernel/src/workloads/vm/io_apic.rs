@@ -1,12 +1,12 @@
-//! The guest's I/O APIC: which vector a device's interrupt has.
+//! The guest's I/O APIC, which routes device interrupts to vectors.
 
 use super::apic::ApicMessage;
 use serde::{Deserialize, Serialize};
 
-/// Where Linux finds it.
+/// The standard base address.
 pub const ADDRESS: u64 = 0xfec0_0000;
 pub const BYTES: u64 = 0x1000;
-/// Serial port and devices; Linux asks for each pin several times at boot.
+/// Just enough for the serial port and devices: Linux reads each pin several times at boot.
 pub const PINS: usize = 12;
 
 const SELECT: u64 = 0;
@@ -54,14 +54,14 @@ impl IoApic {
         }
     }
 
-    /// Which half of which pin is selected.
+    /// The pin and bit offset of the selected half of a redirection entry.
     fn entry(&self) -> Option<(usize, u32)> {
         let half = self.selected.checked_sub(0x10)?;
         let pin = half as usize / 2;
         (pin < PINS).then_some((pin, half % 2 * 32))
     }
 
-    /// What an interrupt at that pin sends, unless it is masked.
+    /// The message for an interrupt on `pin`, unless the pin is masked.
     pub fn signal(&self, pin: usize) -> Option<ApicMessage> {
         let entry = *self.pins.get(pin)?;
         (entry & MASKED == 0).then_some(ApicMessage(entry >> 56 << 32 | entry & 0x8ff))

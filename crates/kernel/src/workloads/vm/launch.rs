@@ -1,4 +1,4 @@
-//! Starts a machine: loads and hashes its files, a piece in each tick.
+//! Starts a VM: loads and hashes its boot files, one chunk per tick.
 
 use super::devices::link::GuestLink;
 use super::guest::GuestPhase;
@@ -43,7 +43,7 @@ impl VmLaunch {
         })
     }
 
-    /// Has it not had a step yet?
+    /// Whether the launch has yet to take its first step.
     pub const fn is_new(&self) -> bool {
         self.parts.is_none()
     }
@@ -77,7 +77,7 @@ impl VmLaunch {
         Ok(Some((parts, core::mem::take(&mut self.hasher).finish())))
     }
 
-    /// Says whether all files are read.
+    /// Continues reading; returns whether all files are loaded.
     fn read(
         &mut self,
         files: &mut Files,
@@ -112,7 +112,7 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// Machines start one after the other.
+    /// The launch to advance; VMs start one at a time.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
         let starting =
             self.all
@@ -142,7 +142,7 @@ impl Guests {
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, (by, digest))?;
             if is_scheduled {
-                // Switches may still send its frames to the node of the machine that it replaces.
+                // Switches may still send frames to the node of the VM that this one replaces.
                 running.link.iter_mut().for_each(GuestLink::announce);
             }
             Ok(())

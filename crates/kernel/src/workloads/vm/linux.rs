@@ -1,6 +1,6 @@
-//! Lays out a Linux kernel in memory, by its 64-bit boot protocol.
+//! Loads a Linux kernel according to the 64-bit boot protocol.
 //!
-//! The files go to their places piece by piece. See Documentation/arch/x86/boot.rst of Linux.
+//! Files are copied to their final addresses in chunks. See Linux's Documentation/arch/x86/boot.rst.
 
 use super::acpi::{RESET, RESET_PORT};
 use alloc::vec::Vec;
@@ -11,11 +11,11 @@ const BOOT_PARAMS: usize = 0x7000;
 const PAGE_TABLES: usize = 0x9000;
 const COMMAND_LINE: usize = 0x2_0000;
 pub const COMMAND_LINE_MAX: usize = 2047;
-/// Beside that lies memory that PCs never had; the tables of ACPI are there.
+/// End of conventional memory; the reserved area above it holds the ACPI tables.
 const LOW_END: usize = 0x9_fc00;
 pub const ACPI_TABLES: usize = 0xe_0000;
 const HIGH_MEMORY: usize = 0x10_0000;
-/// With hardware-reduced ACPI, Linux reboots by a jump to where a BIOS would begin.
+/// With hardware-reduced ACPI, Linux reboots by jumping to the BIOS reset vector.
 const RESET_VECTOR: usize = 0xf_fff0;
 /// `mov dx, RESET_PORT; mov al, RESET; out dx, al`
 const RESET_CODE: [u8; 6] = [
@@ -27,7 +27,7 @@ const RESET_CODE: [u8; 6] = [
     0xee,
 ];
 
-/// Offsets in the kernel's header, which is a part of the parameters.
+/// Offsets of the setup header's fields, which are part of `boot_params`.
 const SETUP_SECTS: usize = 0x1f1;
 const HEADER: usize = 0x1f1;
 const HEADER_END: usize = 0x268;
@@ -39,14 +39,14 @@ const CMD_LINE_PTR: usize = 0x228;
 const XLOADFLAGS: usize = 0x236;
 const PREF_ADDRESS: usize = 0x258;
 const INIT_SIZE: usize = 0x260;
-/// Offsets of what only the parameters have.
+/// Offsets in `boot_params` outside the setup header.
 const ACPI_RSDP_ADDR: usize = 0x70;
 const E820_ENTRIES: usize = 0x1e8;
 const E820_TABLE: usize = 0x2d0;
 
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
-/// Where the code for 64 bits begins.
+/// Offset of the 64-bit entry point.
 const ENTRY: usize = 0x200;
 
 const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; increase mem=";
@@ -88,7 +88,7 @@ impl LinuxLoader {
         memory.write(at as u64, chunk).ok_or(TOO_SMALL)
     }
 
-    /// Out of the way of the kernel, which unpacks itself.
+    /// Address of the initrd, above the decompressed kernel.
     fn initrd_address(&self) -> Result<usize, &'static str> {
         let header = Header::read(&self.head)?;
         Ok(
@@ -97,7 +97,7 @@ impl LinuxLoader {
         )
     }
 
-    /// Tells the kernel about its machine, and points the processor at it.
+    /// Writes the boot parameters and tables, and points the vCPU at the kernel's entry.
     pub fn finish(
         &self,
         memory: &mut GuestMemory,
@@ -119,7 +119,7 @@ impl LinuxLoader {
         // All of this lies below the kernel.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
         put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
-        // A loader without a number.
+        // A boot loader without an assigned ID.
         put(BOOT_PARAMS + TYPE_OF_LOADER, &[0xff]);
         put(
             BOOT_PARAMS + RAMDISK_IMAGE,
@@ -152,7 +152,7 @@ impl LinuxLoader {
             put(at + 8, &((end - start) as u64).to_le_bytes());
             put(at + 16, &kind.to_le_bytes());
         }
-        // The first GiB at its own addresses, in pages of 2 MiB.
+        // Identity-map the first GiB with 2 MiB pages.
         let (next, last) = (PAGE_TABLES + PAGE, PAGE_TABLES + 2 * PAGE);
         put(PAGE_TABLES, &(next as u64 | 0b11).to_le_bytes());
         put(next, &(last as u64 | 0b11).to_le_bytes());
@@ -168,11 +168,11 @@ impl LinuxLoader {
 }
 
 struct Header {
-    /// Where the kernel wants to be.
+    /// The preferred load address.
     load_address: usize,
-    /// What comes before the kernel itself.
+    /// Size of the setup code that precedes the kernel in the file.
     setup_bytes: usize,
-    /// What it needs from its first byte on.
+    /// Memory that the kernel needs from its load address on (`init_size`).
     unpacked_bytes: usize,
 }
 
@@ -209,7 +209,7 @@ mod tests {
 
     const START: usize = 2 << 20;
 
-    /// A header for two sectors, and a kernel of one byte over and over.
+    /// An image with two setup sectors and a kernel of one repeated byte.
     fn kernel() -> Vec<u8> {
         let mut kernel = vec![0xcc; 8 * SECTOR];
         kernel[..3 * SECTOR].fill(0);

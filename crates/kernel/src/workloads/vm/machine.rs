@@ -1,4 +1,4 @@
-//! What the processors of a machine share: memory, chips and devices.
+//! State shared by a VM's vCPUs: memory, chipset and devices.
 //!
 //! Invariant: the control loop never waits for the lock, because it may have pre-empted the holder.
 
@@ -25,9 +25,9 @@ pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
     /// A device has work for the control loop.
     pub needs_service: AtomicBool,
-    /// The control loop has found it locked, and serves no device until the holder clears this and wakes it.
+    /// The control loop failed to get the lock, and serves no device until the holder clears this flag and wakes it.
     pub is_contended: AtomicBool,
-    /// Its processors are to end their slices.
+    /// Asks the vCPUs to end their slices.
     pub should_yield: AtomicBool,
 }
 
@@ -43,19 +43,19 @@ pub struct VmChipset {
     pub io_apic: IoApic,
     pub serial: GuestUart,
     pub devices: VmDevices,
-    /// Of the time stamp counter, as the guest was told.
+    /// The TSC frequency reported to the guest.
     pub hz: u64,
     /// The wall time at which the counter was 0.
     pub started_ns: u64,
 }
 
-/// A machine that does not run yet.
+/// A VM that is assembled but not yet running.
 pub struct VmParts {
     pub board: VmBoard,
     pub processors: Vec<Vcpu>,
 }
 
-/// All of a machine but its memory.
+/// A VM's state, excluding memory.
 #[derive(Serialize, Deserialize)]
 struct SavedVm<C> {
     chipset: C,
@@ -74,7 +74,8 @@ impl VirtualMachine {
         }
     }
 
-    /// For the control loop. It must not poll: on a single core, the holder runs only while the loop sleeps.
+    /// Tries to lock for the control loop, which must not spin: on a single core, the holder runs only while the loop
+    /// sleeps.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, VmBoard>> {
         self.is_contended.store(true, SeqCst);
         self.board
@@ -86,7 +87,7 @@ impl VirtualMachine {
         self.is_contended.load(SeqCst)
     }
 
-    /// Compresses or moves some pages. For a job, whose end wakes the control loop.
+    /// Compresses or moves some pages. Runs in a job, whose completion wakes the control loop.
     pub fn sweep(&self, aim: SweepMode, from: u64) -> SweepProgress {
         let swept = self.board.lock().memory.sweep(aim, from);
         self.is_contended.store(false, SeqCst);
@@ -118,7 +119,7 @@ impl VmBoard {
         }
     }
 
-    /// Says whether it has reached another processor that may need a core.
+    /// Delivers an interrupt; returns whether it reached another vCPU that may need a core.
     pub fn send(&mut self, from: Option<usize>, signal: ApicMessage) -> bool {
         let mut needs_core = false;
         for (to, apic) in self.chipset.apics.iter_mut().enumerate() {
@@ -130,7 +131,7 @@ impl VmBoard {
         needs_core
     }
 
-    /// Sends the interrupts of devices, like `send`. Those of masked pins wait.
+    /// Delivers device interrupts; returns the same as `send`. Interrupts on masked pins stay pending.
     pub fn interrupt(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
         for pin in serial::PIN..devices::FIRST_PIN + devices::COUNT {
@@ -146,7 +147,7 @@ impl VmBoard {
         needs_core
     }
 
-    /// For `Parts::restore`; all processors have stopped.
+    /// Serialises the state for `VmParts::restore`. All vCPUs must be stopped.
     pub fn save(&self, mut processors: Vec<&mut Vcpu>) -> Option<Vec<u8>> {
         let first = processors.first_mut()?;
         let saved = SavedVm {
@@ -189,7 +190,7 @@ impl VmParts {
         }
     }
 
-    /// Takes a saved state, which is not trusted: a guest may have had its volume as a disk.
+    /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk.
     pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
         let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| DAMAGED)?;
         let (own, count) = (&self.board.chipset, self.processors.len());

@@ -1,9 +1,9 @@
-//! `vm migrate`: sends a running machine to another node.
+//! `vm migrate`: live migration of a VM to another node.
 //!
-//! Disk and memory are copied while it runs, then what it has changed meanwhile, until that is little. It stops only for
-//! the last round.
+//! Pre-copy: disk and memory are copied while the VM runs, then dirty data is resent in rounds until little remains.
+//! The VM stops only for the last round.
 //!
-//! Invariant: the other node runs it only after this one has given it up for good.
+//! Invariant: the destination runs the VM only after this node has released it for good.
 
 use super::claim::{
     COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, retry, transfer, with_guests,
@@ -29,9 +29,9 @@ use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_volumes::{VolumeChange, VolumeId, VolumeName, VolumeOperation};
 
 const ROUNDS_MAX: u64 = 20;
-/// After a round that takes no longer, the machine stops.
+/// Pre-copy ends once a round is this short.
 const SHORT_ROUND: Duration = Duration::from_millis(25);
-/// Pages that are kept as they were sent, so that only their changes are sent again.
+/// Sent pages that are cached, so that later rounds send only deltas.
 const CACHED_PAGES_MAX: usize = 4096;
 
 pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
@@ -58,7 +58,7 @@ pub struct OutgoingMigration {
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
     rounds: u64,
-    /// When copying went on last, if it takes the only core away from a running machine.
+    /// When copying last resumed; set only while it competes with the VM for a single core.
     busy_since: Option<Instant>,
     sent_bytes: usize,
 }
@@ -89,7 +89,7 @@ pub fn migrate(
     }))
 }
 
-/// The machine keeps its zone, and takes the rules of its parents as its own.
+/// Builds the manifest. The VM keeps its zone, and takes its parents' rules as its own.
 fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
@@ -188,7 +188,7 @@ impl OutgoingMigration {
         })
     }
 
-    /// Sends all in the first round, and in later ones what was written since the one before.
+    /// Sends everything in the first round, and afterwards the data dirtied since the previous round.
     async fn send_round(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.rounds += 1;
         let is_first = self.rounds == 1;
@@ -289,7 +289,7 @@ impl OutgoingMigration {
         })
     }
 
-    /// Frames that came while the machine stood still would otherwise cost their senders a timeout.
+    /// Forwards frames that arrived while the VM was stopped, to spare their senders a timeout.
     async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let frames = self.claim.with(cx, |running, board, kernel| {
             Some(running.link.as_mut()?.take_undelivered(kernel, board))
@@ -304,7 +304,7 @@ impl OutgoingMigration {
         Ok(())
     }
 
-    /// Waits until the other node has carried out everything.
+    /// Waits until the destination has applied all records.
     async fn sync(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.unsent.put(VmRecordKind::Sync, 0, &[]);
         self.send(cx, true).await

@@ -1,11 +1,10 @@
-//! Understands instructions that reach for registers in memory.
+//! Decodes instructions that access memory-mapped registers.
 //!
-//! The processor says only at which address. Drivers use plain moves there, and these are all that is understood.
+//! A VM exit reports only the address. Drivers use plain moves for MMIO, so nothing else is decoded.
 
 use rayos_base::virtual_processor::VcpuState;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 
-/// The longest instruction.
 const INSTRUCTION_BYTES_MAX: u64 = 15;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,18 +13,18 @@ pub enum MmioAccess {
     Read(RegisterOperand),
 }
 
-/// Where what is read goes.
+/// The destination register of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegisterOperand {
     register: usize,
-    /// Of what is read, and of what the register takes.
+    /// Width of the access; `register_bytes` is the width of the register.
     bytes: u8,
     register_bytes: u8,
     /// One of AH, CH, DH, BH.
     is_high_byte: bool,
 }
 
-/// An instruction: its access, how many bytes it moves, and how long it is.
+/// A decoded move: its access, operand size and instruction length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MmioInstruction {
     pub access: MmioAccess,
@@ -52,7 +51,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
     loop {
         match *code.get(at)? {
             0x66 => is_16_bit = true,
-            // Segments and the size of addresses: the address is known already.
+            // Segment and address-size prefixes: the address is already known.
             0x26 | 0x2e | 0x36 | 0x3e | 0x64 | 0x65 | 0x67 => {}
             _ => break,
         }
@@ -91,7 +90,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
             .iter()
             .rev()
             .fold(0, |all, byte| all << 8 | u64::from(*byte));
-        // Four bytes stand for eight with their sign.
+        // A 32-bit immediate is sign-extended.
         Some(if bytes.len() == 4 {
             value as i32 as u64
         } else {
@@ -127,7 +126,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
     })
 }
 
-/// The bytes that say where in memory: the form, a scaled index, a distance.
+/// Length of the memory operand: ModR/M, SIB and displacement.
 fn operand_length(code: &[u8]) -> Option<usize> {
     let modrm = *code.first()?;
     let (mode, base) = (modrm >> 6, modrm & 7);
@@ -155,7 +154,7 @@ impl RegisterOperand {
         low(general[self.register] >> shift, self.register_bytes)
     }
 
-    /// Puts what was read into its register.
+    /// Stores the value of a read in the register.
     pub fn set(&self, general: &mut [u64; 16], value: u64) {
         let register = &mut general[self.register];
         let value = low(value, self.bytes);
@@ -167,7 +166,7 @@ impl RegisterOperand {
     }
 }
 
-/// Follows the guest's page tables.
+/// Translates a virtual address by walking the guest's page tables.
 fn translate(memory: &GuestMemory, page_tables: u64, address: u64) -> Option<u64> {
     const PRESENT: u64 = 1;
     const HUGE_PAGE: u64 = 1 << 7;

@@ -1,8 +1,8 @@
-//! Virtual machines: other operating systems that run beside each other.
+//! Virtual machines: guest operating systems that run side by side.
 //!
-//! Each processor of a machine runs in slices, as jobs on other cores, while the control loop serves the devices.
+//! Each vCPU runs in time slices, as jobs on other cores, while the control loop serves the devices.
 //!
-//! Limits: those below; their memory is what the node has free.
+//! Limits: those below; guest memory is limited by the node's free memory.
 
 mod acpi;
 pub mod apic;
@@ -71,9 +71,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Guests>::default())
 };
 
-/// The other jobs are left to the rest of the node.
+/// Job slots for vCPUs; the others are left to the rest of the node.
 const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
-/// What a machine's frames, rules and pictures can take of the heap; its list of pages comes on top.
+/// Heap budget for a VM's frames, rules and GPU resources, excluding its page list.
 const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
 
 #[derive(Default)]
@@ -82,14 +82,14 @@ pub struct Guests {
     zones: Zones,
     volume_client: VmVolumeClient,
     screen: VmScreen,
-    /// Since the last tick, in what is saved.
+    /// Whether persisted state has changed since the last tick.
     is_changed: bool,
-    /// The one machine of the scheduler that may arrive, and whether it has.
+    /// The one scheduler-managed VM that may migrate here, and whether it has arrived.
     expected: Option<(Name, bool)>,
     incoming: Vec<IncomingMigration>,
-    /// The streams of machines that leave; each is closed when its command has ended.
+    /// Streams of outgoing migrations; each is closed when its command ends.
     outgoing: Vec<(BulkId, Sender<()>)>,
-    /// Commands that wait for the next tick, which comes by that time.
+    /// Commands waiting for the next tick, each with a deadline for that tick.
     waiting: Vec<(Instant, Sender<()>)>,
     refused: u64,
 }
@@ -115,12 +115,12 @@ impl Guests {
         self.all.iter().filter_map(Guest::running)
     }
 
-    /// The tenant of a machine that runs.
+    /// The tenant of a running VM.
     pub(super) fn tenant_of(&self, name: &str) -> Option<Tenant> {
         Some(self.get(name).ok()?.running()?.account.tenant)
     }
 
-    /// For a job: sweeps the memory of one of the running machines. The end of the job wakes the control loop.
+    /// Returns a job that sweeps the memory of a running VM. The job's completion wakes the control loop.
     pub(super) fn sweeper(
         &self,
         index: usize,
@@ -149,14 +149,14 @@ impl Guests {
         Ok(())
     }
 
-    /// The machine is off and has no children.
+    /// Removes a VM, which must be off and have no children.
     fn remove(&mut self, name: &str) {
         self.all.retain(|it| it.settings.name != *name);
         self.zones.rules.remove(name);
         self.is_changed = true;
     }
 
-    /// The disk of a machine that is to run; two systems on one would destroy its contents.
+    /// Opens a VM's disk unless another VM is using it, since sharing would corrupt it.
     fn open_disk(
         &self,
         cx: &KernelContext,
@@ -176,7 +176,7 @@ impl Guests {
         }
     }
 
-    /// Measures a machine that is off, and lets it run under the rules of its zone.
+    /// Measures a stopped VM and starts it under the rules of its zone.
     fn power_on(
         &mut self,
         cx: &mut KernelContext,
@@ -228,7 +228,7 @@ impl Guests {
         moved.iter().for_each(|name| self.remove(name));
     }
 
-    /// The processor that has waited longest, if there is room for its job: since when, its index, and its machine's.
+    /// The longest-waiting vCPU as `((due, vCPU index), VM index)`, if a job slot is free.
     fn next_slice(&self, cx: &KernelContext) -> Option<((Instant, usize), usize)> {
         let due = self
             .all
@@ -296,7 +296,7 @@ impl Subsystem for Guests {
         self.all.is_empty() && self.incoming.is_empty()
     }
 
-    /// A machine that runs would lose its disk, or find other contents than it has cached.
+    /// Rejects deleting or restoring a volume in use: the VM would lose its disk or have stale caches.
     fn authorize(
         &mut self,
         _: &mut KernelContext,

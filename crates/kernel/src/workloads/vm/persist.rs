@@ -1,4 +1,4 @@
-//! The machines, zones and rules that a node has again after a reboot.
+//! Persists VMs, zones and rules across reboots.
 
 use super::Guests;
 use super::guest::{AfterStop, GuestPhase};
@@ -31,7 +31,8 @@ pub enum SavedVmItem {
 }
 
 impl Guests {
-    /// Parents come before their children, as they were created. The scheduler starts its own machines.
+    /// The items to save, in creation order, so that parents precede their children. Omits VMs that the scheduler
+    /// starts.
     pub(super) fn items(&self) -> impl Iterator<Item = SavedVmItem> {
         let zones = self
             .zones

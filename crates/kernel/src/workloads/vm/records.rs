@@ -1,6 +1,6 @@
-//! A machine as a stream of records, in a snapshot or between two nodes.
+//! A VM as a stream of records, for snapshots and migration.
 //!
-//! A record is its kind (1 byte), a number (4), a length (4) and so many bytes.
+//! A record consists of its kind (1 byte), a number (4), a length (4) and the payload.
 
 use super::machine::DAMAGED;
 use alloc::string::String;
@@ -9,11 +9,11 @@ use rayos_base::digest::Digest;
 use rayos_platform::memory::guest::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
-/// Changes with anything that is saved.
+/// Format version; must change whenever any saved structure does.
 pub const FORMAT: u32 = u32::from_le_bytes(*b"RVM1");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Pages that are written down in one tick.
+/// Pages encoded per tick.
 pub const PAGES_PER_TICK: usize = 32;
 const HEADER_BYTES: usize = 9;
 /// Pages are compared in lines of this size.
@@ -21,22 +21,22 @@ const LINE_BYTES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VmRecordKind {
-    /// An `Outline`; the number is `FORMAT`.
+    /// A `VmManifest`; the number is `FORMAT`.
     Manifest = 1,
     /// Bytes at an address.
     Memory,
     /// A chunk of the disk.
     Disk,
-    /// Processors and devices; it ends a snapshot.
+    /// State of vCPUs and devices; the last record of a snapshot.
     State,
-    /// For the network card; the number is 1 if its checksum is still to be computed.
+    /// A frame for the network card; the number is 1 if its checksum is still to be computed.
     Frame,
-    /// The sender has given the machine up; the number is 1 if it was paused.
+    /// The sender has released the VM; the number is 1 if it was paused.
     Commit,
-    /// Asks for `Done` when all before it is carried out and durable.
+    /// Requests `Done` once all earlier records are applied and durable.
     Sync,
     Done,
-    /// With the reason.
+    /// An error; the payload is the reason.
     Refused,
 }
 
@@ -44,7 +44,7 @@ pub enum VmRecordKind {
 pub struct VmManifest {
     pub name: String,
     pub options: Vec<String>,
-    /// Those that do not come from a zone.
+    /// The rules that do not come from a zone.
     pub rules: Vec<String>,
     pub disk_blocks: u64,
     pub digest: Digest,
@@ -62,7 +62,7 @@ impl VmManifest {
 #[derive(Default)]
 pub struct VmRecordBuffer {
     pub bytes: Vec<u8>,
-    /// What `take` has returned of them.
+    /// Bytes already returned by `take`.
     taken: usize,
 }
 
@@ -84,7 +84,7 @@ impl VmRecordBuffer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Puts the lines of a page that differ from what the reader has, or all if that is not known.
+    /// Encodes the lines of a page that differ from the reader's copy, or all lines if that is unknown.
     pub fn put_page(
         &mut self,
         number: u32,
@@ -113,7 +113,7 @@ impl VmRecordBuffer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next record, once it is whole.
+    /// The next record, once it is complete.
     pub fn take(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
         use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
         let Some((&[kind, ref numbers @ ..], rest)) =

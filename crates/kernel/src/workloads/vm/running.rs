@@ -1,4 +1,4 @@
-//! A machine that is on: gives cores to its processors, serves its devices.
+//! A running VM: schedules its vCPUs and serves its devices.
 
 use super::devices::account::VmAccount;
 use super::devices::console::GuestConsole;
@@ -32,15 +32,16 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
 
-/// Slices in one job, while nobody else wants the core.
+/// Slices per job while the core is uncontended.
 const SLICES_MAX: u32 = 20;
-/// What a slice counts against a limit at least; it also costs the control loop some ticks.
+/// Minimum charge of a slice against a CPU limit, since a slice also costs the control loop some ticks.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
-/// A guest that got so much in a tick has a slice to itself; else each further frame would take its core away.
+/// A guest that receives this much in one tick gets an undisturbed slice; otherwise every further frame would pre-empt
+/// it.
 const STREAM_BYTES: usize = 16 << 10;
 const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS");
 
-/// What a machine has used since its start on this node.
+/// A VM's resource usage since it started on this node.
 #[derive(Default)]
 pub struct VmStatistics {
     pub busy: Duration,
@@ -52,14 +53,14 @@ pub struct VmStatistics {
 }
 
 enum VcpuSlot {
-    /// With the end of its last slice, and when that was.
+    /// Not running; includes how and when the last slice ended.
     Idle(Vcpu, SliceOutcome, Instant),
-    /// A core runs it.
+    /// Queued or running as a job.
     OnWorker(Receiver<(Vcpu, SliceOutcome, Duration)>),
     Lost,
 }
 
-/// What a command that works on a machine wants of it.
+/// The state in which a claim holds its VM.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ClaimMode {
     Live,
@@ -77,15 +78,15 @@ pub struct RunningVm {
     pub disk: Option<GuestDisk>,
     pub policy: VmPolicy,
     pub subscription: ZoneSubscription,
-    /// It has used its share of the processor until then.
+    /// The VM has used up its CPU share until this time.
     throttled_until: Instant,
     shares_core: bool,
     pub is_paused: bool,
-    /// The command that works on it; that ends however the command ends.
+    /// Lock held by the command that operates on the VM; released when it is dropped.
     pub claim: Weak<Cell<ClaimMode>>,
-    /// It ends as soon as it is quiet.
+    /// If set, the VM stops as soon as it is quiescent.
     pub stop_reason: Option<SliceOutcome>,
-    /// Another node has it now.
+    /// Whether the VM has migrated to another node.
     pub has_migrated: bool,
 }
 
@@ -135,7 +136,7 @@ impl RunningVm {
         }))
     }
 
-    /// Puts in force what differs from the last policy; says whether the machine could be locked for that.
+    /// Applies the changes since the last policy; returns false if the VM could not be locked.
     pub fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
         let (now, tenant) = (cx.now(), self.account.tenant);
         let Some(mut board) = self.machine.try_lock() else {
@@ -172,7 +173,7 @@ impl RunningVm {
                 .is_some_and(|it| it.get() == ClaimMode::Suspended)
     }
 
-    /// Processors that wait for a core or have one.
+    /// The number of vCPUs that are queued or running.
     pub fn jobs(&self) -> usize {
         self.processors
             .iter()
@@ -180,7 +181,7 @@ impl RunningVm {
             .count()
     }
 
-    /// Can nothing change its memory or its disk now?
+    /// Whether nothing can currently modify the VM's memory or disk.
     pub fn is_quiescent(&self) -> bool {
         self.jobs() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
     }
@@ -190,7 +191,7 @@ impl RunningVm {
             && self.is_quiescent()
     }
 
-    /// Its processors, unless a core has one.
+    /// All vCPUs, unless one is on a worker.
     pub fn processors(&mut self) -> Option<Vec<&mut Vcpu>> {
         self.processors
             .iter_mut()
@@ -295,7 +296,7 @@ impl RunningVm {
                 disk.begin(cx, account, board, volume_client);
             }
         }
-        // The last words of a machine are kept.
+        // Keep the final output of a stopping VM.
         if !is_suspended || self.stop_reason.is_some() {
             self.console.serve(cx, account, board, console_log);
             self.keys.serve(cx, account, board);
@@ -341,7 +342,7 @@ impl RunningVm {
             .filter(|_| !self.machine.is_busy())
     }
 
-    /// The processor that wants a core first: from when on, and its index.
+    /// The due time and index of the vCPU that is to run next.
     pub fn next_due(&self) -> Option<(Instant, usize)> {
         let all = self
             .processors
@@ -361,7 +362,7 @@ impl RunningVm {
         all.min().filter(|_| !self.is_suspended())
     }
 
-    /// There is room for a job.
+    /// Starts a job for a vCPU. A job slot must be free.
     pub fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
         let slot = &mut self.processors[index].0;
         let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
@@ -395,7 +396,7 @@ impl RunningVm {
             .or_else(|| self.devices_due(network))
     }
 
-    /// Gives back all that a quiet machine has of the node, but its memory.
+    /// Releases all resources of a quiescent VM except its memory.
     pub fn release(mut self, cx: &mut KernelContext) -> Arc<VirtualMachine> {
         self.keys.release(cx, &self.account);
         self.gpu_quota.release(cx, &self.account);

@@ -1,4 +1,4 @@
-//! What the cluster's scheduler does with the machines of a node.
+//! The cluster scheduler's interface to the VMs of this node.
 
 use super::claim::COPY_TIMEOUT;
 use super::guest::{GuestPhase, KILLED};
@@ -15,18 +15,18 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
-/// Marks the scheduler's machines among the options of one that migrates.
+/// Option that marks a migrating VM as managed by the scheduler.
 pub(super) const MARK: &str = "scheduled";
 
 pub enum MachineState<'a> {
     Changing,
     Running,
     Paused,
-    /// With the reason, and its last output.
+    /// The stop reason and the last console output.
     Off(&'a str, &'a StdoutBuffer),
 }
 
-/// A migration from this node; dropping it calls it off.
+/// Handle of an outgoing migration; dropping it cancels the migration.
 pub struct MigrationHandle {
     pub ended: Receiver<Result<(), Failure>>,
     pub stats: Receiver<MigrationStats>,
@@ -48,7 +48,7 @@ impl Guests {
         self.find(name).ok().filter(|it| it.settings.is_scheduled)
     }
 
-    /// What it does, and when it was switched on or off. `None` if the node does not have it, or has given it away.
+    /// A scheduled VM's state, and when it was last powered on or off. `None` if it is unknown or has migrated away.
     pub fn scheduled(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
         let guest = self
             .get(name)
@@ -63,7 +63,7 @@ impl Guests {
         Some((state, guest.since))
     }
 
-    /// Creates it unless it is here already, and starts it if it is off.
+    /// Creates the VM unless it exists, and starts it. Fails unless it is off.
     pub fn schedule(&mut self, now: Instant, mut settings: VmSettings) -> Result<(), Failure> {
         let name = settings.name.clone();
         if self.find_scheduled(&name).is_none() {
@@ -76,7 +76,7 @@ impl Guests {
         Ok(())
     }
 
-    /// Presses its power button, or kills it, and deletes it once it is off. Says whether it is gone.
+    /// Shuts the VM down or kills it, and deletes it once it is off. Returns whether it is gone.
     pub fn maybe_unschedule(&mut self, name: &str, is_graceful: bool) -> bool {
         match self.find_scheduled(name).map(|it| &mut it.phase) {
             None => {}
@@ -109,7 +109,7 @@ impl Guests {
         own.map(|it| it.settings.memory_bytes as u64).sum()
     }
 
-    /// Lets that machine arrive, and no other of the scheduler's.
+    /// Sets the only scheduled VM that may migrate to this node.
     pub fn expect_migration(&mut self, name: Option<&str>) {
         self.expected = name.map(|it| (Name::truncated(it), false));
     }
@@ -118,7 +118,7 @@ impl Guests {
         matches!(self.expected, Some((_, true)))
     }
 
-    /// The mark that says whether it has arrived, if it is the scheduler's.
+    /// Returns the arrival flag of a scheduled VM; fails if that VM is not expected.
     pub(super) fn check_expected(
         &mut self,
         settings: &VmSettings,
@@ -130,7 +130,7 @@ impl Guests {
         }
     }
 
-    /// The scheduler would start another in the place of one that has left, and deletes its machines without asking.
+    /// Rejects scheduled VMs: the scheduler would replace one that leaves, and may delete them at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
         match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
             true => Err("that machine belongs to the scheduler; see help schedule"),

@@ -1,4 +1,4 @@
-//! Shows one machine's screen on the node's display, and gives it the keys.
+//! Shows a VM's screen on the node's display, and forwards keys to it.
 
 use super::devices::gpu::PIXEL_BYTES;
 use super::guest::Guest;
@@ -9,21 +9,21 @@ use core::ops::Range;
 use rayos_base::display::{Display, SWITCH_KEY};
 use rayos_base::time::{Duration, Instant};
 
-/// Lines that are painted at a time, and the rest before the next ones.
+/// Lines painted per batch, and the delay between batches.
 const BATCH_LINES: usize = 64;
 const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub struct VmScreen {
     shown: Option<Name>,
-    /// Of the display when it was lent.
+    /// The display's size when it was taken over.
     size: (usize, usize),
     unpainted: Range<u16>,
     pub due: Option<Instant>,
 }
 
 impl VmScreen {
-    /// Shows that machine, or the shell.
+    /// Shows `guest`, or the shell if `None`.
     pub fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
         *self = Self {
@@ -79,7 +79,7 @@ impl VmScreen {
         }
     }
 
-    /// Paints some lines, in the middle of the display; says when to go on.
+    /// Paints a batch of lines, centred on the display; returns the delay until the next batch.
     fn paint(&mut self, display: &mut dyn Display, running: &RunningVm) -> Option<Duration> {
         let mut board = running.machine.try_lock()?;
         if self.unpainted.is_empty() {

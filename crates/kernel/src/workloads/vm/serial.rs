@@ -1,15 +1,15 @@
-//! The guest's serial port, as a 16550 has it.
+//! The guest's serial port: an emulated 16550 UART.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The first of its eight ports, and its interrupt: those of COM1.
+/// The I/O ports and interrupt of COM1.
 pub const FIRST_PORT: u16 = 0x3f8;
 pub const PORTS: u16 = 8;
 pub const PIN: usize = 4;
 
-/// Text of one slice; a guest writes some hundred bytes in that time.
+/// Output limit per slice; a guest writes a few hundred bytes in that time.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 const IER_RX_READY: u8 = 1 << 0;
@@ -21,14 +21,13 @@ const LCR_DLAB: u8 = 1 << 7;
 pub struct GuestUart {
     pub input: VecDeque<u8>,
     pub output: Vec<u8>,
-    /// On what it interrupts.
     interrupt_enable: u8,
     is_fifo_enabled: bool,
     line_control: u8,
     modem_control: u8,
     scratch: u8,
     divisor: [u8; 2],
-    /// The last byte has left, and the guest does not know it yet.
+    /// A transmitter-empty interrupt is pending.
     is_tx_empty_pending: bool,
     is_asserted: bool,
 }
@@ -48,14 +47,14 @@ impl GuestUart {
             2 => self.identify(),
             3 => self.line_control,
             4 => self.modem_control,
-            // It can always take a byte, and has sent all.
+            // The transmitter is always empty.
             5 => 0x60 | u8::from(!self.input.is_empty()),
             6 if self.modem_control & MCR_LOOPBACK != 0 => {
                 (self.modem_control & 0x0c) << 4
                     | (self.modem_control & 2) << 3
                     | (self.modem_control & 1) << 5
             }
-            // Somebody is there.
+            // DCD, DSR and CTS are asserted.
             6 => 0xb0,
             _ => self.scratch,
         }
@@ -86,7 +85,7 @@ impl GuestUart {
         }
     }
 
-    /// Why it interrupts; the guest knows it from then on.
+    /// Reads the interrupt identification register; reporting transmitter-empty clears that interrupt.
     fn identify(&mut self) -> u8 {
         let cause = if self.interrupt_enable & IER_RX_READY != 0 && !self.input.is_empty() {
             4
@@ -99,7 +98,7 @@ impl GuestUart {
         cause | if self.is_fifo_enabled { 0xc0 } else { 0 }
     }
 
-    /// Does it begin to interrupt? It does so once until its reasons are gone.
+    /// Whether to raise an interrupt; true only once until all causes are cleared.
     pub fn poll_interrupt(&mut self) -> bool {
         let is_asserted = self.has_pending_interrupt();
         let was_asserted = core::mem::replace(&mut self.is_asserted, is_asserted);
@@ -136,7 +135,7 @@ mod tests {
         assert_eq!(serial.output, b"b");
     }
 
-    /// What Linux looks for before it believes in a port.
+    /// The checks with which Linux probes for a UART.
     #[test]
     fn drivers_find_a_16550() {
         let mut serial = GuestUart::default();

@@ -1,4 +1,4 @@
-//! What a virtual machine is to be like: `mem=128M kernel=vmlinuz`.
+//! The settings of a VM, such as `mem=128M kernel=vmlinuz`.
 
 use super::devices::VmDeviceKind;
 use super::devices::gpu::SIDE_MAX;
@@ -15,7 +15,7 @@ use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
-/// One bit each in the destination of an I/O APIC.
+/// An I/O APIC destination has one bit per vCPU.
 const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
@@ -31,19 +31,19 @@ pub struct VmSettings {
     /// Empty if there is none.
     pub initrd: String,
     pub memory_bytes: usize,
-    /// The volume that is its disk; empty if it has none.
+    /// The volume that backs the disk; empty if there is none.
     pub volume: String,
-    /// The network port that it shares; empty if it has no network.
+    /// The NIC that the VM shares; empty if it has no network.
     pub port: String,
     pub command_line: String,
     pub processors: usize,
     pub mac: Option<[u8; 6]>,
     pub display: Option<(u16, u16)>,
-    /// The zone or machine whose rules it inherits; empty if there is none.
+    /// The zone or VM to inherit rules from; empty if there is none.
     pub parent: String,
-    /// The scheduler starts, moves and deletes it.
+    /// Whether the scheduler starts, migrates and deletes the VM.
     pub is_scheduled: bool,
-    /// The options from which `parse` makes the same settings.
+    /// The options from which `parse` rebuilds these settings.
     pub options: Vec<String>,
 }
 
@@ -108,7 +108,7 @@ impl VmSettings {
         VmDeviceKind::ALL.into_iter().filter(has).collect()
     }
 
-    /// Gives it a locally administered address.
+    /// Assigns a random, locally administered MAC address.
     pub fn assign_mac(&mut self, random: [u8; 4]) {
         self.set(&format!("mac=5259{}", Hex(&random)));
     }

@@ -20,10 +20,11 @@ use rayos_base::time::Duration;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_volumes::{VolumeChange, VolumeKind, VolumeName, VolumeOperation};
 
-/// The number of a snapshot's last record if the next chunk has the SHA-256 of those before; old ones have none.
+/// Number of a snapshot's last record if the next chunk holds the SHA-256 of all earlier chunks. Old snapshots have no
+/// digest.
 const HAS_DIGEST: u32 = 1;
 
-/// The snapshot of a machine's disk that belongs to a copy of the machine.
+/// Name of the disk snapshot that belongs to a VM snapshot or clone.
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     let name = VolumeName::format(format_args!("{of}-disk"));
     if name.is_truncated() {
@@ -106,7 +107,7 @@ pub fn clone(
 }
 
 impl Guests {
-    /// If it cannot run, neither it nor its new volume stays.
+    /// Starts a clone; on failure, removes the clone and its new volume.
     fn start_clone(
         &mut self,
         cx: &mut KernelContext,
@@ -134,7 +135,7 @@ pub fn snapshot(
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        // Only what is written takes room in the pool.
+        // Only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
         change_volumes(
@@ -235,7 +236,7 @@ pub fn restore(
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         cx.until(is_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
-        // The guest's caches fit only the disk of that moment.
+        // Roll the disk back too, so that it matches the guest's caches.
         if with_guests(&mut cx, |guests, kernel| {
             guests.open_disk(kernel, &settings)
         })?

@@ -1,6 +1,6 @@
-//! Runs one processor of a machine for a slice, and serves its exits.
+//! Runs a vCPU for a time slice and handles its exits.
 //!
-//! Invariant: nothing that the guest does ends in a panic, or keeps a wanted core for longer than a slice.
+//! Invariant: a guest cannot cause a panic, or hold a contended core for longer than a slice.
 
 use super::apic::{self, ApicMessage, VcpuActivity};
 use super::machine::{VirtualMachine, VmBoard};
@@ -14,10 +14,10 @@ use rayos_base::virtual_processor::{
 };
 use rayos_platform::memory::guest::NO_MEMORY;
 
-/// How long a core is the guest's before others may have it.
+/// How long a vCPU runs before other work may take its core.
 pub const SLICE: Duration = Duration::from_millis(5);
-/// A processor that waits in a loop gives its core away after so many exits, for a quarter of the time that it has
-/// waited, and at most `SPIN_REST_MAX`.
+/// A spinning vCPU yields its core after this many pause exits, for a quarter of the time it has spun and at most
+/// `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
 const SPIN_BACKOFF_MAX: Duration = Duration::from_millis(10);
 
@@ -40,13 +40,13 @@ pub const EXIT_REASONS: [&str; 11] = [
 ];
 pub type ExitCounts = [u64; EXIT_REASONS.len()];
 
-/// How a slice has ended.
+/// The reason a slice ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SliceOutcome {
     Expired,
-    /// Until that time, or until its bell rings.
+    /// Idle until the deadline, or until the doorbell rings.
     Idle(Option<Instant>),
-    /// The same, or until a device has done something.
+    /// Like `Idle`, but device activity also ends the wait.
     Spinning(Instant),
     PoweredOff,
     Reset,
@@ -56,10 +56,11 @@ pub enum SliceOutcome {
 pub struct Vcpu {
     pub inner: Box<dyn VirtualProcessor>,
     pub exits: ExitCounts,
-    /// The control loop would take its core, so that serves devices for a whole slice at a time, or when the guest waits.
+    /// Whether the control loop runs on the same core. If so, devices are served only once per slice, or when the guest
+    /// idles.
     pub shares_core: bool,
     index: usize,
-    /// Since when it waits in a loop, and its exits for that in this slice.
+    /// When spinning began, and the number of pause exits in this slice.
     spinning: Option<(Instant, u32)>,
     must_wake_node: bool,
     has_output: bool,
@@ -78,7 +79,7 @@ impl Vcpu {
         }
     }
 
-    /// With the counter that the guest sees.
+    /// The current time, with the guest's TSC value.
     pub fn time(&mut self) -> TscReading {
         let time = self.inner.time();
         TscReading {
@@ -96,12 +97,12 @@ impl Vcpu {
         )
     }
 
-    /// The instructions that the guest was told it can use.
+    /// The CPUID feature bits exposed to the guest.
     pub fn features(&self) -> [u32; 4] {
         [(1, 2), (1, 3), (7, 1), (0x8000_0001, 2)].map(|(leaf, word)| self.cpuid(leaf, 0)[word])
     }
 
-    /// Runs one slice, and up to `slices` while nobody else wants the core.
+    /// Runs one slice, or up to `slices` while the core is uncontended.
     pub fn run(&mut self, machine: &VirtualMachine, slices: u32) -> SliceOutcome {
         for _ in 1..slices {
             let outcome = self.run_slice(machine);
@@ -143,7 +144,7 @@ impl Vcpu {
         }
     }
 
-    /// Gives the guest what has come for it; says until when it runs, or why it does not.
+    /// Delivers pending work and interrupts. Returns the deadline of the next run, or why the slice ends.
     fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
         board.chipset.devices.work(&mut board.memory);
@@ -205,7 +206,7 @@ impl Vcpu {
         }
     }
 
-    /// Does what the guest wants; says so if it does not go on.
+    /// Handles a VM exit; an error ends the slice.
     fn handle_exit(&mut self, board: &mut VmBoard, exit: VmExit) -> Result<(), SliceOutcome> {
         self.count(board, exit);
         let (state, apic) = (self.inner.state(), &mut board.chipset.apics[self.index]);
@@ -230,7 +231,7 @@ impl Vcpu {
             }
             VmExit::ReadMsr => {
                 let value = match state.general[RCX] as u32 {
-                    // It is on, in x2APIC mode; one bit marks the first processor.
+                    // Enabled, in x2APIC mode; bit 8 marks the bootstrap processor.
                     APIC_BASE => 0xfee0_0c00 | u64::from(self.index == 0) << 8,
                     PAGE_ATTRIBUTES => state.pat,
                     EFER => state.efer,
@@ -252,7 +253,7 @@ impl Vcpu {
                     .ok_or(SliceOutcome::Failed(NO_MEMORY));
             }
             VmExit::Memory { address } => return self.handle_mmio(board, address),
-            // There is nothing to ask for: ENOSYS of KVM.
+            // No hypercalls are supported: return `-KVM_ENOSYS`.
             VmExit::Hypercall => state.general[RAX] = -1000_i64 as u64,
             VmExit::Shutdown => return Err(SliceOutcome::Failed("crashed (triple fault)")),
             VmExit::Unexpected(_) => {
@@ -263,9 +264,9 @@ impl Vcpu {
     }
 
     fn write_msr(&mut self, board: &mut VmBoard) {
-        /// Of the instruction, which a fault points at.
+        /// Length of `wrmsr`; a fault must point at the instruction.
         const WRMSR_BYTES: u64 = 2;
-        /// Only the processor changes it.
+        /// Read-only for software.
         const LONG_MODE_ACTIVE: u64 = 1 << 10;
         let state = self.inner.state();
         let register = state.general[RCX] as u32;
@@ -284,7 +285,7 @@ impl Vcpu {
             clock::WALL_TIME => put(&clock::wall_time(board.chipset.started_ns)),
             EFER => state.efer = value & !LONG_MODE_ACTIVE | state.efer & LONG_MODE_ACTIVE,
             PAGE_ATTRIBUTES => state.pat = value,
-            // Linux gets along without those that the APIC does not know either.
+            // The APIC ignores unknown MSRs, which Linux tolerates.
             _ => board.chipset.apics[self.index].write(register, value),
         }
     }
@@ -299,7 +300,7 @@ impl Vcpu {
         let value = general[RAX];
         if access.is_read {
             let mask = u64::MAX >> (64 - 8 * u32::from(access.bytes.clamp(1, 4)));
-            // Nobody is at the other ports.
+            // Unassigned ports read as all ones.
             let read = match register < serial::PORTS {
                 true => board.chipset.serial.read(register).into(),
                 false => mask,
@@ -318,7 +319,7 @@ impl Vcpu {
         Ok(())
     }
 
-    /// The guest reaches for a device's registers in memory, or for nothing.
+    /// Emulates an access to a device register or an unassigned address.
     fn handle_mmio(&mut self, board: &mut VmBoard, address: u64) -> Result<(), SliceOutcome> {
         let (state, chips) = (self.inner.state(), &mut board.chipset);
         let instruction = mmio::decode(state, &board.memory);
@@ -345,7 +346,7 @@ impl Vcpu {
     }
 }
 
-/// When the time stamp counter shows that.
+/// The instant at which the TSC reaches `count`.
 fn tsc_to_instant(time: TscReading, count: u64) -> Instant {
     let ticks = u128::from(count.saturating_sub(time.count));
     let nanos = ticks * 1_000_000_000 / u128::from(time.hz.max(1));

@@ -1,6 +1,6 @@
-//! Reads and writes volumes for machines: their disks and their snapshots.
+//! Volume I/O for VM disks and snapshots.
 //!
-//! Limits: `BUFFERS` requests at a time; the others wait where they are.
+//! Limits: `BUFFERS` concurrent requests; further ones wait at their source.
 
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -19,7 +19,7 @@ use rayos_volumes::{
 };
 
 const BUFFERS: usize = 32;
-/// The most that one request moves.
+/// Maximum size of a request.
 pub const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
 pub const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
 pub const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
@@ -56,7 +56,7 @@ impl VolumeTransfer {
 
 pub type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
-/// The data of a request; its buffer goes back when it is dropped.
+/// The data of a request; dropping it returns the buffer to the pool.
 pub struct VolumeChunk {
     request: VolumeRequest,
     free: Rc<RefCell<Vec<Buffer>>>,
@@ -79,12 +79,12 @@ impl Drop for VolumeChunk {
 #[derive(Default)]
 pub struct VmVolumeClient {
     free: Rc<RefCell<Vec<Buffer>>>,
-    /// Buffers are taken when they are first needed, and kept.
+    /// Buffers allocated so far; they are allocated on demand and never freed.
     buffers: usize,
     pending: BTreeMap<u64, Sender<VolumeTransferResult>>,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
-    /// The volumes need a tick to see what was asked.
+    /// Whether a tick is needed for storage to pick up new requests.
     pub has_submitted: bool,
 }
 
@@ -98,7 +98,7 @@ impl VmVolumeClient {
         !free.is_empty() && cx.get::<Storage>().volumes.space() > 0
     }
 
-    /// `fill` provides the data of a write. Without room, the answer is an error.
+    /// Submits a transfer; `fill` provides the data of a write. Without capacity, the result is an error.
     pub fn submit(
         &mut self,
         cx: &mut KernelContext,
@@ -147,7 +147,7 @@ impl VmVolumeClient {
         receiver
     }
 
-    /// The answer comes when the change is durable.
+    /// Submits a change; it completes once it is durable.
     pub fn change(
         &mut self,
         cx: &mut KernelContext,
@@ -162,7 +162,7 @@ impl VmVolumeClient {
         receiver
     }
 
-    /// Nobody else of the kernel asks volumes in this way.
+    /// Collects completions. This is the kernel's only consumer of this completion queue.
     pub fn step(&mut self, cx: &mut KernelContext) {
         self.has_submitted = false;
         if self.pending.is_empty() && self.changes.is_empty() {

@@ -2,11 +2,11 @@
 
 use core::arch::naked_asm;
 
-/// Switches to the guest and back. All interrupts of this core wait meanwhile, or stop the guest.
+/// Switches to the guest and back. Interrupts on this core stay pending or cause a VM exit.
 ///
 /// # Safety
 ///
-/// `control` and `host` are physical pages of the caller: a valid control block, and room for this core's state.
+/// `vmcb` and `host` are physical pages owned by the caller: a valid VMCB, and a save area for this core's state.
 /// Interrupts are off, and AMD-V is on.
 #[unsafe(naked)]
 pub unsafe extern "C" fn enter(general: *mut [u64; 16], vmcb: u64, host: u64) {

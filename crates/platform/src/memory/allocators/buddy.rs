@@ -1,7 +1,7 @@
 //! A buddy allocator that never touches the memory that it manages.
 //!
-//! A bitmap has the free units. A binary tree above its words has the largest free, aligned block below each node, so
-//! blocks are found and merged in logarithmic time. The unused end of a block stays free.
+//! A bitmap marks the free units. A binary tree over its words records the largest free, aligned block below each node,
+//! so blocks are found and merged in logarithmic time. The unused tail of a block stays free.
 
 use core::ops::Range;
 
@@ -38,7 +38,7 @@ impl<'a> Buddy<'a> {
         Self { words, tree }
     }
 
-    /// Marks units as free or used, as far as they exist; returns how many have changed.
+    /// Marks units as free or used, ignoring those out of range; returns how many changed.
     #[inline]
     pub fn mark(&mut self, units: Range<usize>, is_free: bool) -> usize {
         let (mut next, end) = (units.start, units.end.min(self.words.len() * 64));
@@ -70,7 +70,7 @@ impl<'a> Buddy<'a> {
         }
     }
 
-    /// The lowest free block of at least so many units; it is aligned to its size.
+    /// The lowest free block of at least `units`, aligned to its size.
     #[inline]
     pub fn lowest(&self, units: usize) -> Option<usize> {
         let order = units.next_power_of_two().ilog2();
@@ -107,7 +107,7 @@ impl<'a> Buddy<'a> {
         Some(index * 64 + self.words[index].checked_ilog2()? as usize)
     }
 
-    /// How many of these units are free, as far as they fill whole words.
+    /// Number of free units in the range; only whole bitmap words are counted.
     pub fn free_among(&self, units: Range<usize>) -> usize {
         let words = self
             .words
@@ -138,7 +138,7 @@ impl<'a> Buddy<'a> {
         1 << self.tree[1] >> 1
     }
 
-    /// The number of free blocks of this size, a power of two from 64 on.
+    /// The number of free blocks of this size, a power of two of at least 64.
     pub fn count(&self, units: usize) -> usize {
         let first = self.words.len() * 64 / units;
         let nodes = self.tree[first..2 * first].iter();
@@ -148,7 +148,7 @@ impl<'a> Buddy<'a> {
     }
 }
 
-/// Where free blocks of order 0, 1 ... begin in a word, as long as it has any.
+/// For order 0, 1, ..., the bits of a word at which free blocks start; ends at the first order without any.
 #[inline]
 fn blocks_of(mut starts: u64) -> impl Iterator<Item = u64> {
     (0..WORD_ORDER as usize + 1).map_while(move |order| {

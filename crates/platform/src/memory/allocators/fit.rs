@@ -10,7 +10,7 @@ use core::alloc::Layout;
 const BINS_PER_LEVEL: usize = 32;
 const LEVELS: usize = 29;
 const NONE: u32 = u32::MAX;
-/// TLSF looks at so many blocks that may fit before it takes one that must.
+/// Number of blocks that TLSF tries before it skips to one that is certain to fit.
 const TRIES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub enum FitPolicy {
     First,
 }
 
-/// In the first unit of a free block; the last unit repeats `units`.
+/// Header in the first unit of a free block; the last unit repeats `units`.
 #[derive(Clone, Copy)]
 struct Node {
     previous: u32,
@@ -32,7 +32,7 @@ struct Node {
     bin: u32,
 }
 
-/// Sizes are rounded up to `UNIT` bytes, a power of two from 16 on.
+/// Sizes are rounded up to `UNIT` bytes, a power of two of at least 16.
 pub struct FitAllocator<'a, const UNIT: usize> {
     /// The address of unit 0, which is never free, so that every block has a neighbour.
     base: usize,
@@ -72,7 +72,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
 
     #[inline]
     pub fn allocate(&mut self, layout: Layout, search: FitPolicy) -> Option<usize> {
-        // From here on, sums of both fit into 32 bits.
+        // Both fit into 31 bits, so their sum cannot overflow.
         let units = i32::try_from(layout.size().div_ceil(UNIT).max(1)).ok()? as u32;
         let slack = i32::try_from((layout.align() - 1) / UNIT).ok()? as u32;
         let block = match search {
@@ -115,7 +115,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     #[inline]
     fn find_good(&mut self, units: u32, slack: u32) -> Option<u32> {
         let mut bin = bin_of(units);
-        // All blocks behind the bin of the padded size fit.
+        // Every block in a bin above that of the padded size fits.
         for tried in 1..=TRIES + 2 {
             bin = self.next_bin(bin)?;
             let block = self.heads[bin];
@@ -153,7 +153,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
         (min.1 != NONE).then_some(min.1)
     }
 
-    /// The first bin from this one on that has a block.
+    /// The first non-empty bin at or after `from`.
     #[inline]
     fn next_bin(&self, from: usize) -> Option<usize> {
         let mut level = from / BINS_PER_LEVEL;

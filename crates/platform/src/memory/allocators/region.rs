@@ -1,4 +1,4 @@
-//! Regions: a piece of memory, managed by a strategy of choice.
+//! Memory regions, each managed by a selectable allocation strategy.
 
 use super::buddy::Buddy;
 use super::fit::{FitAllocator, FitPolicy};
@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use core::alloc::Layout;
 
 const UNIT: usize = 16;
-/// Of the first block of a region.
+/// Alignment of a region's first block.
 const ALIGN: usize = 4096;
 
 pub trait Region {
@@ -15,7 +15,7 @@ pub trait Region {
 
     /// # Safety
     ///
-    /// The block must come from `allocate` with this layout, and the caller gives it up.
+    /// The block must come from `allocate` with this layout, and must not be used again.
     unsafe fn free(&mut self, address: usize, layout: Layout);
 }
 
@@ -74,7 +74,7 @@ pub const STRATEGIES: [Strategy; 6] = [
     },
 ];
 
-/// Room for tables, and the address and size of the whole pages behind them.
+/// Splits `memory` into the tables, and the address and size of the whole pages after them.
 fn split(memory: &mut [u64], words_for: fn(usize) -> usize) -> (&mut [u64], usize, usize) {
     let (tables, rest) = memory.split_at_mut(words_for(size_of_val(memory)));
     let rest = rest.as_mut_ptr_range();
@@ -98,7 +98,7 @@ impl Region for (FitAllocator<'_, UNIT>, FitPolicy) {
     }
 
     unsafe fn free(&mut self, address: usize, layout: Layout) {
-        // SAFETY: by the contract.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.0.free(address, layout.size()) }
     }
 }
@@ -125,7 +125,7 @@ impl Region for Slabs<'_> {
     }
 
     unsafe fn free(&mut self, address: usize, layout: Layout) {
-        // SAFETY: by the contract.
+        // SAFETY: guaranteed by the caller.
         unsafe { Slabs::free(self, address, layout) }
     }
 }
@@ -136,14 +136,14 @@ impl Region for Cached<'_> {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         self.0.take(layout).or_else(|| {
             let address = self.1.allocate(layout);
-            // SAFETY: the cache knows no other slabs.
+            // SAFETY: the cache is only used with these slabs.
             unsafe { self.0.balance(&mut self.1, layout) };
             address
         })
     }
 
     unsafe fn free(&mut self, address: usize, layout: Layout) {
-        // SAFETY: by the contract, and as above.
+        // SAFETY: guaranteed by the caller, and as above.
         unsafe {
             if !self.0.maybe_put(address, layout) {
                 self.1.free(address, layout);

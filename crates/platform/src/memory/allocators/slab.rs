@@ -1,6 +1,6 @@
 //! Small objects: pools of slabs by size, and caches in front of them.
 //!
-//! Invariants: a slab is aligned to its size; a pool lists exactly its slabs that have room, and keeps no empty one.
+//! Invariants: a slab is aligned to its size; a pool lists exactly its partly used slabs, and keeps no empty one.
 
 use super::fit::{FitAllocator, FitPolicy};
 use core::alloc::Layout;
@@ -9,7 +9,7 @@ pub const OBJECT_BYTES_MAX: usize = 4096;
 pub const CLASSES: usize = 36;
 /// Also the largest alignment of an object.
 const HEADER_BYTES: usize = 64;
-/// What a cache holds of one class at most.
+/// Cache limits per size class.
 const CACHED_BYTES: usize = 8192;
 const CACHED_OBJECTS: usize = 32;
 
@@ -38,7 +38,7 @@ pub const fn class(index: usize) -> Class {
     }
 }
 
-/// A multiple of an alignment is still one when it is rounded up to its class.
+/// The size class of `layout`. Rounding a size up to its class keeps it a multiple of the alignment.
 #[inline]
 pub fn class_of(layout: Layout) -> Option<usize> {
     static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
@@ -71,7 +71,7 @@ impl FreeList {
 
     /// # Safety
     ///
-    /// The caller gives up the object.
+    /// The object must not be used again.
     #[inline]
     unsafe fn push(&mut self, object: usize) {
         // SAFETY: objects have at least one aligned word.
@@ -109,7 +109,7 @@ impl Pool {
 
     /// # Safety
     ///
-    /// `new_slab` must give up aligned memory of the size of a slab.
+    /// `new_slab` must hand over unused memory with the size and alignment of a slab.
     pub unsafe fn take(&mut self, new_slab: impl FnOnce() -> Option<usize>) -> Option<usize> {
         if self.first == 0 {
             self.first = new_slab()?;
@@ -123,7 +123,7 @@ impl Pool {
         }
         let (start, bytes) = (self.first, self.class.object_bytes);
         let slab = self.slab(start)?;
-        // Without freed objects, the used ones are the first ones.
+        // If the free list is empty, the used objects are contiguous from the start.
         let object = slab
             .free
             .pop()
@@ -140,7 +140,7 @@ impl Pool {
     ///
     /// # Safety
     ///
-    /// The object must come from this pool, and the caller gives it up.
+    /// The object must come from this pool, and must not be used again.
     pub unsafe fn put(&mut self, object: usize) -> Option<usize> {
         let (start, first, capacity) = (
             object & !(self.class.slab_bytes - 1),
@@ -149,7 +149,7 @@ impl Pool {
         );
         self.used -= 1;
         let slab = self.slab(start)?;
-        // SAFETY: by the contract.
+        // SAFETY: guaranteed by the caller.
         unsafe { slab.free.push(object) };
         slab.used -= 1;
         if slab.used == 0 {
@@ -215,9 +215,9 @@ impl<'a> Slabs<'a> {
 
     /// # Safety
     ///
-    /// The block must come from `allocate` with this layout, and the caller gives it up.
+    /// The block must come from `allocate` with this layout, and must not be used again.
     pub unsafe fn free(&mut self, address: usize, layout: Layout) {
-        // SAFETY: by the contract.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             match class_of(layout) {
                 Some(index) => self.put(index, address),
@@ -231,7 +231,7 @@ impl<'a> Slabs<'a> {
     /// As for `free`.
     unsafe fn put(&mut self, index: usize, object: usize) {
         let pool = &mut self.pools[index];
-        // SAFETY: by the contract; the pool has given up the slab.
+        // SAFETY: guaranteed by the caller; the pool has released the slab.
         unsafe {
             if let Some(slab) = pool.put(object) {
                 self.blocks.free(slab, pool.class.slab_bytes);
@@ -264,7 +264,7 @@ impl Cache {
         list.pop().inspect(|_| *count -= 1)
     }
 
-    /// Says whether the cache had room.
+    /// Returns whether the object was cached.
     ///
     /// # Safety
     ///
@@ -277,7 +277,7 @@ impl Cache {
         let (list, count) = &mut self.0[index];
         let has_space = *count < usize::from(CACHED_MAX[index]);
         if has_space {
-            // SAFETY: by the contract.
+            // SAFETY: guaranteed by the caller.
             unsafe { list.push(object) };
             *count += 1;
         }
@@ -291,7 +291,7 @@ impl Cache {
     /// All objects of a cache must come from the same slabs.
     pub unsafe fn balance(&mut self, slabs: &mut Slabs<'_>, layout: Layout) {
         if let Some(index) = class_of(layout) {
-            // SAFETY: by the contract.
+            // SAFETY: guaranteed by the caller.
             unsafe { self.resize(slabs, index, usize::from(CACHED_MAX[index] / 2)) };
         }
     }
@@ -304,14 +304,14 @@ impl Cache {
         while *count > wanted
             && let Some(object) = list.pop()
         {
-            // SAFETY: by the contract.
+            // SAFETY: guaranteed by the caller.
             unsafe { slabs.put(index, object) };
             *count -= 1;
         }
         while *count < wanted
             && let Some(object) = slabs.take(index)
         {
-            // SAFETY: nobody else has it.
+            // SAFETY: the object was just allocated.
             unsafe { list.push(object) };
             *count += 1;
         }

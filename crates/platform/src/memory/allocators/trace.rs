@@ -1,4 +1,4 @@
-//! Sequences of allocations, and what they cost in a region.
+//! Allocation traces, and the cost of replaying them in a region.
 //!
 //! Invariant: a trace frees each block exactly once, with the layout that it was allocated with.
 
@@ -10,7 +10,7 @@ use core::alloc::Layout;
 
 /// Calls that are timed together for the median; a single one is shorter than reading the clock.
 const GROUP: usize = 32;
-/// Each call counts with its fastest round, which leaves out interrupts.
+/// Each call's fastest round is used, which filters out interrupts.
 const ROUNDS: usize = 5;
 const PAGE_BYTES: usize = 4096;
 
@@ -24,9 +24,9 @@ pub fn event(address: usize, allocated: Option<Layout>) -> u64 {
 
 #[derive(Default)]
 pub struct Trace {
-    /// The slot of a block: the call frees it if it is in use, and else allocates it.
+    /// Slot and layout of each call: it frees the slot's block if there is one, and allocates otherwise.
     calls: Vec<(usize, Layout)>,
-    /// The calls behind these only clean up.
+    /// Number of recorded calls; the rest only free the remaining blocks.
     pub recorded: usize,
     slots: usize,
     pub peak_bytes: usize,
@@ -75,7 +75,7 @@ impl Trace {
         }))
     }
 
-    /// Tells `after` the address of each new block, and 0 for each freed one; `None` if the region is too small.
+    /// Calls `after` with the address of each new block, or 0 for a freed one; `None` if the region is too small.
     pub fn replay(
         &self,
         region: &mut dyn Region,

@@ -38,12 +38,12 @@ impl Backing {
         Ok(Self { layout, address })
     }
 
-    /// A live allocation.
+    /// Takes ownership of a live allocation.
     pub(crate) fn from_raw(address: u64, bytes: u64) -> Option<Self> {
         let (address, bytes) = (address as usize, bytes as usize);
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).ok()?;
         let is_alive = runs().get(&address) == Some(&bytes);
-        // Not `then_some`: what is never made must not be dropped.
+        // Not `then_some`, which would construct and drop a `Backing` for an invalid address.
         is_alive.then(|| Self { layout, address })
     }
 
@@ -63,7 +63,7 @@ impl Backing {
 impl Drop for Backing {
     fn drop(&mut self) {
         runs().remove(&self.address);
-        // SAFETY: `allocate` took the memory with this layout, and its one owner ends.
+        // SAFETY: `allocate` used this layout, and `self` is the only owner.
         unsafe { dealloc(self.address as *mut u8, self.layout) };
     }
 }
@@ -73,7 +73,7 @@ pub const fn free_bytes() -> u64 {
     u64::MAX
 }
 
-/// Is the range inside of a live allocation?
+/// Whether the range is inside a live allocation.
 fn is_reachable(runs: &BTreeMap<usize, usize>, address: u64, bytes: usize) -> bool {
     let run = runs.range(..=address as usize).next_back();
     run.is_some_and(|(start, length)| {
@@ -89,8 +89,8 @@ pub fn read_as_device(address: u64, bytes: &mut [u8]) -> bool {
         return false;
     }
     for (index, byte) in bytes.iter_mut().enumerate() {
-        // SAFETY: inside of a run that is alive while the list is locked; volatile, as a
-        // device's access is one that the compiler does not see.
+        // SAFETY: the address is inside an allocation that stays live while the list is locked. Volatile, because the
+        // compiler does not see device accesses.
         *byte = unsafe { ptr::read_volatile((address as usize + index) as *const u8) };
     }
     true

@@ -1,6 +1,6 @@
 //! Keeps compressed bytes in chains of chunks, within single frames.
 //!
-//! Most chunks have the same size, so any page can use the room that another one has left. Each chunk but the last
+//! Most chunks have the same size, so any page can reuse the space that another has freed. Each chunk but the last
 //! begins with the address of the next one.
 
 use super::PAGE_BYTES;
@@ -9,7 +9,7 @@ use crate::memory::control::PoolView;
 use crate::memory::guest::page::source;
 use rayos_base::sync::IrqLock;
 
-/// Each fills a slab almost without a rest.
+/// Chunk sizes that fill a slab with almost no waste.
 const SIZES: [usize; 9] = [8, 56, 112, 168, 224, 288, 336, 400, 504];
 const LINK_BYTES: usize = 8;
 const LINKED_BYTES: usize = SIZES[SIZES.len() - 1] - LINK_BYTES;
@@ -32,7 +32,7 @@ pub fn pools() -> impl Iterator<Item = PoolView> {
     (0..SIZES.len()).map(|index| with_pool(index, |pool| PoolView::of("compress", pool)))
 }
 
-/// The first chunk for so many bytes: its pool, and the offset and number of its bytes.
+/// The first chunk of a chain of `rest` bytes: its pool, payload offset and payload length.
 fn chunk_for(rest: usize) -> (usize, usize, usize) {
     match rest > LINKED_BYTES {
         true => (SIZES.len() - 1, LINK_BYTES, LINKED_BYTES),
@@ -40,12 +40,12 @@ fn chunk_for(rest: usize) -> (usize, usize, usize) {
     }
 }
 
-/// Returns the first chunk. It works backwards, so that there is a whole chain at every step.
+/// Returns the first chunk. Builds the chain backwards, so that it is valid at every step.
 pub fn write(bytes: &[u8]) -> Option<usize> {
     let (mut first, mut length) = (0, 0);
     for part in bytes.chunks(LINKED_BYTES).rev() {
         let (pool, offset, _) = chunk_for(length + part.len());
-        // SAFETY: a slab is a new frame, and the chunk has room for the link and the part.
+        // SAFETY: a slab is a new frame, and the chunk is large enough for the link and the part.
         unsafe {
             let Some(chunk) = with_pool(pool, |pool| pool.take(source::allocate_slab)) else {
                 free(first, length);
@@ -61,11 +61,11 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
 
 /// # Safety
 ///
-/// The chain must come from `write` with as many bytes.
+/// The chain must come from a `write` of the same length.
 pub unsafe fn read(mut chunk: usize, mut into: &mut [u8]) {
     while !into.is_empty() {
         let (_, offset, count) = chunk_for(into.len());
-        // SAFETY: by the contract; every chunk has at least a word.
+        // SAFETY: guaranteed by the caller; every chunk has at least a word.
         unsafe {
             ((chunk + offset) as *const u8).copy_to_nonoverlapping(into.as_mut_ptr(), count);
             chunk = *(chunk as *const usize);
@@ -76,11 +76,11 @@ pub unsafe fn read(mut chunk: usize, mut into: &mut [u8]) {
 
 /// # Safety
 ///
-/// As for `read`, and the caller gives the chain up.
+/// As for `read`; the chain must not be used again.
 pub unsafe fn free(mut chunk: usize, mut length: usize) {
     while length > 0 {
         let (pool, _, count) = chunk_for(length);
-        // SAFETY: by the contract.
+        // SAFETY: guaranteed by the caller.
         let (next, empty) = unsafe {
             (
                 *(chunk as *const usize),

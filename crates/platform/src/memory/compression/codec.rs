@@ -63,7 +63,7 @@ impl Encoder {
                 &mut self.deflated,
                 deflate::TDEFLFlush::Finish,
             );
-            // It is slower to read, so it has to be clearly smaller.
+            // Deflate is slower to decode, so its output must be clearly smaller.
             if status == deflate::TDEFLStatus::Done && shorter < length - length / 16 {
                 return Some((PageEncoding::Deflate, &self.deflated[..shorter]));
             }
@@ -80,7 +80,7 @@ fn new_deflater() -> Box<deflate::CompressorOxide> {
     deflater
 }
 
-/// Says whether the bytes were a page.
+/// Returns whether `bytes` decoded to a whole page.
 pub fn decode(kind: PageEncoding, bytes: &[u8], page: &mut PageBytes) -> bool {
     match kind {
         PageEncoding::Zero | PageEncoding::SameFilled => {

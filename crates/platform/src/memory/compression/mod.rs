@@ -11,7 +11,7 @@ use rayos_base::sync::IrqLock;
 
 pub const PAGE_BYTES: usize = 4096;
 pub const KINDS: [&str; 4] = ["zero", "same-filled", "lz4", "deflate"];
-/// A page that needs more stays as it is.
+/// A page that compresses to more than this stays uncompressed.
 const STORED_BYTES_MAX: usize = PAGE_BYTES / 8 * 7;
 
 pub type PageBytes = [u8; PAGE_BYTES];
@@ -61,7 +61,7 @@ impl Compressor {
         Self(codec::Encoder::new(level))
     }
 
-    /// `None` if it does not pay, or if there is no room.
+    /// `None` if the page does not shrink enough, or memory runs out.
     pub fn store(&mut self, page: &PageBytes) -> Option<CompressedPage> {
         let Some((kind, bytes)) = self
             .0

@@ -10,11 +10,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::memory_settings::CompressionLevel;
 
-/// The devices of the machine wait meanwhile, so its batches are smaller than those of programs.
+/// A sweep stalls the VM's devices, so its batches are smaller than those of programs.
 const BATCH_DIVISOR: usize = 4;
 
 impl GuestMemory {
-    /// Works on some pages, from that number on. Pages that clones share stay.
+    /// Sweeps one batch, starting at page `from`. Skips pages that are shared with clones.
     pub fn sweep(&mut self, mode: SweepMode, from: u64) -> SweepProgress {
         let (mut swept, mut batch) = (SweepProgress::default(), Vec::new());
         for index in from as usize..self.pages.len() {
@@ -65,7 +65,7 @@ impl GuestMemory {
             .try_reserve_exact(self.pages.len() - self.stored.len())
             .ok()?;
         self.stored.resize(self.pages.len(), None);
-        // SAFETY: only this machine has the page, and its processors have forgotten it.
+        // SAFETY: the page is not shared, and the vCPUs have flushed it from their TLBs.
         let page = unsafe { &*self.pages[index].as_ref()?.start().cast::<PageBytes>() };
         self.stored[index] = Some(Arc::new(compressor.store(page)?));
         self.pages[index] = None;
@@ -88,7 +88,7 @@ impl GuestMemory {
         into.copy_from_slice(&page[offset..][..into.len()]);
     }
 
-    /// Gives a compressed page a frame again; if the node has none, other pages of the machine make room.
+    /// Decompresses a page into a new frame. If the host has none, other pages of the VM are compressed first.
     #[cold]
     pub(super) fn restore(&mut self, index: usize) -> Option<()> {
         let mut laps = 0;

@@ -2,13 +2,13 @@
 
 use super::PAGE_BYTES;
 
-/// Cleared when it is taken, and again when it is given back.
+/// A guest page; zeroed on allocation and again on release.
 pub struct Page {
     pub physical: u64,
 }
 
 impl Page {
-    /// The caller has reserved it.
+    /// The caller must hold a reservation.
     pub fn allocate() -> Option<Self> {
         let page = Self {
             physical: source::allocate()?,
@@ -21,7 +21,7 @@ impl Page {
         source::to_direct(self.physical) as *mut u8
     }
 
-    /// Moves to a higher frame if one is free. No processor may reach the page.
+    /// Moves the page to a higher frame if one is free. No vCPU may have access to it.
     pub fn maybe_move_up(&mut self) -> bool {
         let Some(higher) = source::allocate_above(self.physical) else {
             return false;
@@ -38,7 +38,7 @@ impl Page {
     }
 
     fn clear(&self) {
-        // SAFETY: the page is mapped, and no guest reaches it yet or any more.
+        // SAFETY: the page is mapped, and no guest has access to it.
         unsafe { self.start().write_bytes(0, PAGE_BYTES) };
     }
 }
@@ -59,7 +59,7 @@ pub mod source {
     use crate::memory::owner::with;
     use crate::memory::paging::{FAULT_WATERMARK_BYTES, maybe_reclaim};
 
-    /// Stays free for the node's own devices and stacks.
+    /// Memory left free for the host's own devices and stacks.
     const SPARED_BYTES: u64 = 8 << 20;
 
     pub fn maybe_reserve(count: usize) -> bool {
@@ -92,7 +92,7 @@ pub mod source {
         with(|memory| memory.frames.free_reserved(physical));
     }
 
-    /// The address of a frame for compressed pages.
+    /// Allocates a frame for compressed pages; returns its virtual address.
     pub fn allocate_slab() -> Option<usize> {
         Some(to_direct(with(|memory| memory.frames.allocate(Compressed))?.ok()?) as usize)
     }
@@ -144,7 +144,7 @@ pub mod source {
     }
 
     pub fn release(physical: u64) {
-        // SAFETY: it came from `take`, and its page is dropped once.
+        // SAFETY: the frame came from `allocate`, and its page is dropped once.
         drop(unsafe { Box::from_raw(physical as *mut Frame) });
     }
 }

@@ -1,8 +1,8 @@
 //! `heap-debug=check`: finds overruns, double frees, late writes and leaks.
 //!
-//! Each block has a header and a canary behind it. A freed block is poisoned and kept out of use for a while.
+//! Each block has a header before it and a canary after it. A freed block is poisoned and quarantined for a while.
 //!
-//! Limits: `SITES` different call stacks, of which the first stands for all that find no room; `QUARANTINE` blocks.
+//! Limits: `SITES` distinct call stacks (site 0 collects the overflow); `QUARANTINE` blocks.
 
 use crate::memory::control::{AllocationSite, HeapError};
 use crate::memory::owner::allocate_table;
@@ -143,7 +143,7 @@ pub fn allocate(layout: Layout) -> usize {
 /// The block must come from `allocate` with this layout.
 #[cold]
 pub unsafe fn free(address: usize, layout: Layout) {
-    // SAFETY: by the contract.
+    // SAFETY: guaranteed by the caller.
     let (header, block, canary) = unsafe { parts(address, layout) };
     match core::mem::replace(&mut header.state, FREED) {
         FREED => return report(header, HeapError::DoubleFree),
@@ -170,18 +170,18 @@ pub unsafe fn free(address: usize, layout: Layout) {
 
 /// Frees a block that has left the quarantine.
 fn release((address, layout): (usize, Layout)) {
-    // SAFETY: `free` has taken it.
+    // SAFETY: the block was handed to `free`.
     let (header, block, _) = unsafe { parts(address, layout) };
     if block.iter().any(|byte| *byte != POISON) {
         report(header, HeapError::WriteAfterFree);
     }
     if let Some((whole, offset)) = padded(layout) {
-        // SAFETY: `allocate` took it with this layout.
+        // SAFETY: `allocate` used this layout.
         unsafe { super::free(address - offset, whole) };
     }
 }
 
-/// Forgets the blocks that are in use now.
+/// Excludes the currently live blocks from the counts.
 pub fn mark() -> Option<()> {
     with(|checker| {
         checker.mark += 1;
@@ -200,7 +200,7 @@ pub fn visit_sites(visit: &mut dyn FnMut(&AllocationSite)) -> Option<()> {
     (0..SITES).try_for_each(|index| with(|it| it.sites[index]).map(|site| visit(&site)))
 }
 
-/// Makes each mistake once, where that does no harm.
+/// Commits each kind of heap error once, harmlessly.
 #[inline(never)]
 pub fn inject_errors() -> Option<()> {
     const LAYOUT: Layout = Layout::new::<[u8; 1000]>();

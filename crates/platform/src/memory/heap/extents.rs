@@ -1,8 +1,8 @@
-//! Extents: the pieces in which the heap is mapped and unmapped.
+//! Extents: the units in which the heap is mapped and unmapped.
 //!
-//! Nobody touches a free extent, so its frames can go at once, from any context.
+//! A free extent is never accessed, so its frames can be freed at once, from any context.
 //!
-//! Invariant: its addresses are used again only after all cores have flushed their translations.
+//! Invariant: an extent's addresses are reused only after all cores have flushed their TLBs.
 
 use crate::memory::address_space::{FRAME_MASK, PageProtection, next_entry};
 use crate::memory::allocators::buddy::Buddy;
@@ -15,14 +15,14 @@ use rayos_base::fixed::Vec;
 use rayos_base::late::Late;
 use rayos_base::sync::IrqLock;
 
-/// Below that, a big page is too much to leave half used.
+/// Below this size, a half-used huge page wastes too much.
 const SMALL_MACHINE_BYTES: u64 = 96 << 20;
 const SMALL_EXTENT_BYTES: u64 = 256 << 10;
 const HUGE_PAGE_FRAMES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES;
 
 struct Addresses {
     unused: Buddy<'static>,
-    /// Unmapped, but maybe still cached.
+    /// Unmapped, but possibly still in a TLB.
     stale: Buddy<'static>,
 }
 
@@ -43,7 +43,7 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     unused.mark(0..count, true);
     ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
     if extent == SMALL_EXTENT_BYTES {
-        // Page tables are never freed. Made on demand, one would lie in every 2 MiB that the heap gives back.
+        // Page tables are never freed. If created on demand, one would pin every 2 MiB block that the heap releases.
         for address in
             (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(HUGE_PAGE_BYTES as usize)
         {
@@ -92,7 +92,7 @@ pub fn map(bytes: usize) -> Option<usize> {
     Some(start)
 }
 
-/// Maps a big page if it can; returns the size.
+/// Maps a huge page if possible, else a small one; returns the size.
 fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u64, MemoryError> {
     if extent_bytes() as u64 == HUGE_PAGE_BYTES
         && address.is_multiple_of(HUGE_PAGE_BYTES)

@@ -1,7 +1,7 @@
 //! The kernel heap: a cache for each core, slabs, and TLSF for large blocks.
 //!
-//! It starts empty and maps memory when it runs out. A share of the frames is reserved for it; what it takes beyond
-//! that goes back once it is free again.
+//! The heap starts empty and maps memory when it runs out. A share of the frames is reserved for it; frames beyond that
+//! share are returned once they are free again.
 //!
 //! Invariant: a core's lock is taken before the shared one, and neither is held while pages are mapped.
 
@@ -25,11 +25,11 @@ use rayos_base::memory_settings::{HeapDebug, MemorySettings};
 use rayos_base::metric::Counter;
 use rayos_base::sync::IrqLock;
 
-/// However large the heap is, nobody else takes the last frames; allocations that cannot be refused need them.
+/// The last frames are reserved for the heap however large it is, because infallible allocations need them.
 const LAST_RESERVE_BYTES: u64 = 2 << 20;
-/// `free_bytes` leaves so much to devices and stacks.
+/// Memory that `free_bytes` leaves for devices and stacks.
 const NON_HEAP_BYTES: u64 = 1 << 20;
-/// The heap shrinks once so many extents' worth of memory has been freed.
+/// The heap shrinks once this many extents' worth of memory has been freed.
 const SHRINK_EXTENTS: usize = 4;
 
 #[repr(align(64))]
@@ -43,7 +43,7 @@ struct Shared {
     slabs: Slabs<'static>,
     used_bytes: isize,
     high_water_bytes: isize,
-    /// The least that was free since the heap last shrank.
+    /// Minimum of free bytes since the heap last shrank.
     low_water_bytes: usize,
 }
 
@@ -67,7 +67,7 @@ struct KernelHeap;
 static HEAP: KernelHeap = KernelHeap;
 
 pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), MemoryError> {
-    // Addresses fragment too, so there are more of them than memory.
+    // Address space fragments too, so the span is larger than physical memory.
     let span = (2 * total_bytes).clamp(256 << 20, HEAP_BYTES_MAX as u64) as usize;
     extents::start(span, total_bytes)?;
     let edges = owner::allocate_table(Blocks::words_for(span))?;
@@ -94,7 +94,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     Ok(())
 }
 
-/// In a small machine it does not depend on the size of the kernel, so that tables keep their sizes.
+/// The heap's share. On a small machine it is independent of the kernel's size, so that table sizes are stable.
 fn share_of(total: u64, free: u64, settings: &MemorySettings) -> u64 {
     const CLUSTER_NODE_BYTES: u64 = 30 << 20;
     const DEFAULT_BYTES_MAX: u64 = 1 << 30;
@@ -114,20 +114,20 @@ pub fn set_reserved_bytes(bytes: u64) {
     }
 }
 
-/// Keeps containers and virtual machines from the frames that the heap may need.
+/// Withholds the frames that the heap may need from containers and virtual machines.
 fn update_reserve() {
     let margin = LAST_RESERVE_BYTES + RESERVED_BYTES.load(Relaxed) + extent_bytes() as u64;
     owner::with(|memory| memory.frames.set_heap_reserve(share_bytes(), margin));
 }
 
-/// Its free blocks and what it can still map, less what is reserved. Takes no lock.
+/// Free blocks plus memory that can still be mapped, minus reservations. Takes no lock.
 pub fn free_bytes() -> u64 {
     let frames = owner::unused_bytes().saturating_sub(NON_HEAP_BYTES);
     let free = FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1));
     free.saturating_sub(RESERVED_BYTES.load(Relaxed))
 }
 
-/// Would `shrink` be of use to others?
+/// Whether `shrink` would release memory.
 pub(super) fn has_surplus() -> bool {
     HAS_SURPLUS.load(Relaxed)
 }
@@ -217,10 +217,10 @@ fn grow(layout: Layout) -> usize {
 
 /// # Safety
 ///
-/// The block must come from `allocate` with this layout, and the caller gives it up.
+/// The block must come from `allocate` with this layout, and must not be used again.
 #[inline]
 unsafe fn free(address: usize, layout: Layout) {
-    // SAFETY: by the contract.
+    // SAFETY: guaranteed by the caller.
     LOCALS[cores::index()].with(|local| unsafe {
         if !local.cache.maybe_put(address, layout) {
             local.with_slabs(layout, |slabs| slabs.free(address, layout));
@@ -229,9 +229,9 @@ unsafe fn free(address: usize, layout: Layout) {
     });
 }
 
-/// Returns the number of extents.
+/// Returns the number of extents unmapped.
 fn unmap_free(count_max: usize) -> usize {
-    // Each cached object could hold an extent.
+    // Drain the caches: each cached object could pin an extent.
     for (local, index) in LOCALS
         .iter()
         .flat_map(|local| (0..CLASSES).map(move |index| (local, index)))
@@ -249,7 +249,7 @@ fn unmap_free(count_max: usize) -> usize {
         .count()
 }
 
-/// Gives free extents back. It waits for all cores, so it runs as a job.
+/// Releases free extents. Waits for all cores, so it runs as a job.
 pub(super) fn shrink() {
     const EXTENTS_PER_JOB: usize = 512;
     let is_done = unmap_free(EXTENTS_PER_JOB) < EXTENTS_PER_JOB;
@@ -295,7 +295,7 @@ unsafe impl GlobalAlloc for KernelHeap {
     #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         on_freed(pointer as u64);
-        // SAFETY: by the contract of the trait.
+        // SAFETY: guaranteed by the contract of `GlobalAlloc`.
         unsafe {
             match IS_DEBUGGED.load(Relaxed) {
                 false => free(pointer as usize, layout),

@@ -22,7 +22,7 @@ pub fn start(total_bytes: u64) -> Result<(), MemoryError> {
     Ok(())
 }
 
-/// Returns the address.
+/// Passes `address` through.
 #[cold]
 pub fn record(address: usize, allocated: Option<Layout>) -> usize {
     EVENTS.with(|events| {

@@ -1,12 +1,11 @@
-//! Random commands that mean something, most of the time.
+//! Generates random, mostly valid commands.
 
 use crate::commands::{GROUPS, RedisHandler};
 use rayos_base::prng::Prng;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-/// How the arguments of commands look. Upper case stands for itself, `?` may be missing, `*` comes again, `a|b` is one
-/// of them, `:` joins words.
+/// Argument grammar. Upper case is literal, `?` is optional, `*` repeats, `a|b` is a choice, and `:` joins arguments.
 const FORMS: &[(&str, &str)] = &[
     ("get getdel strlen incr decr", "string"),
     ("set", "string value ?NX|XX ?GET ?EX:time|PX:time|KEEPTTL"),
@@ -144,7 +143,7 @@ fn random_arg(kind: &str, prng: &mut Prng) -> String {
                 std::format!("{kind}{}", prng.below(3))
             }
         }
-        // The order of members means something only if their scores are the same.
+        // Lexicographic ranges are defined only if all scores are equal.
         "even" => of(&["even0", "even1"]),
         // Redis rounds sums of large numbers.
         "number" => of(&["number0", "number1"]),
@@ -235,7 +234,7 @@ pub fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
         }
         let mut args = Vec::from([name.to_uppercase()]);
         arguments(form, prng, &mut args);
-        // Without the number of members, some answer by chance.
+        // Without their count argument, some commands reply randomly.
         if prng.one_in(40) && !name.contains("rand") && name != "spop" {
             args.pop();
         }

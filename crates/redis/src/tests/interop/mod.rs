@@ -1,4 +1,4 @@
-//! The real Redis answers random commands in the same way.
+//! Differential test against a real Redis server, with random commands.
 
 mod grammar;
 mod reply;
@@ -17,7 +17,7 @@ use std::vec::Vec;
 
 const COMMANDS: usize = 200;
 
-/// A server without files, which ends with the test.
+/// A Redis server without persistence; killed on drop.
 struct Server {
     process: Child,
     folder: PathBuf,
@@ -68,7 +68,7 @@ impl Drop for Server {
     }
 }
 
-/// The same client at both servers.
+/// A connection to each of the two servers.
 struct Pair {
     rig: Rig,
     client: u64,
@@ -78,7 +78,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Returns our answer and that of Redis.
+    /// Returns our reply and that of Redis.
     fn ask(&mut self, args: &[String]) -> (ParsedReply, ParsedReply) {
         let mut bytes = std::format!("*{}\r\n", args.len());
         args.iter()
@@ -110,7 +110,7 @@ fn compare(server: &Server, seed: u64) {
     let protocol = if seed.is_multiple_of(2) { "2" } else { "3" };
     pair.ask(&["HELLO".into(), protocol.into()]);
     pair.ask(&["FLUSHALL".into()]);
-    // The commands behind `MULTI`, whose answers come with `EXEC`.
+    // The commands since `MULTI`, whose replies come with `EXEC`.
     let mut queued = Vec::<String>::new();
     let mut history = Vec::new();
     for _ in 0..COMMANDS {
@@ -129,7 +129,7 @@ fn compare(server: &Server, seed: u64) {
         );
         match name.as_str() {
             "exec" | "discard" => queued.clear(),
-            // It answers at once, but stands for an open transaction.
+            // `MULTI` replies at once; it is listed only to mark the open transaction.
             "multi" => queued = Vec::from(["multi".into()]),
             _ if !queued.is_empty() => queued.push(name),
             _ => {}

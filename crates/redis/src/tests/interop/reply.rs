@@ -1,4 +1,4 @@
-//! Answers of either server, and which differences do not count.
+//! Parses and compares replies, ignoring irrelevant differences.
 
 use std::io::BufRead;
 use std::string::{String, ToString};
@@ -6,13 +6,13 @@ use std::vec::Vec;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ParsedReply {
-    /// A line with its kind in front.
+    /// A single-line reply, including its type byte.
     Line(String),
     Bytes(Vec<u8>),
     Many(char, Vec<ParsedReply>),
 }
 
-/// Answers whose elements have no order.
+/// Commands whose reply elements are unordered.
 const UNORDERED: [&str; 16] = [
     "smembers",
     "sunion",
@@ -31,9 +31,9 @@ const UNORDERED: [&str; 16] = [
     "zscan",
     "zrandmember",
 ];
-/// Those where two elements belong together, if they are not nested.
+/// Commands whose reply elements form pairs, unless they are nested.
 const PAIRED: [&str; 3] = ["hgetall", "hscan", "zscan"];
-/// The two servers look at the clock one after the other.
+/// Commands whose replies may differ because the servers read the clock at different times.
 const TIMES: [&str; 4] = ["ttl", "pttl", "expiretime", "pexpiretime"];
 
 impl ParsedReply {
@@ -66,7 +66,7 @@ impl ParsedReply {
         }
     }
 
-    /// Is it the same answer to the command of this name?
+    /// Whether both are equivalent replies to `command`.
     pub fn is_same(&self, other: &Self, command: &str, skew_ms: u64) -> bool {
         if UNORDERED.contains(&command) {
             return self.sorted(command).is_equal(&other.sorted(command));
@@ -86,13 +86,13 @@ impl ParsedReply {
         }
     }
 
-    /// The answers of a transaction, which began with `commands[0]`.
+    /// Compares the replies to a transaction, which began with `commands[0]`.
     pub fn is_same_list(&self, other: &Self, commands: &[String], skew_ms: u64) -> bool {
         let (Self::Many(_, ours), Self::Many(_, theirs)) = (self, other) else {
             return self == other;
         };
         let mut pairs = ours.iter().zip(theirs);
-        // What was refused is not among the answers, but then there are none.
+        // A rejected command has no reply here, but it aborts the whole transaction.
         ours.len() == theirs.len()
             && ours.len() == commands.len() - 1
             && pairs

@@ -1,47 +1,44 @@
 //! A simulated hard disk with 7200 rpm.
 //!
-//! Times are those of an ordinary SATA disk: 9 ms for an average seek, 4.2 ms for half a
-//! turn, 147 MB/s along a track. Tracks are equally long. Behind a read it reads on for a
-//! track, so that who asks for the next piece a moment later does not wait for a turn;
-//! writes have no cache, so that they take what the mechanics take.
+//! Timings are those of an ordinary SATA disk: 9 ms average seek, 4.2 ms for half a rotation, 147 MB/s along a track.
+//! All tracks have the same length. The disk reads one track ahead, so a slightly late sequential read does not wait
+//! for a rotation. Writes are not cached.
 
 use super::Access;
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 
-/// One turn.
 const ROTATION_NANOS: u64 = 60_000_000_000 / 7_200;
 /// Sectors of a track: 1.2 MiB.
 const TRACK_SECTORS: u64 = 2_400;
-/// To any other track, until the head is quiet.
+/// Head settle time after any seek.
 const SETTLE: Duration = Duration::from_micros(500);
-/// Beside that: so much for the root of the tracks on the way, so that the whole of 128
-/// GiB takes 16 ms, and no way takes longer. A small disk has short ways.
+/// Additional seek time per square root of the track distance. A full stroke over 128 GiB takes 16 ms, the maximum;
+/// smaller disks have shorter seeks.
 const SEEK_NANOS: u64 = 47_841;
 const SEEK_NANOS_MAX: u64 = 16_000_000;
-/// By how much a track begins later than the one before, so that the head has settled
-/// when its first sector comes by.
+/// Track skew: lets the head settle before the next track's first sector arrives.
 const SKEW_SECTORS: u64 =
     ((SETTLE.as_nanos() + SEEK_NANOS) * TRACK_SECTORS).div_ceil(ROTATION_NANOS);
 
-/// What has been read on already is sent.
+/// Latency of a read served from the read-ahead buffer.
 const FROM_BUFFER: Duration = Duration::from_micros(50);
 
 #[derive(Clone, Default, Debug)]
 pub struct HardDisk {
-    /// The arm's.
+    /// The track under the head.
     track: u64,
     free_at: Instant,
-    /// Behind the last read, and when the platter had brought that much; it reads on from
-    /// there until it is asked for something else.
+    /// The sector after the last read, and when the head reached it. Read-ahead continues from there until another
+    /// request arrives.
     read_to: Option<(u64, Instant)>,
 }
 
 impl HardDisk {
-    /// It takes one after the other, in the order in which they are given.
+    /// Requests are served one at a time, in order.
     pub const REQUESTS_MAX: usize = 1;
 
-    /// Its arm is at the first track.
+    /// Creates a disk with the head on the first track.
     pub const fn new() -> Self {
         Self {
             track: 0,
@@ -58,7 +55,7 @@ impl HardDisk {
                 self.read_to = None;
                 self.transfer(begin, access)
             }
-            // Nothing is kept in a cache, and nothing is moved.
+            // There is no cache to flush and no data to transfer.
             _ => begin + SETTLE,
         };
         self.free_at
@@ -67,7 +64,7 @@ impl HardDisk {
     fn read(&mut self, begin: Instant, access: &Access) -> Instant {
         let end = match self.read_to {
             Some((sector, at)) if sector == access.sector => {
-                // What it has read on is a track at most.
+                // Read-ahead covers at most one track.
                 let full = Instant::from_nanos(begin.as_nanos().saturating_sub(ROTATION_NANOS));
                 at.max(full) + rotation_time(self.pass(access))
             }
@@ -85,7 +82,7 @@ impl HardDisk {
         under_head + rotation_time(self.pass(access))
     }
 
-    /// Over all of it, from where it begins; says how many sectors go by.
+    /// Moves the head to the end of the access; returns the number of sectors passed.
     fn pass(&mut self, access: &Access) -> u64 {
         let last = access.sector.saturating_add(access.sectors.max(1)) - 1;
         self.track = last / TRACK_SECTORS;
@@ -99,14 +96,14 @@ impl HardDisk {
         if distance == 0 {
             return Duration::ZERO;
         }
-        // The root of a square that is scaled up, so that short ways are told apart.
+        // Scale before the integer root, to keep precision for short seeks.
         let square = u128::from(SEEK_NANOS) * u128::from(SEEK_NANOS) * u128::from(distance);
         let travel = (square.isqrt() as u64).min(SEEK_NANOS_MAX);
         Duration::from_nanos(SETTLE.as_nanos() + travel)
     }
 }
 
-/// Until the platter has brought the sector under the head.
+/// Rotational delay until `sector` is under the head.
 fn until_under_head(now: Instant, sector: u64) -> Duration {
     let (track, in_track) = (sector / TRACK_SECTORS, sector % TRACK_SECTORS);
     let position = (in_track + track % TRACK_SECTORS * SKEW_SECTORS) % TRACK_SECTORS;
@@ -115,7 +112,7 @@ fn until_under_head(now: Instant, sector: u64) -> Duration {
     Duration::from_nanos((wanted + ROTATION_NANOS - angle) % ROTATION_NANOS)
 }
 
-/// How long the platter turns for so many sectors.
+/// Time for `sectors` sectors to pass the head.
 const fn rotation_time(sectors: u64) -> Duration {
     Duration::from_nanos((sectors as u128 * ROTATION_NANOS as u128 / TRACK_SECTORS as u128) as u64)
 }
@@ -160,7 +157,7 @@ mod tests {
             sector += 128;
             disk.service(now, &read(sector - 128, 128))
         });
-        // 64 KiB at 147 MB/s, and a settled head each 19th time.
+        // 64 KiB at 147 MB/s, plus a track change on every 19th request.
         assert!((440..480).contains(&took.as_micros()), "{took}");
     }
 
@@ -183,7 +180,7 @@ mod tests {
             (ROTATION_NANOS..2 * ROTATION_NANOS).contains(&took),
             "{took}"
         );
-        // A write that comes a moment too late is not helped.
+        // A slightly late write must wait for the next rotation.
         let write = |sector| Access {
             operation: DiskOperation::Write,
             ..read(sector, 64)

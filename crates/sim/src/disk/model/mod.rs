@@ -1,8 +1,7 @@
-//! Simulated disks: when they would answer a request.
+//! Timing models of disks.
 //!
-//! A model keeps no data and knows no clock. It is told what goes to the disk and when,
-//! and says when the answer would come; the same questions have the same answers. What
-//! is measured with it are the model's times, never those of a disk.
+//! A model has no data and no clock. It computes completion times deterministically from requests and their submission
+//! times. Results are the model's times, never those of a real disk.
 
 mod hard_disk;
 mod solid_state;
@@ -13,7 +12,7 @@ pub use solid_state::SolidState;
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::Instant;
 
-/// What a disk is asked for, as far as its time depends on it.
+/// The parts of a request that affect its latency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Access {
     pub operation: DiskOperation,
@@ -22,7 +21,6 @@ pub struct Access {
     pub sectors: u64,
 }
 
-/// Which kind of disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModelKind {
     Hdd,
@@ -49,7 +47,7 @@ impl ModelKind {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// A disk that has nothing to do.
+    /// An idle model of this kind.
     pub const fn model(self) -> Model {
         match self {
             Self::Hdd => Model::Hdd(HardDisk::new()),
@@ -59,8 +57,7 @@ impl ModelKind {
 }
 
 impl Model {
-    /// When the disk would answer what it is sent now. Times that it is asked with never
-    /// go back.
+    /// The completion time of a request submitted at `now`, which must never decrease.
     pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
         match self {
             Self::Hdd(disk) => disk.service(now, access),
@@ -68,7 +65,7 @@ impl Model {
         }
     }
 
-    /// Requests that it takes at the same time.
+    /// The queue depth.
     pub const fn requests_max(&self) -> usize {
         match self {
             Self::Hdd(_) => HardDisk::REQUESTS_MAX,

@@ -1,24 +1,24 @@
 //! A simulated SSD: parallel channels behind one link.
 //!
-//! 0.1 ms for a page that is read, 0.25 ms for one that is written, eight channels, 2 GB/s
-//! over the link. There is no cache and no cleaning up, which real ones have.
+//! 0.1 ms per page read, 0.25 ms per page written, eight channels, and a 2 GB/s link. Caching and garbage collection
+//! are not modelled.
 
 use super::Access;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::time::{Duration, Instant};
 
 const CHANNELS: usize = 8;
-/// Pages go round the channels: 16 KiB.
+/// Pages of 16 KiB are striped across the channels.
 const PAGE_SECTORS: u64 = 32;
 const READ: Duration = Duration::from_micros(100);
 const WRITE: Duration = Duration::from_micros(250);
-/// When all channels have come to an end.
+/// Flush time once all channels are idle.
 const FLUSH: Duration = Duration::from_millis(1);
-/// Of a discard and of zeroes, whatever they cover: tables change.
+/// Time for a discard or write-zeroes of any size; only tables change.
 const REMAP: Duration = Duration::from_micros(50);
-/// Of the link, for one sector at 2 GB/s.
+/// Link time per sector at 2 GB/s.
 const SECTOR_NANOS: u64 = SECTOR_BYTES as u64 / 2;
-/// Pages of one request that are told apart; what is beyond goes at the same speed.
+/// Pages per request that are modelled individually; the rest cost only link time.
 const PAGES_MAX: u64 = 1 << 16;
 
 #[derive(Clone, Debug)]

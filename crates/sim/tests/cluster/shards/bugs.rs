@@ -1,6 +1,6 @@
 //! Planted bugs, which show that the runs can fail.
 //!
-//! Each changes the calls of a node on the network into those that a node with the bug would send.
+//! Each rewrites a node's calls on the network into those that a buggy node would send.
 
 use super::runs::{Tally, run};
 use rayos_kernel::cluster::kv::ProposalId;

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 pub const QUOTA: u64 = 8 << 20;
-/// What a record takes on the disk besides its bytes.
+/// Disk overhead per record.
 const RECORD_BYTES: usize = 128;
 
 /// A client's connection. It is closed when one side has dropped it.
@@ -122,7 +122,7 @@ impl Node {
         pipe
     }
 
-    /// Says whether a client has got something.
+    /// Returns whether any client received output.
     pub fn step(&mut self, moment: ShardTick) -> bool {
         let Self {
             first,

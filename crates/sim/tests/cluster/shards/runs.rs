@@ -16,7 +16,7 @@ const EVENTS: usize = 8;
 /// Small, so that snapshots and images are frequent.
 const DISK_BYTES: usize = 128 * 1024;
 
-/// What the runs have exercised; crashed nodes take their counts with them.
+/// Coverage counters of the runs; those of crashed nodes are lost.
 #[derive(Default, Debug)]
 pub struct Tally {
     committed: usize,
@@ -104,7 +104,7 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
     }
 }
 
-/// Safety under faults first; then, without them, everything that was begun has to end.
+/// Checks safety under faults, then that all pending work completes without them.
 pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String> {
     let mut world = World::new(seed, 3 + (seed % 3) as usize, DISK_BYTES);
     world.request(ShardAdminRequest::Split(0)).unwrap();
@@ -142,7 +142,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     assert!(clients.is_empty(), "a client hangs");
     with().fault_one_in = u64::MAX;
     with().bug = None;
-    // Late messages and orders come to their end.
+    // Let delayed messages and admin requests finish.
     with().pass(3500);
     with()
         .request(ShardAdminRequest::Balance(None))

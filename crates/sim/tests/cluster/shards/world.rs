@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 pub struct Machine {
     pub node: Option<Node>,
     pub disk: Disk,
-    /// How far its clock has jumped ahead, and what its wall clock adds to that.
+    /// Offset of the monotonic clock; `wall_ms` is the wall clock's additional offset.
     pub ahead: Duration,
     pub wall_ms: u64,
     pub paused_until: Instant,
@@ -31,7 +31,7 @@ pub struct World {
     pub prng: Prng,
     pub machines: Vec<Machine>,
     pub cuts: Vec<(usize, usize)>,
-    /// One in so many messages is lost, and as many come again much later.
+    /// One in this many messages is lost, and as many are duplicated with a long delay.
     pub fault_one_in: u64,
     pub latency_us: u64,
     pub bug: Option<Bug>,
@@ -68,7 +68,7 @@ impl World {
         self.machines.iter().filter_map(|it| it.node.as_ref())
     }
 
-    /// Also wakes it.
+    /// Returns a running node and wakes it.
     pub fn node(&mut self, index: usize) -> &mut Node {
         let node = self.machines[index].node.as_mut().expect("the node runs");
         node.due = Instant::ZERO;
@@ -102,7 +102,7 @@ impl World {
             .crash(Lsn(disk.log.durable().through().0 + self.prng.below(4)));
     }
 
-    /// Gives an order at the first node, and waits until it is carried out.
+    /// Submits an admin request at the first node and waits for its completion.
     pub fn request(&mut self, request: ShardAdminRequest) -> Result<(), ShardError> {
         self.node(0).outcome = None;
         self.node(0).shards.submit_admin(request);
@@ -122,7 +122,7 @@ impl World {
             && directory.is_converged()
     }
 
-    /// Says whether it became true within a minute.
+    /// Runs for up to a minute; returns whether `condition` became true.
     pub fn until(&mut self, condition: impl Fn(&Self) -> bool) -> bool {
         (0..3000).any(|_| {
             self.pass(20);
@@ -135,7 +135,7 @@ impl World {
         while self.advance(end) {}
     }
 
-    /// Runs until a client has got something (true), or until `end`.
+    /// Runs until a client receives output (true), or until `end`.
     pub fn advance(&mut self, end: Instant) -> bool {
         loop {
             let due = self.machines.iter().enumerate().filter_map(|(index, it)| {

@@ -59,7 +59,7 @@ fn mutate(prng: &mut Prng, seeds: &[Vec<u8>]) -> Vec<u8> {
     frame
 }
 
-/// Sends spoiled frames, while two machines of another network lose nothing.
+/// Sends mutated frames, and checks that two machines on another network lose nothing.
 fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -> Vec<u8>) {
     let (mut prng, before) = (
         Prng::new(site.world.now().as_nanos()),
@@ -68,7 +68,7 @@ fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -
     for _ in 0..FRAMES / 100 {
         for _ in 0..100 {
             let mut frame = wrap(mutate(&mut prng, seeds));
-            // A virtual machine's card passes on nothing else.
+            // A VM's NIC forwards only frames with its own source address.
             if let Host::Machine(_, number) = host {
                 frame.resize(frame.len().max(14), 0);
                 frame[6..12].copy_from_slice(&mac(number));
@@ -136,7 +136,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
     }
     site.pass(100_000_000);
     assert_eq!(site.copies(machine, &sample_frame(mac(1), ALL), Wire(1)), 1);
-    // Else a message of the spanning tree always waits for its hardware address.
+    // Otherwise a BPDU is always waiting for address resolution.
     site.ask(0, "network peers remove lan 192.0.2.99");
     site.assert_no_buffers_leaked();
 }

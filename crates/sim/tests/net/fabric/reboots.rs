@@ -1,4 +1,4 @@
-//! What a node has again after a power cut.
+//! Network settings that are restored after a power cut.
 
 use rayos_base::time::Duration;
 

@@ -12,7 +12,7 @@ fn web() -> (Site, Host, (Mac, Mac), (Mac, Mac)) {
     (site, machine, (mac(1), gateway), (mac(99), card))
 }
 
-/// What the node sends to the host with these addresses.
+/// The frame that the node is expected to route to `host`.
 fn routed((host, node): (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> [Vec<u8>; 1] {
     [with_byte(udp((node, host), from, to, payload), TTL, 63)]
 }

@@ -19,7 +19,7 @@ pub const fn mac(number: u32) -> Mac {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Host {
-    /// Whoever is on that segment.
+    /// The test's own port on that segment.
     Wire(usize),
     /// A virtual machine of a node, with the number of its address.
     Machine(usize, u32),
@@ -36,7 +36,7 @@ impl Site {
     pub fn new(nodes: &[[usize; 4]], is_cluster: bool) -> Self {
         let count = nodes.iter().flatten().max().unwrap() + 1;
         let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
-        // Cards get their addresses from their places on a segment.
+        // MAC addresses derive from the port index, so pad each segment to keep them distinct.
         for (index, segment) in segments.iter().enumerate() {
             (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").index(), false));
         }
@@ -96,7 +96,7 @@ impl Site {
         self.world.kernel(node).cx().get_mut()
     }
 
-    /// Its name is `vm` and its number.
+    /// Attaches a virtual machine named `vm<number>`.
     pub fn attach(&mut self, node: usize, number: u32, network: &str) -> Host {
         self.network(node)
             .attach_workload(&format!("vm{number}"), network, mac(number))
@@ -138,7 +138,7 @@ impl Site {
         self.world.run_for(Duration::from_micros(micros));
     }
 
-    /// What `to` hears within a millisecond after `from` has sent a frame.
+    /// Sends a frame from `from`; returns the frames that `to` receives within a millisecond.
     pub fn exchange(&mut self, from: Host, frame: &[u8], to: Host) -> Vec<Vec<u8>> {
         self.receive(to);
         self.send(from, frame);
@@ -154,7 +154,7 @@ impl Site {
             .count()
     }
 
-    /// A host asks for the node's address in its /24, so that both know each other.
+    /// Sends an ARP request for the node's address in the host's /24, so that each learns the other's MAC.
     pub fn introduce(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
         let request = [
             &ALL[..],

@@ -125,7 +125,7 @@ fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
     assert!(site.ask(0, "network").contains("destroyed"));
 }
 
-/// Every host hears each other's broadcast exactly once.
+/// Asserts that each broadcast reaches the other hosts exactly once.
 fn assert_tree(site: &mut Site, when: &str) {
     for (from, to) in [(4, 5), (5, 6), (6, 4), (5, 4)] {
         let copies = site.copies(Wire(from), &sample_frame(mac(from as u32), ALL), Wire(to));

@@ -18,7 +18,7 @@ fn body(request: &[u8]) -> Option<&[u8]> {
     (body.len() == length.parse::<usize>().unwrap()).then_some(body.as_bytes())
 }
 
-/// The next alert that the kernel posts; the peer gives that answer.
+/// Receives the kernel's next alert and responds with `answer`.
 fn receive(lab: &mut Lab, answer: &str) -> Value {
     let socket = lab.socket();
     let call = lab.peer.listen(socket, PORT);

@@ -1,4 +1,4 @@
-//! Connections that end before everything is said.
+//! Connections that end in the middle of a transfer.
 
 use crate::net::tcp_peer::lab::{Lab, socket};
 use crate::net::tcp_peer::stream::PatternStream;
@@ -54,7 +54,7 @@ fn a_peer_that_vanishes_times_out_and_can_reconnect() {
         lab.expect_no_connection();
 
         lab.segment.set_link(index, true);
-        // What it still believes to have is refused; a new connection is not.
+        // The stale connection is reset; a new one works.
         lab.peer.socket(stream.socket).send_slice(b"?").unwrap();
         lab.run_until(|peer| peer.socket(stream.socket).state() == State::Closed);
         let call = lab.connect(socket(5_000, 5_000), TestService::Echo.port());

@@ -6,7 +6,7 @@ use smoltcp::socket::tcp::{RecvError, Socket};
 
 const PORT: u16 = 80;
 
-/// Adds what has come.
+/// Appends all received bytes to `to`.
 pub fn read(socket: &mut Socket<'_>, to: &mut Vec<u8>) {
     while socket.can_recv() {
         let take = |bytes: &mut [u8]| (bytes.len(), to.extend_from_slice(bytes));
@@ -14,7 +14,7 @@ pub fn read(socket: &mut Socket<'_>, to: &mut Vec<u8>) {
     }
 }
 
-/// All that the kernel answers to a request before it closes its half.
+/// Sends a GET request and reads until the kernel's FIN.
 fn get(lab: &mut Lab, path: &str) -> String {
     let socket = lab.socket();
     let call = lab.connect(socket, PORT);
@@ -28,7 +28,7 @@ fn get(lab: &mut Lab, path: &str) -> String {
         read(socket, &mut received);
         socket.recv_slice(&mut []) == Err(RecvError::Finished)
     });
-    // Only now the peer closes its half, too.
+    // The peer closes its half only now.
     lab.peer.socket(call).close();
     lab.expect_no_connection();
     String::from_utf8(received).unwrap()
@@ -48,7 +48,7 @@ fn a_page_is_whole_when_the_kernel_has_closed_its_half_for_any_seed() {
     }
 }
 
-/// A text of so many lines, none of which is like another.
+/// A text of `lines` distinct lines.
 fn text(lines: usize) -> String {
     (0..lines).map(|line| format!("line {line}\n")).collect()
 }
@@ -62,9 +62,9 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         let body = text(1 + lab.prng.below(1000) as usize);
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n{body}");
         lab.type_line(&format!("net fetch http://{PEER}/"));
-        // A peer that is not found in three tries is not there.
+        // Connect before adding loss: address resolution fails after three tries.
         lab.run_until(|peer| !peer.socket(call).is_listening());
-        // Four losses in a row would be the silence after which the client gives up.
+        // Four losses in a row would exceed the client's timeout.
         lab.inject_faults(&LOSSES[..2]);
         let (mut request, mut sent) = (Vec::new(), 0);
         lab.run_until(|peer| {

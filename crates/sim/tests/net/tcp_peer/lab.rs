@@ -1,4 +1,4 @@
-//! A kernel and a peer on one wire, and all that a seed decides.
+//! A kernel and a peer on one segment, with parameters chosen by a seed.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -14,14 +14,14 @@ use std::ops::Range;
 
 const KERNEL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
-/// The kernel makes its own from the hardware address of its port.
+/// The link-local address that the kernel derives from its MAC address.
 const KERNEL_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77, 1);
 const PEER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77, 2);
-/// Until then the kernel makes sure that its addresses are free.
+/// Time for duplicate address detection.
 const BOOT_TIME: Duration = Duration::from_secs(3);
-/// Waits double with each loss; what takes longer than this hangs.
+/// Allows for exponential backoff; anything slower counts as a hang.
 const TIMEOUT: Duration = Duration::from_secs(1800);
-/// None, 1 % and 5 %, as one frame in so many.
+/// Loss rates of 0, 1 % and 5 %, as one frame in n.
 pub const LOSSES: [u64; 3] = [0, 100, 20];
 pub const SEEDS: Range<u64> = 0..30;
 
@@ -54,7 +54,7 @@ impl Lab {
         }
     }
 
-    /// From now on the wire is as bad as the seed says; it loses one frame in one of `losses`.
+    /// Enables random link faults, with a loss rate picked from `losses`.
     pub fn inject_faults(&mut self, losses: &[u64]) {
         let mut pick = |choices: &[u64]| pick(&mut self.prng, choices);
         self.segment.set_faults(Faults {
@@ -67,7 +67,7 @@ impl Lab {
         });
     }
 
-    /// A socket with buffers and habits as the seed says.
+    /// A socket with random buffer sizes and options.
     pub fn socket(&mut self) -> Socket<'static> {
         let mut buffer = || pick(&mut self.prng, &[100, 1_000, 5_000, 65_535, 300_000]);
         let mut socket = socket(buffer(), buffer());
@@ -98,7 +98,7 @@ impl Lab {
         self.world.run_with(&mut self.peer, span, |_, _| false);
     }
 
-    /// Lets both live until `is_reached`, which must come.
+    /// Runs until `is_reached`; panics on timeout.
     pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Peer) -> bool) {
         let is_reached = self
             .world
@@ -133,7 +133,7 @@ impl Lab {
         serde_json::from_str(&answer.expect("an answer")).unwrap()
     }
 
-    /// Connections that the kernel has, those not counted that are over for both sides.
+    /// The number of open and half-open connections in the kernel.
     pub fn connections(&mut self) -> u64 {
         let sockets = self.ask("net sockets");
         let counts = &sockets["report"][2]["fields"];

@@ -1,4 +1,4 @@
-//! The kernel's TCP and smoltcp's on a wire that loses, repeats and reorders what they say.
+//! The kernel's TCP against smoltcp's, with loss, duplication and reordering.
 
 mod alerts;
 mod ends;

@@ -1,4 +1,4 @@
-//! A program of the peer: sends bytes that both ends know, and compares what it receives with them.
+//! The peer's application: sends a known pattern and verifies the bytes it receives.
 
 use rayos_kernel::net::services::{Pattern, StreamSum};
 use rayos_sim::peer::Peer;
@@ -22,7 +22,7 @@ impl PatternStream {
         }
     }
 
-    /// Sends as much as there is room for, and closes its half after so many bytes.
+    /// Sends as much as fits, and closes the sending half after `total` bytes.
     pub fn send(&mut self, peer: &mut Peer, total: u64) {
         let socket = peer.socket(self.socket);
         while socket.can_send() && self.sent.bytes() < total {
@@ -36,7 +36,7 @@ impl PatternStream {
         }
     }
 
-    /// Reads what has come before the byte `end` of the stream; each byte must be the right one.
+    /// Reads and verifies the available bytes up to stream offset `end`.
     pub fn receive(&mut self, peer: &mut Peer, end: u64) {
         let socket = peer.socket(self.socket);
         while socket.can_recv() && self.received < end {
@@ -52,7 +52,7 @@ impl PatternStream {
         }
     }
 
-    /// Has the kernel closed its half, and was everything before that read?
+    /// Whether everything up to the kernel's FIN has been read.
     pub fn is_at_end(&self, peer: &mut Peer) -> bool {
         peer.socket(self.socket).recv_slice(&mut []) == Err(RecvError::Finished)
     }

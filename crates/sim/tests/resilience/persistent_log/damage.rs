@@ -1,4 +1,4 @@
-//! Bits that flip in the log of the volumes: one costs nothing, and a loss is shown first.
+//! Bit flips in the volume log: one is repaired, and a loss is shown before it is accepted.
 
 use crate::resilience::persistent_log::rig::Rig;
 use rayos_base::disk::SECTOR_BYTES;
@@ -9,7 +9,7 @@ const SECTORS: usize = 1024;
 
 const VOLUMES: [&str; 3] = ["one", "two", "three"];
 
-/// Volumes with something in each, and then a change of the first two.
+/// A machine with one object in each volume, overwritten in the first two.
 fn rig() -> Rig {
     let mut rig = Rig::new();
     for name in VOLUMES {
@@ -34,7 +34,7 @@ fn values(rig: &mut Rig) -> [bool; 3] {
     })
 }
 
-/// The sectors of its batches, in the order in which they were written; of each the copies.
+/// The sectors of both copies of each batch, in write order.
 fn batches(rig: &mut Rig) -> Vec<[usize; 2]> {
     let durable = rig.0.machine(0).disks[0].durable();
     let is_batch = |sector: &usize| durable[sector * SECTOR_BYTES..].starts_with(b"rayosbat");

@@ -1,4 +1,4 @@
-//! What was done and said in earlier boots is known after a restart, and tampering is found.
+//! Audit entries and log messages survive a restart, and tampering is detected.
 
 use crate::resilience::persistent_log::rig::{MEBIBYTES, Rig};
 use rayos_base::disk::SECTOR_BYTES;
@@ -39,7 +39,7 @@ fn entries_from_before_the_format_are_persisted() {
     let mut rig = Rig::new();
     rig.crash();
     let earlier = rig.run("audit earlier 200").text;
-    // The command that laid the disk out was before it was in use.
+    // The format command ran before the disk was in use.
     assert!(earlier.contains("storage format"), "{earlier}");
     assert_eq!(rig.field("audit status", "entries missed"), "0");
 }
@@ -148,7 +148,7 @@ fn commands_during_boot_wait_for_the_disk() {
         let is_shown = answer.has_succeeded && answer.text.contains(wanted);
         assert!(is_shown, "{line}: {}", answer.text);
     }
-    // The last thing that a short boot was told is kept.
+    // The last command of a short boot is persisted.
     rig.0.crash(0);
     rig.0.restart(0);
     rig.run("poweroff");
@@ -173,7 +173,7 @@ fn a_freshly_formatted_disk_can_be_used_at_once() {
 
 /// The sectors of the log partition, as they are on the disk.
 fn log_sectors(disk: &rayos_sim::SimDisk) -> (u64, Vec<u8>) {
-    // The plan of a disk of this size.
+    // The layout of a disk of this size.
     let first: usize = 2048 + (4 << 11);
     let bytes = first * SECTOR_BYTES..(first + (4 << 11)) * SECTOR_BYTES;
     (first as u64, disk.durable()[bytes].to_vec())
@@ -194,12 +194,12 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     }
     rig.0.restart(0);
     rig.quiesce();
-    // As the documentation says: only an anchor that somebody else has tells.
+    // As documented, only an external anchor reveals a rollback.
     let verified = rig.run("audit verify");
     assert!(verified.has_succeeded, "{}", verified.text);
     let earlier = rig.run("audit earlier 200").text;
     assert!(earlier.contains("to 1000000") && !earlier.contains("to 2000000"));
-    // A sector that stands where another one was is found.
+    // A misplaced sector is detected.
     let (_, now) = log_sectors(&rig.0.machine(0).disks[0]);
     let mut sectors = now.chunks(SECTOR_BYTES);
     let other = sectors.find(|sector| sector.starts_with(b"rayosbat"));

@@ -1,4 +1,4 @@
-//! Disks that fail, or do not answer: nothing is taken twice, and nobody waits for ever.
+//! Disks that fail or hang: no record is duplicated, and nothing waits for ever.
 
 use crate::resilience::persistent_log::rig::Rig;
 use rayos_base::log::Level;
@@ -31,7 +31,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
         rig.0.run_for(Duration::from_secs(70));
         let logs = rig.run("storage logs").text;
-        // All below the heading.
+        // Rows without the heading.
         let all = logs.trim_end().lines().count() - 1;
         assert_eq!(count(&logs, " open "), all, "{logs}");
         let got = rig.run("storage get box before");
@@ -91,7 +91,7 @@ fn waiting_for_a_hung_disk_times_out() {
     assert!(!answer.has_succeeded, "{}", answer.text);
 }
 
-/// A machine whose logs are being read anew, from a disk that takes its time.
+/// A machine that is recovering its logs from a stalled disk.
 fn recovering() -> Rig {
     let mut rig = Rig::new();
     rig.log("said before");
@@ -117,7 +117,7 @@ fn queries_during_log_recovery_wait_and_are_answered_in_full() {
     ] {
         let mut rig = recovering();
         rig.0.feed(0, format!("{line}\n").as_bytes());
-        // Until it is waited for no longer, and a little more.
+        // Slightly longer than the timeout.
         let ticks = rig.0.kernel(0).cx().tick.ticks;
         let is_over = |world: &mut World| world.kernel(0).cx().tick.ticks > ticks + 10_000;
         let spins = rig.0.run_until(Duration::from_secs(12), is_over);
@@ -135,7 +135,7 @@ fn a_hung_disk_does_not_block_poweroff() {
     let mut rig = Rig::new();
     rig.0.machine(0).disks[0].set_mode(DiskMode::Silent);
     rig.run("poweroff");
-    // Who asks again does not wait longer.
+    // Repeating the command does not extend the wait.
     for _ in 0..2 {
         rig.0.run_for(Duration::from_millis(400));
         rig.0.feed(0, b"poweroff\n");
@@ -149,7 +149,7 @@ fn a_boot_that_logs_heavily_during_a_disk_failure_is_not_mistaken_for_an_earlier
     let mut rig = Rig::new();
     rig.log("said early");
     rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
-    // More than the ring in memory holds, and no more at a time than one place may write.
+    // Overflow the in-memory ring, but stay within the rate limit of one source.
     for hundred in 0..6 {
         let now = rig.0.now();
         let log = rig.0.machine(0).log();

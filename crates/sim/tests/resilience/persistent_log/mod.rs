@@ -1,4 +1,4 @@
-//! What outlives a boot, on simulated disks.
+//! The persistent log on simulated disks.
 
 mod damage;
 mod durability;

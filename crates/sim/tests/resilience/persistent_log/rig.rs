@@ -1,4 +1,4 @@
-//! A machine with a disk, at whose console somebody types.
+//! Test rig: a machine with a disk, driven through its console.
 
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::log::Level;
@@ -12,12 +12,12 @@ pub const MEBIBYTES: u64 = 24;
 pub struct Rig(pub World);
 
 impl Rig {
-    /// A machine with a disk that was laid out.
+    /// A machine with a formatted disk.
     pub fn new() -> Self {
         let mut rig = Self(World::single(Settings {
             command_line: "shell=framed debug=1".to_string(),
             disks: vec![DiskSettings::ssd(MEBIBYTES)],
-            // A boot says nothing of itself, so that what a test says stays the last message.
+            // Without an RTC the boot logs nothing, so the test's message stays the last.
             rtc: None,
             ..Settings::default()
         }));
@@ -31,7 +31,7 @@ impl Rig {
         self.0.format_disk(0, "disk0");
     }
 
-    /// So long that all is written and sealed.
+    /// Runs until everything is written and sealed.
     pub fn quiesce(&mut self) {
         self.0.run_for(Duration::from_secs(2));
         self.0.serial(0).take_arrived();
@@ -56,7 +56,7 @@ impl Rig {
         self.quiesce();
     }
 
-    /// Accepts the loss of a damaged log with the code that is shown; what was shown.
+    /// Accepts the loss of a damaged log with the confirmation code; returns the prompt.
     pub fn accept_loss(&mut self, log: &str) -> String {
         let shown = self.run(&format!("storage accept-loss {log}"));
         let command = shown.text.split("use the log again: ").nth(1);
@@ -67,7 +67,7 @@ impl Rig {
         shown.text
     }
 
-    /// Changes every copy of a text on the disk, behind the kernel's back; how many there are.
+    /// Changes every copy of `text` directly on the disk; returns the number of copies.
     pub fn tamper(&mut self, text: &[u8], change: impl Fn(&mut [u8])) -> usize {
         let disk = &mut self.0.machine(0).disks[0];
         let windows = disk.durable().windows(text.len()).enumerate();

@@ -1,4 +1,4 @@
-//! A log behind the block layer on one simulated disk, and the model that watches it.
+//! A log on the block layer and one simulated disk, checked against a model.
 
 use crate::storage::log::model::Model;
 use rayos_base::buffer::Buffer;
@@ -39,22 +39,22 @@ pub struct Bench {
     pub model: Model,
     pub recovered: Vec<(u64, Vec<u8>)>,
     reading: Option<Reading>,
-    /// Reads that gave all that they were to give.
+    /// Number of completed, non-empty reads.
     pub reads: u64,
-    /// The disk may lose or change what it was given.
+    /// Whether the disk may lose or corrupt writes.
     pub is_faulty: bool,
-    /// What was recovered was judged, and the model follows the log since.
+    /// Whether recovery has been checked; the model follows the log from then on.
     is_checked: bool,
 }
 
-/// A read on its way, while everything else goes on.
+/// A read in progress, concurrent with other operations.
 struct Reading {
     from: u64,
     through: u64,
-    /// What was safe when it began.
+    /// The durable LSN when the read began.
     durable: u64,
     got: Vec<(u64, Vec<u8>)>,
-    /// The log was truncated meanwhile, or its oldest records were given up.
+    /// Whether the log was truncated during the read.
     is_truncated: bool,
     is_checkpointed: bool,
 }
@@ -72,7 +72,7 @@ pub fn setup() -> LogSetup {
     }
 }
 
-/// A disk whose answers overtake each other.
+/// A disk that completes requests out of order.
 pub fn settings(tears_writes: bool) -> DiskSettings {
     DiskSettings {
         sectors: FIRST + REGION,
@@ -116,7 +116,7 @@ impl Bench {
         }
     }
 
-    /// Recovers, and asks the model whether that is right.
+    /// Runs recovery and checks the result against the model.
     pub fn recover(&mut self) -> Result<(), String> {
         let recovers = |log: &Log| log.view().state == LogStateView::Recovering;
         while recovers(&self.log) {
@@ -127,7 +127,7 @@ impl Bench {
         self.check()
     }
 
-    /// Asks the model, once recovery has ended.
+    /// Checks the recovered records against the model, once.
     pub fn check(&mut self) -> Result<(), String> {
         if self.is_checked {
             return Ok(());
@@ -145,7 +145,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Goes to what happens next; false when nothing does, or the power is off.
+    /// Advances to the next event; false if there is none or the power is off.
     pub fn step(&mut self) -> bool {
         let now = self.now;
         self.disk.0.advance(now);
@@ -182,7 +182,7 @@ impl Bench {
         }
     }
 
-    /// Something that a user of the log does.
+    /// Performs a random log operation.
     pub fn act(&mut self, prng: &mut Prng) {
         if prng.one_in(8) {
             self.begin_read(prng);
@@ -199,7 +199,7 @@ impl Bench {
                 if self.log.truncate(Lsn(keep)).is_ok() {
                     self.model.truncate(keep);
                     if let Some(reading) = &mut self.reading {
-                        // What was not sent yet was not read either.
+                        // The read may now end early.
                         reading.is_truncated = true;
                     }
                 }
@@ -226,7 +226,7 @@ impl Bench {
         }
     }
 
-    /// Takes what was read, and looks whether it is what the log shows.
+    /// Collects the records read and compares them with the model.
     fn poll_read(&mut self) {
         let Some(mut reading) = self.reading.take() else {
             return;
@@ -285,7 +285,7 @@ impl Bench {
                 self.checkpoint(next.saturating_sub(3).max(1));
             }
             Err(LogError::Busy) => {}
-            // Disks that fail are the tests' own wish.
+            // Other errors come only from injected disk failures.
             Err(error) => assert!(!self.log.is_open(), "{error}"),
         }
     }

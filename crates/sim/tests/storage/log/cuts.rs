@@ -5,8 +5,8 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_sim::SimDisk;
 
-/// A long life; after each thing that the disk has carried out, what a cut there would
-/// leave is recovered, used, cut again and recovered again.
+/// Runs a long workload. After every disk operation, a copy of the disk loses power and is recovered, used, cut and
+/// recovered again.
 fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(tears_writes), seed));
@@ -37,7 +37,7 @@ fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     assert!(bench.reads > 20, "only {} reads", bench.reads);
 }
 
-/// A short life with another cut at its end, which may come while it still recovers.
+/// Runs a short workload, cuts the power, and cuts it again, possibly during recovery.
 fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
     for _ in 0..prng.below(12) {
         bench.act(prng);
@@ -46,7 +46,7 @@ fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
     let disk = bench.disk.0.after_cut(prng.next_u64());
     let mut again = Bench::on(disk, bench.model.clone());
     for _ in 0..prng.below(12) {
-        // What a recovery that was cut off gave counts for nothing.
+        // The output of an interrupted recovery is ignored.
         again.step();
     }
     let disk = again.disk.0.after_cut(prng.next_u64());
@@ -71,7 +71,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
         let boundaries = bench.disk.0.boundaries();
         bench.disk.0.cut_after(boundaries + prng.below(60));
         while !bench.disk.0.is_off() {
-            // The power may have gone while the log still recovered.
+            // The log may still be recovering.
             if bench.log.is_open() {
                 bench
                     .check()

@@ -1,4 +1,4 @@
-//! Disks that lie: the second copy makes up for it, and what both have lost is found.
+//! Silent disk faults: the second copy masks them, and the loss of both is detected.
 
 use crate::storage::log::bench::{Bench, settings};
 use rayos_base::prng::Prng;
@@ -7,7 +7,7 @@ use rayos_base::time::Duration;
 use rayos_sim::{DiskFaults, SimDisk};
 use rayos_wal::LogStateView;
 
-/// Lives with faults, rests until a seal is written, and opens what is there.
+/// Runs a workload with faults, waits for a seal, and reopens the log.
 fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(true), seed));
@@ -24,7 +24,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     Bench::on(disk, bench.model)
 }
 
-/// Counts how often it was as if nothing had happened, and how often a loss was found.
+/// Counts the runs that recover intact, and those that detect a loss.
 fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
     let (mut whole, mut found) = (0, 0);
     for seed in 0..300 {
@@ -47,7 +47,7 @@ fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
     (whole, found)
 }
 
-/// Of rare faults hardly one hits both copies of a batch; of frequent ones many do.
+/// Rare faults seldom hit both copies of a batch; frequent ones often do.
 fn check_rare_and_frequent(faults: fn(u64) -> DiskFaults) {
     let (whole, found) = count_outcomes(&faults(60));
     assert!(whole > 280, "rare: {whole} whole, {found} found");

@@ -1,4 +1,4 @@
-//! What a log may hold after a power cut, as a naive list says it.
+//! A naive model of a log's possible contents after a power cut.
 
 /// Records by their numbers, from 1 on, in all the versions that may be on the disk.
 #[derive(Clone, Default, Debug)]
@@ -10,7 +10,7 @@ pub struct Model {
     durable: usize,
     /// Records from here on must be there.
     keep_from: usize,
-    /// All that was ever appended.
+    /// Every record ever appended.
     everything: Vec<(u64, Vec<u8>)>,
 }
 
@@ -24,7 +24,7 @@ impl Model {
         }
     }
 
-    /// What a recovery gave is what there is now.
+    /// A model of exactly the recovered records.
     pub fn of_recovered(first: u64, recovered: &[(u64, Vec<u8>)], keep_from: u64) -> Self {
         let mut records = vec![Vec::new(); first as usize - 1];
         records.extend(recovered.iter().map(|(_, bytes)| bytes.clone()));
@@ -55,7 +55,7 @@ impl Model {
         self.durable = self.durable.min(keep_through as usize);
     }
 
-    /// Those of that range that the log shows.
+    /// The current records in the range.
     pub fn records(&self, from: u64, through: u64) -> Vec<(u64, Vec<u8>)> {
         let current = self.versions.last().expect("there is always one");
         let numbered = (1..).zip(current);
@@ -70,7 +70,7 @@ impl Model {
         self.keep_from = self.keep_from.max(keep_from as usize);
     }
 
-    /// The log says that all up to there is safe; `is_cut` when no truncation waits.
+    /// Marks records up to `through` as durable; `is_truncated` if no truncation is pending.
     pub fn on_durable(&mut self, through: u64, is_truncated: bool) {
         self.durable = through as usize;
         if is_truncated {
@@ -82,7 +82,7 @@ impl Model {
         self.durable as u64
     }
 
-    /// Was any of it never appended, in no version?
+    /// Whether any recovered record was never appended.
     pub fn invented(&self, recovered: &[(u64, Vec<u8>)]) -> bool {
         let is_known = |lsn: u64, bytes: &Vec<u8>| {
             let mut all = self.everything.iter();
@@ -91,7 +91,7 @@ impl Model {
         recovered.iter().any(|(lsn, bytes)| !is_known(*lsn, bytes))
     }
 
-    /// Is that what a power cut may leave? `None` when it is.
+    /// The reason why a power cut cannot have left `recovered`, if any.
     pub fn violation(&self, recovered: &[(u64, Vec<u8>)]) -> Option<String> {
         let Some((first, _)) = recovered.first() else {
             let is_needed = self.durable >= self.keep_from;

@@ -47,7 +47,7 @@ fn cluster(lan: &Segment) -> World {
     world
 }
 
-/// Runs for five seconds; gives the machine that has the container then. Two never have, at any event.
+/// Runs for five seconds, asserting that the container is never on two machines; returns its final host.
 fn watch(world: &mut World, off: Option<usize>) -> usize {
     let names: Vec<_> = (1..10).map(|id| format!("one-{id}")).collect();
     let (mut hosts, mut events) = (Vec::new(), 0);

@@ -61,7 +61,7 @@ enum Failure {
     Crash(usize),
     Reboot(usize),
     CutOff(usize),
-    /// Only between the two.
+    /// Cuts only the link between source and destination.
     Cut,
 }
 
@@ -74,13 +74,13 @@ fn messages(world: &mut World) -> u64 {
     sent.iter().sum()
 }
 
-/// Fails in the tick of that number, of those in which the two send something. Gives the machine that the container
-/// has survived on, if any; the number of such ticks if the migration was over before.
+/// Injects `failure` at the given tick, counting only those in which source or destination sends. Returns the machine
+/// on which the container survived, if any, or `Err` with the tick count if the migration ended first.
 fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     println!("{failure:?} at {tick}");
     let (lan, mut history) = (Segment::new(0), History::default());
     let mut world = cluster_with(&lan, &programs::compile("pulse").unwrap(), "--exclusive");
-    // Then the two have nothing else to say to each other.
+    // With node 3 as leader, the other two exchange only migration messages.
     world.ask(2, "raft transfer 3");
     history.record(&mut world, 1);
     world.feed(2, b"schedule migrate one 2\n");
@@ -128,7 +128,8 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
 fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
     let ticks: Vec<_> = (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect();
     let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
-    // It stays, then it is lost with the message that hands it over, then it has arrived.
+    // Early cuts leave the container on the source, a cut at the hand-over loses it, and later ones find it on the
+    // destination.
     let handed = ticks.partition_point(|it| host(Failure::Cut, it) == Some(0));
     assert!(
         handed > 0

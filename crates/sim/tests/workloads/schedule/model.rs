@@ -37,7 +37,7 @@ pub struct Node {
     pub is_off: bool,
     pub is_cut: bool,
     pub leads: bool,
-    /// Its clock is fast by so many percent.
+    /// Percentage by which the node's clock runs fast.
     pub drift: u64,
     pub running: BTreeMap<ReplicaId, (Replica, ReplicaStatus)>,
     pub state: ScheduleState,
@@ -48,7 +48,7 @@ pub struct Node {
     transfer: Option<Transfer>,
     is_stale: bool,
     reported: Option<Instant>,
-    /// The beat of the report that is on its way.
+    /// The heartbeat ID of the report in flight.
     awaited: Option<u64>,
 }
 
@@ -170,7 +170,8 @@ impl Model {
         }
     }
 
-    /// Also between nodes that are cut off from the log. It may fail before the source lets go, or after.
+    /// Transfers a container, even between nodes cut off from the log. It may fail before or after the source releases
+    /// it.
     fn hand_over(&mut self, source: usize, may_fail: bool) -> Option<()> {
         let open = |node: &Node| {
             node.transfer

@@ -1,4 +1,4 @@
-//! Seeded runs of the model: nothing runs twice or where it may not, and in the end every wish is met or cannot be.
+//! Seeded runs of the model: nothing runs twice or where it may not, and the desired state is reached if feasible.
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
 use rayos_base::prng::Prng;
@@ -96,7 +96,7 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
     model.update_desired(|desired| desired.services.extend([(name.into(), changed)]));
 }
 
-/// Until the plan has not changed for eight seconds; `holds` must be true all the time.
+/// Runs until the plan is unchanged for eight seconds; `holds` must stay true throughout.
 fn converge(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), String> {
     let mut quiet = 0;
     for _ in 0..300 * STEPS_PER_S {
@@ -118,7 +118,7 @@ fn converge(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), Str
     Err(format!("the plan never rests: {:?}", model.nodes[0].state))
 }
 
-/// May these services share a node? Judged by the wishes, without the kernel's code.
+/// Whether these services may share a node, derived from the desired state without the kernel's code.
 fn can_share_node<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool {
     let all: Vec<_> = names
         .map(|name| (name, &model.desired.services[name].template.needs))

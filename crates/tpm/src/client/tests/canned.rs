@@ -7,10 +7,10 @@ use std::vec::Vec;
 
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// A command and its answer.
+/// A command and its response.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// All that was said, in its order.
+/// All recorded exchanges, in order.
 pub fn recording() -> Vec<Pair> {
     let lines = include_str!("swtpm.txt").lines();
     let mut lines = lines.filter(|line| !line.starts_with('#'));
@@ -27,12 +27,12 @@ pub fn recording() -> Vec<Pair> {
     pairs
 }
 
-/// What becomes of an answer before it is given.
+/// Modifies a response before it is delivered.
 pub type Mutator<'a> = std::boxed::Box<dyn FnMut(&[u8], Vec<u8>) -> Result<Vec<u8>, TpmFault> + 'a>;
 
 pub struct ReplayPort<'a> {
     pairs: VecDeque<Pair>,
-    /// Only the very next command is known; else every one of a known kind is.
+    /// Whether only the next recorded command is accepted, rather than any with a recorded command code.
     is_strict: bool,
     change: Mutator<'a>,
     pending: Option<(Instant, Result<Vec<u8>, TpmFault>)>,
@@ -40,7 +40,7 @@ pub struct ReplayPort<'a> {
 }
 
 impl<'a> ReplayPort<'a> {
-    /// Takes exactly the recorded commands, in their order.
+    /// Expects exactly the recorded commands, in order.
     pub fn strict() -> Self {
         Self {
             is_strict: true,
@@ -48,7 +48,7 @@ impl<'a> ReplayPort<'a> {
         }
     }
 
-    /// Answers by kind, and changes the answers.
+    /// Responds by command code, and modifies the responses.
     pub fn changed(change: Mutator<'a>) -> Self {
         Self {
             pairs: recording().into(),

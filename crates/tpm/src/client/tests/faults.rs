@@ -1,4 +1,4 @@
-//! The client's promises when the TPM misbehaves.
+//! Tests the client against a misbehaving TPM.
 
 use super::canned::ReplayPort;
 use super::*;
@@ -20,7 +20,7 @@ fn error_response(code: u32) -> Vec<u8> {
     bytes
 }
 
-/// Answers of this kind become a refusal.
+/// A port that fails commands of this kind with `code`.
 fn failing_port<'a>(kind: Code, code: u32) -> ReplayPort<'a> {
     ReplayPort::changed(Box::new(move |command, response| {
         Ok(match is(command, kind) {

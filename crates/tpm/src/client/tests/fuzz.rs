@@ -1,4 +1,4 @@
-//! Fuzzes the client with ten thousand corrupted answers.
+//! Fuzzes the client with ten thousand corrupted responses.
 
 use super::canned::ReplayPort;
 use super::*;
@@ -9,7 +9,7 @@ const SEEDS: u64 = 10_000;
 /// The time limits of the startup and a job, plus the grace period.
 const TIMEOUT: Duration = Duration::from_secs(400);
 
-/// One answer, changed in one of the ways in which bytes can be.
+/// Applies one random corruption to a response.
 fn mutate(prng: &mut Prng, mut response: Vec<u8>) -> Vec<u8> {
     let below = |prng: &mut Prng, length: usize| prng.below(length.max(1) as u64) as usize;
     match prng.below(8) {
@@ -18,7 +18,7 @@ fn mutate(prng: &mut Prng, mut response: Vec<u8>) -> Vec<u8> {
             let more = below(prng, 40);
             response.extend(core::iter::repeat_n(prng.next_u64() as u8, more));
         }
-        // Longer or shorter, with a length that agrees.
+        // Resized, with a matching length field.
         2 => {
             response.resize(10 + below(prng, response.len() + 20), 0xff);
             let length = (response.len() as u32).to_be_bytes();
@@ -83,7 +83,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
             Ok(_) => good += 1,
             Err(_) => bad += 1,
         }
-        // In a defined state: the next job is answered as well.
+        // The client is still in a defined state: the next job completes too.
         let next = run_job(&mut client, &mut port, ended.at, job);
         assert!(next.at <= ended.at + TIMEOUT, "seed {seed}");
         let state = client.view().state;

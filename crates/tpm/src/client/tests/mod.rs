@@ -1,4 +1,4 @@
-//! Tests the client with recorded answers of swtpm, intact and corrupted.
+//! Tests the client with recorded swtpm responses, intact and corrupted.
 
 mod canned;
 mod faults;
@@ -13,10 +13,10 @@ use rayos_base::token::Secret;
 use std::vec::Vec;
 
 pub const INDEX: u32 = 0x0180_5250;
-/// With this seed the recording was made.
+/// The seed used for the recording.
 pub const SEED: Digest = [7; 32];
 
-/// What the recording's client was asked for, in its order.
+/// The jobs of the recording, in order.
 pub fn recorded_jobs() -> Vec<TpmJob> {
     let owner = Secret::parse_foreign("hunter2").ok();
     let store = |owner: &Option<Secret>, data| TpmJob::NvStore {
@@ -70,13 +70,13 @@ pub fn extend(pcr: u32, text: &[u8]) -> TpmJob {
     TpmJob::Extend { pcr, digests }
 }
 
-/// How one job ended, and when.
+/// The result and completion time of a job.
 pub struct Completion {
     pub result: Result<TpmOutput, TpmError>,
     pub at: Instant,
 }
 
-/// Steps as the kernel does until the job is answered; never for ever.
+/// Steps as the kernel does until the job completes; panics if it never does.
 pub fn finish(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
@@ -97,7 +97,7 @@ pub fn finish(
     panic!("a job that is never answered");
 }
 
-/// Asks for a job and waits for its answer.
+/// Queues a job and runs it to completion.
 pub fn run_job(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
@@ -108,7 +108,7 @@ pub fn run_job(
     finish(client, port, now, id)
 }
 
-/// The answer alone, from an honest port.
+/// Runs a job and returns only its result.
 pub fn job_result(
     client: &mut TpmClient,
     port: &mut ReplayPort,

@@ -1,4 +1,4 @@
-//! The client's commands and answers match the recording byte for byte.
+//! The client's commands and responses match the recording byte for byte.
 
 use super::canned::ReplayPort;
 use super::*;
@@ -6,7 +6,7 @@ use crate::shut_down;
 use rayos_base::digest::{Hex, sha256};
 use std::format;
 
-/// All jobs of the recording, in its order.
+/// Runs all jobs of the recording, in order.
 fn replay() -> (Vec<Result<TpmOutput, TpmError>>, TpmClient) {
     let (mut client, mut port) = (TpmClient::new(SEED), ReplayPort::strict());
     let jobs = recorded_jobs().into_iter();
@@ -59,7 +59,7 @@ fn every_job_matches_the_swtpm_recording() {
         (view.banks.active.iter().count(), view.banks.unknown),
         (4, 0)
     );
-    // A key that is guarded against guessing would cost one command more, sent again.
+    // A key with dictionary attack protection would cost one retried command.
     assert_eq!((view.counters.retries, view.counters.jobs_failed), (0, 4));
 }
 

@@ -1,4 +1,4 @@
-//! Each command and each answer there and back again.
+//! Round trips of every command and response.
 
 use crate::codec::attest::{Attest, Quote, Quoted};
 use crate::codec::bank::BankSet;
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::format;
 use std::vec::Vec;
 
-/// Lines of the client's recording, by the side that spoke.
+/// The recorded packets of one direction, selected by line prefix.
 pub fn recorded(side: &str) -> Vec<Vec<u8>> {
     let text = include_str!("../../client/tests/swtpm.txt");
     let lines = text.lines().filter_map(|line| line.strip_prefix(side));
@@ -40,14 +40,14 @@ pub fn bytes_written(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     buffer[..length].to_vec()
 }
 
-/// Parses a command and writes it again, without what authorises it or with a password.
+/// Parses a command and encodes it again, with the same authorisation.
 fn reencoded<'a, R: TpmCommand<'a>>(command: &CommandPacket<'a>) -> Vec<u8> {
     let (request, area) = command.parse::<R>().unwrap();
     let mut buffer = [0xa5; 4096];
     let mut authorisation = match area {
         None => Authorisation::None,
         Some(area) if area.hmac.is_empty() => Authorisation::EmptyPassword,
-        // The HMAC itself is the affair of another test.
+        // Another test checks the HMAC itself.
         Some(area) => {
             let mut session = Session::new(area.handle, &[1; 32]).unwrap();
             let mut authorisation = Authorisation::Session {
@@ -204,8 +204,7 @@ fn corrupted_commands_never_panic() {
         let Ok(command) = CommandPacket::new_checked(&bytes) else {
             continue;
         };
-        // What is read is written again without a panic; its bytes may differ in fields
-        // that mean the same.
+        // Parsing must not panic.
         if Code::from_number(command.code).is_some() {
             let _ = command.parts(2);
             let _ = command.parse::<PcrExtend>();

@@ -1,4 +1,4 @@
-//! Commands and answers byte by byte.
+//! Byte-exact tests of commands and responses.
 
 mod goldens;
 mod sessions;

@@ -15,7 +15,7 @@ fn handle_count(code: Code) -> usize {
     }
 }
 
-/// The session's state before a command, the command, its answer.
+/// The recorded exchanges: prior session state, command code, command and response.
 fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec<u8>)> {
     let mut session = None;
     let mut found = std::vec::Vec::new();
@@ -90,11 +90,11 @@ fn hmacs_match_those_of_swtpm() {
 #[test]
 fn a_flipped_bit_in_a_command_or_response_is_detected() {
     let (before, code, command, response_bytes) = exchanges().swap_remove(0);
-    // Behind the header: the code is no part of the parameters, but of what is hashed.
+    // Skip tag and length. The code is hashed, but taken from `code`, not from the packet.
     for at in (6 * 8)..(command.len() * 8) {
         let mut changed = command.clone();
         changed[at / 8] ^= 1 << (at % 8);
-        // The session's handle is what finds it, not what it proves.
+        // The session handle selects the session; the HMAC does not cover it.
         let is_handle = (18..22).contains(&(at / 8));
         let is_code = (6..10).contains(&(at / 8));
         let is_valid = is_command_valid(&before, code, &changed, SECRET);

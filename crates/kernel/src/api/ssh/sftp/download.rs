@@ -1,6 +1,6 @@
 //! A file that SFTP reads.
 //!
-//! The exchange partition is read from the front, so going back starts over.
+//! Files on the exchange partition are read sequentially, so seeking backwards restarts the read.
 
 use super::location::SftpLocation;
 use super::{files, volumes};
@@ -12,7 +12,7 @@ use rayos_fat::files::{FileAction, Files};
 use rayos_ssh::sftp::Attributes;
 use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
-/// Of one answer; clients ask for 32 KiB.
+/// Maximum bytes per response; clients request 32 KiB.
 const READ_BYTES_MAX: u64 = 64 * 1024;
 
 pub struct SftpDownload {
@@ -20,7 +20,7 @@ pub struct SftpDownload {
     pub attributes: Attributes,
     size: u64,
     operation: Option<files::SftpFileOperation>,
-    /// Bytes that were fetched, and the offset behind them.
+    /// Read-ahead buffer, ending at file offset `fetched`.
     read_ahead: Vec<u8>,
     fetched: u64,
 }
@@ -38,7 +38,7 @@ impl SftpDownload {
         })
     }
 
-    /// `None` behind the end.
+    /// Returns `None` at or past the end of the file.
     pub async fn read(
         &mut self,
         cx: &mut TaskContext,
@@ -76,7 +76,7 @@ impl SftpDownload {
         }
     }
 
-    /// The bytes behind `fetched`; `None` if it is not the file that was opened any more.
+    /// Fetches the next chunk; `None` if the file has changed since it was opened.
     async fn fetch(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
         let offset = self.fetched;
         match &self.location {

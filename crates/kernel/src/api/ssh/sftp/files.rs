@@ -13,12 +13,12 @@ use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, Files, listing};
 use rayos_ssh::sftp::{Attributes, Name};
 
-/// A listing begins anew when any directory changes meanwhile.
+/// A listing restarts if any directory changes meanwhile.
 const LISTING_TRIES: usize = 8;
-/// Memory that must be left while a listing grows: what the names of one more piece take.
+/// Free memory required to extend a listing by one more chunk of names.
 const CHUNK_NAMES_BYTES: usize = 512 * 1024;
 
-/// An operation on a file; it is given up when this is dropped.
+/// A file operation, cancelled on drop.
 pub struct SftpFileOperation {
     id: FileId,
     wakeups: Receiver<()>,
@@ -29,7 +29,7 @@ fn with_files<R>(cx: &mut TaskContext, operation: impl FnOnce(&mut Files) -> R) 
 }
 
 impl SftpFileOperation {
-    /// Waits until it has something to say.
+    /// Starts the operation and waits for its first notification.
     pub async fn start(
         cx: &mut TaskContext,
         path: &str,
@@ -44,7 +44,7 @@ impl SftpFileOperation {
         Ok(Self { id, wakeups })
     }
 
-    /// The next bytes; `None` behind the last.
+    /// The next chunk; `None` at the end.
     pub async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
         loop {
             match with_files(cx, |files| files.read(self.id)).transpose()? {
@@ -65,7 +65,7 @@ impl SftpFileOperation {
         }
     }
 
-    /// Waits until the change is safe on the disk.
+    /// Waits until the change is durable.
     pub async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         with_files(cx, |files| files.end(self.id));
         while with_files(cx, |files| files.outcome(self.id))
@@ -90,7 +90,7 @@ pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, Failur
     }
 }
 
-/// The entries of a directory, or the file itself; it stops once it has `enough`.
+/// Lists a directory's entries, or the file itself; stops once `limit` is reached.
 pub async fn list(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, Failure> {
     for _ in 1..LISTING_TRIES {
         match list_once(cx, path, limit).await {

@@ -1,4 +1,4 @@
-//! What a path names, who may touch it, and what is done with names.
+//! SFTP paths: resolution, authorisation and metadata operations.
 
 use super::{files, volumes};
 use crate::storage::commands;
@@ -24,7 +24,7 @@ pub enum SftpLocation {
     File(String),
     /// A block volume, with its size.
     Blocks(pool::VolumeName, u64),
-    /// A key of a volume, or how keys begin.
+    /// A key or key prefix in a volume.
     Key(pool::VolumeName, VolumeKey),
 }
 
@@ -38,7 +38,7 @@ pub enum SftpAccess {
     Move,
 }
 
-/// From the root, without `.` and `..`; the home directory is the exchange partition.
+/// Makes a path absolute and resolves `.` and `..`; the home directory is the exchange partition.
 pub fn absolute(path: &str) -> String {
     let mut names = Vec::from_iter((!path.starts_with('/')).then_some(FILES));
     for name in path.split('/') {
@@ -73,7 +73,7 @@ pub fn status_of(failure: &Failure) -> Status {
 }
 
 impl SftpLocation {
-    /// The place of a path, if the gate allows this use of it.
+    /// Resolves a path, if the gate allows this access to it.
     pub async fn resolve(
         cx: &mut TaskContext,
         path: &str,
@@ -156,7 +156,7 @@ impl SftpLocation {
         }
     }
 
-    /// Scripts rely on it that `rmdir` never deletes data.
+    /// Scripts rely on `rmdir` never deleting data.
     pub async fn remove(
         cx: &mut TaskContext,
         path: &str,
@@ -170,7 +170,7 @@ impl SftpLocation {
         }
     }
 
-    /// `act` removes, makes a directory, or moves.
+    /// Applies `action`: remove, move or make directory.
     pub async fn change(&self, cx: &mut TaskContext, action: FileAction) -> Result<(), Failure> {
         match (self, action) {
             (Self::File(path), action) => {

@@ -2,8 +2,9 @@
 //!
 //! The exchange partition is `/files`, the volumes are in `/volumes`.
 //!
-//! Limits: a session has one file and one directory open; `SSH_OPEN_FILES_MAX` files are open in all, and more wait.
-//! Invariant: every request passes the gate as the command that does the same.
+//! Limits: one open file and one open directory per session; `SSH_OPEN_FILES_MAX` open files in total, and further
+//! opens wait.
+//! Invariant: every request is authorised as the equivalent shell command.
 
 mod download;
 mod files;
@@ -24,7 +25,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// A session lasts as long as its client.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// For giving back the space of an unfinished upload.
+/// Time allowed for freeing the space of an unfinished upload.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The paths of the open files of all sessions.
@@ -33,7 +34,7 @@ type OpenPaths = Rc<RefCell<Vec<String>>>;
 #[derive(Default)]
 pub struct SftpTransfers {
     running: Vec<Transfer>,
-    /// Once there was a session.
+    /// Allocated by the first session.
     open: Option<OpenPaths>,
 }
 
@@ -78,7 +79,7 @@ impl SftpTransfers {
     }
 }
 
-/// The right to have a file open; nobody else has the same one.
+/// Exclusive permission to have a file open.
 struct FileLock {
     open: OpenPaths,
     path: String,

@@ -1,4 +1,4 @@
-//! One SFTP session: answers its requests one after the other.
+//! One SFTP session, which handles its requests in order.
 
 use super::download::SftpDownload;
 use super::location::{self, SftpAccess, SftpLocation, unsupported};
@@ -30,7 +30,7 @@ pub struct SftpSession {
     pipe: SharedPipe,
     wakeups: Receiver<()>,
     open: OpenPaths,
-    /// Each with its handle.
+    /// The open file and directory, each with its handle.
     file: Option<(u32, OpenFile, FileLock)>,
     directory: Option<(u32, IntoIter<Name>)>,
     last_handle: u32,
@@ -64,7 +64,7 @@ impl SftpSession {
             };
             let response = match request {
                 Ok(request) => {
-                    // Clients make directories without looking whether they exist.
+                    // Clients create directories without checking whether they exist.
                     let is_quiet = matches!(request, Request::MakeDirectory(_));
                     let result = self.handle_request(cx, request).await;
                     result.unwrap_or_else(|failure| self.error_response(failure, is_quiet))
@@ -88,7 +88,7 @@ impl SftpSession {
         }
     }
 
-    /// The next request, once it is whole and there is room for its answer; or how the session ends.
+    /// The next request, once it is complete and there is space for a response. `Err` ends the session.
     fn take_packet(&self) -> Result<Option<Vec<u8>>, Verdict> {
         let mut pipe = self.pipe.borrow_mut();
         let head = pipe.input.iter().take(LENGTH_BYTES);
@@ -164,7 +164,7 @@ impl SftpSession {
                 bytes,
             } => self.upload(handle)?.write(cx, offset, bytes).await?,
             Request::SetStatOpen(handle, Some(size)) => self.upload(handle)?.set_size(size)?,
-            // There are no owners and permissions, and the time is that of writing.
+            // There are no owners or permissions, and the timestamp is always the time of writing.
             Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
             Request::Remove(path) => SftpLocation::remove(cx, path, false).await?,

@@ -1,6 +1,6 @@
-//! A file that SFTP writes, from the front to the back.
+//! A file that SFTP writes sequentially.
 //!
-//! Invariant: a file or a value is replaced when it is closed, whole or not at all. A block volume is written in place.
+//! Invariant: a file or value is replaced atomically on close. A block volume is written in place.
 
 use super::location::{SftpLocation, status_of, unsupported};
 use super::{files, volumes};
@@ -19,9 +19,9 @@ pub struct SftpUpload {
     location: SftpLocation,
     operation: Option<files::SftpFileOperation>,
     pub received: u64,
-    /// The last bytes for a volume: whether they are the end shows only later.
+    /// The latest bytes for a volume, held back until it is known whether they are the last.
     pending: Vec<u8>,
-    /// The size that the client expects in the end, at least.
+    /// The minimum final size that the client expects.
     expected: u64,
     failure: Option<String>,
 }
@@ -44,7 +44,7 @@ impl SftpUpload {
         }
         let mut operation = None;
         if let SftpLocation::File(path) = &location {
-            // A missing directory is an error of opening.
+            // Report a missing directory at open time.
             operation
                 .insert(files::SftpFileOperation::start(cx, path, FileAction::Receive).await?)
                 .write(cx, &[])
@@ -60,7 +60,7 @@ impl SftpUpload {
         })
     }
 
-    /// `scp` does not truncate when it opens, but behind its last write.
+    /// `scp` truncates after its last write, not on open.
     pub fn set_size(&mut self, size: u64) -> Result<(), Failure> {
         if size < self.received {
             return self.record_failure(Err(unsupported(ONLY_WHOLE)));
@@ -145,7 +145,7 @@ impl SftpUpload {
         Ok(())
     }
 
-    /// Answers once everything is safe on the disk.
+    /// Returns once all data is durable.
     pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let finished = self.finish(cx).await;
         if finished.is_err() {
@@ -165,7 +165,7 @@ impl SftpUpload {
         }
     }
 
-    /// Beginning a value anew frees what was written of it. If that fails, the key's next put does.
+    /// Frees a partly written value by restarting it. If that fails, the key's next put frees it.
     pub async fn abort(self, cx: &mut TaskContext) {
         if let SftpLocation::Key(volume, key) = &self.location
             && self.received > BLOCK_BYTES as u64

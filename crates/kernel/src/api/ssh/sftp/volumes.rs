@@ -1,4 +1,4 @@
-//! Volumes for SFTP: a block volume is a file, one with keys a directory.
+//! SFTP view of volumes: block volumes are files, the others directories.
 
 use super::location::{SftpLocation, directory};
 use crate::storage::Storage;
@@ -129,7 +129,7 @@ pub async fn list(
         rest.split_once('/')
             .map_or(file(rest, *size), |(name, _)| directory(name))
     });
-    // No path leads to these.
+    // No path can refer to these names.
     let mut names: Vec<Name> = names
         .filter(|it| !["", ".", ".."].contains(&&*it.name))
         .collect();

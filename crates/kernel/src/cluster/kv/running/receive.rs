@@ -1,4 +1,4 @@
-//! What other nodes have sent about the data.
+//! Handles store messages from other nodes.
 
 use super::{RunningStore, announce, propose};
 use crate::cluster::Cluster;
@@ -15,7 +15,7 @@ use rayos_peer::ClusterChannel;
 use rayos_raft::{NodeId, Raft, ReadState};
 
 impl RunningStore {
-    /// Takes what other nodes have sent.
+    /// Processes all received Raft and store messages.
     pub fn receive(
         &mut self,
         info: &mut NodeInfo,
@@ -31,7 +31,7 @@ impl RunningStore {
             }
         }
         while let Some((from, message)) = cluster.take(ClusterChannel::Raft) {
-            // What is not understood is counted there.
+            // Raft counts the messages that it cannot decode.
             let _ = raft.receive(now, NodeId(from), message);
         }
         if self.is_serving(now) {
@@ -57,7 +57,7 @@ impl RunningStore {
                 }
                 Ok(KvMessage::Write(entry))
                     if self.system.maybe_accept(entry, self.clock.is_usable(now)) => {}
-                // Whoever sent it sends it again when it does not come back as an entry.
+                // The sender resends a write that does not appear in the log.
                 Ok(KvMessage::Write(_)) if !is_serving => {}
                 Ok(KvMessage::Write(entry)) => {
                     let entry = entry.to_vec();
@@ -79,7 +79,7 @@ impl RunningStore {
                 }
                 Ok(KvMessage::Announcement(it)) => {
                     self.bootstrap.on_announcement(now, node, it);
-                    // Who is empty has to know that there is a cluster.
+                    // An empty node has to know that a cluster exists.
                     if it.is_empty && !raft.is_empty() {
                         announce(self.bootstrap.announcement(raft), from, cluster);
                     } else if !it.is_empty {
@@ -91,7 +91,7 @@ impl RunningStore {
                     let error = error.map_or_else(String::new, |why| why.to_string());
                     let error = error.as_bytes();
                     KvMessage::AdminReply { number, error }.emit(&mut reply);
-                    // Who waits for it is told that none came.
+                    // If the reply is lost, the request times out.
                     let _ = cluster.send(from, ClusterChannel::Store, &reply);
                 }
                 Ok(KvMessage::AdminReply { number, error }) => {
@@ -133,17 +133,17 @@ impl RunningStore {
     }
 }
 
-/// Tells a member what the leader knows, if this node is that.
+/// Sends a progress report to `node`, if this node is the leader.
 fn send_progress(now: Instant, raft: &Raft, node: u8, cluster: &mut Cluster) {
     if raft.peers().next().is_some() {
         let mut bytes = Vec::new();
         KvMessage::Progress(&progress::emit(now, raft.peers())).emit(&mut bytes);
-        // It is repeated.
+        // Reports are periodic.
         let _ = cluster.send(node, ClusterChannel::Store, &bytes);
     }
 }
 
-/// The trace to which the sender says that its write belongs.
+/// The trace context that the sender attached to a forwarded write.
 fn cause_of(from: u8, entry: &[u8], cluster: &mut Cluster) -> Option<TraceContext> {
     let traces = cluster.traces().filter(|traces| traces.has_writes())?;
     let (proposal, _) = ProposalId::split(entry).ok()?;

@@ -1,8 +1,8 @@
-//! Two-phase commit, from the side of the node that has the client.
+//! The two-phase commit coordinator, on the client's node.
 //!
-//! The participant with the highest number is the primary. The others prepare; then one entry of the primary runs its
-//! work and is the decision; then the others commit. The coordinator stores nothing: if it dies, the participants ask
-//! the primary (`recover`).
+//! The participant with the highest shard ID is the primary. The others prepare; then a single entry on the primary
+//! executes its part and records the decision; then the others commit. The coordinator stores nothing: if it dies, the
+//! participants ask the primary (`recover`).
 //!
 //! There are no deadlocks: the first attempt prepares everywhere at once and waits only at the primary, and later ones
 //! lock shard by shard. So a transaction waits only for a higher shard than those in which it has locks.
@@ -20,7 +20,7 @@ use rayos_redis::sharding::{
 };
 
 pub enum CommitVerdict {
-    /// With the replies, unless some were lost with a leader.
+    /// Carries the replies, unless some were lost in a leader change.
     Committed(Option<Vec<u8>>),
     Conflict,
     Refused(RedisError),
@@ -28,7 +28,7 @@ pub enum CommitVerdict {
 
 struct Attempt<'a> {
     handle: &'a HubHandle,
-    /// Of the transaction in this node's table.
+    /// The transaction's number in this node's table.
     number: u64,
     plan: TransactionPlan<'a>,
     since: Instant,
@@ -56,7 +56,7 @@ impl HubHandle {
         })
     }
 
-    /// Commits a transaction of the table, and ends it there.
+    /// Commits transaction `number` and records the result in the table.
     pub async fn commit(
         &self,
         number: u64,
@@ -136,7 +136,7 @@ impl HubHandle {
         self.hub().counters.recovered += u64::from(result.is_ok());
     }
 
-    /// Has all participants commit, so that the primary can forget its decision.
+    /// Commits on all participants, so that the primary can forget its decision.
     pub async fn complete(self, primary: ShardId, id: TransactionId, others: Vec<ShardId>) {
         let responses = self
             .call_all(&others, &|_| ShardOperation::Finish {
@@ -145,14 +145,14 @@ impl HubHandle {
             })
             .await;
         if responses.iter().all(Result::is_ok) {
-            // A decision that stays is completed again.
+            // If this fails, the decision is completed again later.
             let _ = self.call(primary, &ShardOperation::Forget(id)).await;
         }
     }
 }
 
 impl Attempt<'_> {
-    /// Returns `Committed`, or why not.
+    /// Returns `Committed`, or the reason for not committing.
     async fn run(&mut self) -> Result<ShardResponse, Failure> {
         let (handle, shards) = (self.handle, self.plan.participants());
         let Some((&primary, others)) = shards.split_last() else {
@@ -234,7 +234,7 @@ impl Attempt<'_> {
         Ok(self.record_response(primary, response))
     }
 
-    /// Returns the first refusal.
+    /// Prepares on `shards`. Returns the first rejection, if any.
     async fn prepare(
         &mut self,
         id: TransactionId,

@@ -1,4 +1,4 @@
-//! This node's replica of a shard, and the calls that it answers as leader.
+//! This node's replica of a shard, and the calls that it serves as leader.
 
 use super::journal::LogRetention;
 use super::outbox::ShardOutbox;
@@ -14,11 +14,12 @@ use rayos_redis::entry::{self, EntryStamp};
 use rayos_redis::sharding::{Blob, ShardId, ShardOperation};
 use rayos_wal::Lsn;
 
-/// The least memory of a replica's log.
+/// Minimum memory for a replica's log.
 pub const LOG_BYTES_MIN: usize = 256 * 1024;
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Idle leaders wake at multiples of a little more than their heartbeat, so that all heartbeats share one message.
+/// Rounds up to a multiple of slightly more than the heartbeat period, so that the heartbeats of idle leaders share one
+/// message.
 pub fn align_to_heartbeat(at: Instant) -> Instant {
     const BEAT_NS: u64 = 110_000_000;
     Instant::from_nanos(at.as_nanos().div_ceil(BEAT_NS).saturating_mul(BEAT_NS))
@@ -30,10 +31,10 @@ pub struct ShardGroup {
     pub replica: Option<Box<Replica>>,
     pub calls: ShardCallQueue,
     pub retention: LogRetention,
-    /// Of its data when last seen, and what the other members have room for.
+    /// The shard's last known size, and the size that the other members have space for.
     pub bytes: u64,
     pub quota: u64,
-    /// Entries and reads until the last report, and per second.
+    /// Entries plus reads as of the last report, and their rate per second.
     pub last_count: Option<u64>,
     pub rate: u64,
 }
@@ -90,7 +91,7 @@ impl ShardCallQueue {
         self.bytes == 0
     }
 
-    /// The caller repeats a call that is not taken.
+    /// Queues a call, and returns whether it was accepted. The caller resends rejected calls.
     pub fn try_push(&mut self, is_read: bool, entry: Vec<u8>, bytes_max: usize) -> bool {
         let is_operation = ProposalId::split(&entry).is_ok_and(|(_, it)| entry::is_operation(it));
         if !is_operation || self.bytes > bytes_max.max(LOG_BYTES_MIN) {
@@ -117,7 +118,7 @@ impl ShardCallQueue {
             outbox.respond(now, (shard, proposal), &response, false);
         }
         if !replica.is_leader() || replica.error.is_some() {
-            // The callers turn to the next leader.
+            // The callers retry with the next leader.
             (self.writes, self.reads, self.bytes) = Default::default();
         }
         let raft = &mut replica.raft;

@@ -1,6 +1,6 @@
-//! What the tasks of a node share, and how they call the leaders of shards.
+//! State shared by a node's tasks, and their calls to shard leaders.
 //!
-//! A call is sent again, with the same label, when another node leads or no answer comes.
+//! A call is resent with the same ID after a leader change or if no response arrives.
 //! Invariant: a shard executes a call at most once.
 
 use super::outbox::{PART_BYTES, ShardOutbox};
@@ -21,10 +21,10 @@ use rayos_raft::Member;
 use rayos_redis::session::Failure;
 use rayos_redis::sharding::{Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse};
 
-/// For one call, and for a client's request with all its attempts.
+/// Applies to one call, and to a client request with all its attempts.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 const RESEND_PERIOD: Duration = Duration::from_millis(700);
-/// What a node has reported counts this long.
+/// How long a node's report stays valid.
 const REPORT_TTL: Duration = Duration::from_millis(1500);
 
 pub struct ShardHub {
@@ -33,7 +33,7 @@ pub struct ShardHub {
     pub(super) config: ShardsConfig,
     pub(super) now: Instant,
     pub(super) prng: Prng,
-    /// The number of this boot, and the version that the directory had then.
+    /// This node's boot number, and the directory version when it was assigned.
     pub(super) registration: Option<(u64, u64)>,
     /// The nodes of the cluster.
     pub(super) members: Vec<Member>,
@@ -44,28 +44,28 @@ pub struct ShardHub {
     pub(super) transactions: TransactionTable,
     pub(super) outcomes: VecDeque<ShardOutcome>,
     pub(super) reserved_bytes: usize,
-    /// The task that is running, and those that can go on.
+    /// The running task, and the runnable ones.
     pub(super) task: u64,
     pub(super) ready: Vec<u64>,
     timers: BTreeSet<(Instant, u64)>,
-    /// Term, node, and when that was last confirmed.
+    /// Each shard's term and leader, and when they were last reported.
     leaders: BTreeMap<ShardId, (u64, u8, Instant)>,
     origin: Member,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: u64,
-    /// Calls that may have to be sent or given up.
+    /// Calls that may need to be sent or timed out.
     due: Vec<CallId>,
 }
 
 type CallId = (ShardId, u64);
-/// The node that has answered, the length of its answer, and a part of it.
+/// The responding node, the total length of its response, and one part of it.
 type Received = (u8, usize, Vec<u8>);
 
 struct PendingCall {
     task: u64,
     kind: CallKind,
     deadline: Instant,
-    /// In which term, and when.
+    /// Term and time of the last transmission.
     sent: Option<(u64, Instant)>,
     result: Option<Result<Received, Failure>>,
 }
@@ -86,7 +86,7 @@ impl ShardHub {
         (self.now < *at + REPORT_TTL).then_some(*node)
     }
 
-    /// What its leader has reported.
+    /// The latest report from the shard's leader.
     pub fn status(&self, shard: ShardId) -> Option<&ShardReport> {
         self.report(self.leader(shard)?)?
             .led
@@ -94,7 +94,7 @@ impl ShardHub {
             .find(|it| it.shard == shard)
     }
 
-    /// Says whether the leader is new.
+    /// Records a shard's leader. Returns whether the term is new.
     pub(super) fn on_leader(&mut self, shard: ShardId, node: u8, term: u64) -> bool {
         let known = self.leaders.entry(shard).or_insert((0, 0, self.now));
         let is_new = term > known.0;
@@ -125,7 +125,8 @@ impl ShardHub {
         }
     }
 
-    /// Counts memory of a request or a long answer. The last one may exceed the limit, so any size can pass.
+    /// Reserves memory for a request or a long response. The last reservation may exceed the limit, so any size can
+    /// succeed.
     pub(super) const fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.reserved_bytes < self.config.buffer_bytes;
         self.reserved_bytes += if fits { bytes } else { 0 };
@@ -274,7 +275,7 @@ impl HubHandle {
         self.hub().prng.next_u64()
     }
 
-    /// Waits before the next attempt of what began at `since`, or fails if that is too long ago.
+    /// Sleeps before a retry. Fails if the operation, begun at `since`, has timed out.
     pub async fn back_off(&self, since: Instant) -> Result<(), Failure> {
         let waited = self.now().since(since);
         if waited >= TIMEOUT {
@@ -294,7 +295,7 @@ impl HubHandle {
         .await
     }
 
-    /// Has a shard execute an operation. After any failure but `Unknown`, it has changed nothing.
+    /// Executes an operation on a shard. After any failure but `Unknown`, nothing has changed.
     pub fn call(
         &self,
         shard: ShardId,
@@ -325,7 +326,7 @@ impl HubHandle {
         })
     }
 
-    /// Calls again while keys are locked.
+    /// Like `call`, but retries while keys are locked.
     pub async fn call_with_retry(
         &self,
         shard: ShardId,

@@ -1,7 +1,7 @@
-//! `DTXN`: transactions that read, decide and write step by step.
+//! Interactive transactions: the `DTXN` command.
 //!
-//! Writes wait on this node until the commit. A serializable transaction also remembers the versions that it has read,
-//! and commits only if they are still the newest.
+//! Writes are buffered on this node until the commit. A serializable transaction also records the versions that it has
+//! read, and commits only if they are still current.
 
 use super::commit::CommitVerdict;
 use super::hub::HubHandle;
@@ -23,18 +23,18 @@ const TOO_MANY: RedisError =
 const TOO_LARGE: RedisError = RedisError::Other("ERR the transaction is too large and was aborted");
 const CONFLICT: RedisError =
     RedisError::Other("CONFLICT a key that the transaction read has changed; begin again");
-/// What a key takes in a buffer besides its bytes.
+/// Per-key overhead in a transaction's buffer.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 const fn to_redis_error(failure: Failure) -> RedisError {
     RedisError::Other(failure.text())
 }
 
-/// A transaction's number, and who asks for it.
+/// A transaction's number, and the calling client (`None` for the shell).
 type Handle = (u64, Option<ClientId>);
 
 impl ShardHub {
-    /// A pending transaction, which grows by `bytes`.
+    /// Looks up a pending transaction and charges `bytes` to it.
     fn pending(
         &mut self,
         handle: Handle,
@@ -48,7 +48,7 @@ impl ShardHub {
         let open = open
             .filter(|it| it.summary.stage == TransactionStage::Pending)
             .ok_or(NOT_OPEN)?;
-        // An operator may use, and so abort, anybody's.
+        // An operator may use, and so abort, any client's transaction.
         let buffer = open
             .buffer
             .as_mut()
@@ -203,7 +203,7 @@ impl HubHandle {
 }
 
 impl TransactionBuffer {
-    /// The same as `WATCH` and `MULTI` would make.
+    /// Builds the entry that `WATCH` and `MULTI` would produce.
     fn to_entry(&self) -> EntryBuilder {
         let database = self.database;
         let watched = self.reads.iter().map(|(key, &version)| WatchedKey {

@@ -1,8 +1,8 @@
 //! All replicas of a node in one log, so that one flush serves all of them.
 //!
-//! A record of a further shard is the version 3, a kind, the seat (4 bytes) and a record of Raft. The log is needed from
-//! the oldest record that any replica needs. When it is half full, that replica writes a snapshot. If it has applied
-//! nothing new, it writes an image instead: a copy of all its records, which counts once it is complete.
+//! A record of any shard but the first consists of version 3, a kind, the replica ID (4 bytes) and a Raft record. The
+//! log is retained from the oldest record that any replica needs. When it is half full, that replica writes a snapshot.
+//! If it has applied nothing new, it writes an image instead: a copy of all its records, valid once complete.
 
 use super::{Replica, Shards};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -14,11 +14,11 @@ use rayos_wal::{Durable, Lsn};
 
 const VERSION: u8 = 3;
 const PLAIN: u8 = 0;
-/// The kind of an image's records, with two flags.
+/// Record kind of an image; combined with the two flags below.
 const IMAGE: u8 = 1;
 const BEGINS: u8 = 2;
 const ENDS: u8 = 4;
-/// Above this, only the replica that can free the log may write: the rest is for its snapshot.
+/// Above this usage, only the replica that can free the log may write: the remaining space is for its snapshot.
 const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {
@@ -41,7 +41,7 @@ impl SharedLog<'_> {
     }
 }
 
-/// What the log holds of each seat; that of the first shard is 0.
+/// State replayed from the log, by replica ID. The first shard has ID 0.
 #[derive(Default)]
 pub struct RecoveredReplicas {
     pub(super) replicas: BTreeMap<u32, RaftRecovery>,
@@ -66,7 +66,7 @@ impl RecoveredReplicas {
             self.images
                 .insert(replica_id, (lsn, RaftRecovery::default()));
         }
-        // An image whose beginning is gone was replaced by later records.
+        // An image whose start was truncated has been superseded by later records.
         if let Some((begin, mut image)) = self.images.remove(&replica_id) {
             image.replay(begin, record)?;
             match kind & ENDS {
@@ -77,7 +77,7 @@ impl RecoveredReplicas {
         Ok(())
     }
 
-    /// Ends the reading, and takes out the first shard.
+    /// Ends the replay, and returns the first shard's state.
     pub fn take_first(&mut self) -> RaftRecovery {
         let first = self.replicas.remove(&0).unwrap_or_default();
         self.first_needed_from = Some(first.needed_from());
@@ -94,10 +94,10 @@ impl RecoveredReplicas {
     }
 }
 
-/// What one replica needs of the log.
+/// The part of the log that one replica still needs.
 pub struct LogRetention {
     needed_from: Lsn,
-    /// What is left to write of an image, and its first and last record so far.
+    /// The unwritten records of an image, and the first and last LSN written so far.
     image: VecDeque<RaftRecord>,
     written: Option<(Lsn, Lsn)>,
 }

@@ -1,4 +1,4 @@
-//! What a node does unasked: follow the directory, report, and clean up.
+//! Background work: following the directory, reporting and cleaning up.
 
 use super::group::{ELECTION_TIMEOUT, LOG_BYTES_MIN, ShardGroup, align_to_heartbeat};
 use super::{NodeReport, Replica, ShardHub, ShardMessage, ShardReport, ShardTick, Shards};
@@ -115,7 +115,7 @@ impl Shards {
             Raft::new(recovery.unwrap_or_default(), start, tick.now, tick.durable).ok()?;
         let initial_members: Vec<_> = placement.initial_replicas.iter().map(member_of).collect();
         if initial_members.contains(&raft.me()) {
-            // Refused if it has done so before.
+            // Fails harmlessly if the group is already bootstrapped.
             let _ = raft.bootstrap(&initial_members);
         }
         let mut replica = Box::new(Replica::new(raft, self.config.crash_guard));
@@ -186,7 +186,7 @@ impl Shards {
             let replica = group.replica.as_deref().unwrap_or(first);
             let raft = &replica.raft;
             let count = raft.applied() + group.calls.reads_served;
-            // A moving average over about a second, without what a follower has caught up on.
+            // A moving average over about a second. Entries applied as a follower are excluded.
             let new = group.last_count.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.last_count = replica.is_leader().then_some(count);
@@ -212,12 +212,13 @@ impl Shards {
                 .config
                 .quota
                 .saturating_sub(self.groups.values().map(|it| it.bytes).sum()),
-            // They may take three times the first shard's log. A split store restores no backup, and so has the room.
+            // Together they may use three times the first shard's log. That memory is free because a split store cannot
+            // restore a backup.
             replicas_max: 3 * self.config.settings.log_bytes_max / LOG_BYTES_MIN,
             led,
             stopped,
         };
-        // A node that was removed may still lead shards, and has to learn that its directory is old.
+        // A removed node may still lead shards, and has to find out that its directory is stale.
         let is_recipient = |node: &u8| {
             hub.report(*node).is_some() || hub.members.iter().any(|it| it.node.0 == *node)
         };
@@ -239,7 +240,7 @@ impl Shards {
         hub.on_report(self.config.me.node.0, report);
     }
 
-    /// A leader deletes expired keys, and ends transactions that their coordinator has left.
+    /// On a leader, deletes expired keys and resolves transactions that their coordinator has abandoned.
     fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
         let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
         let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
@@ -291,8 +292,8 @@ impl Shards {
 }
 
 impl ShardHub {
-    /// A leader takes one step towards the members and the leader that the directory names. Raft refuses what is too
-    /// early, and the step is tried again.
+    /// On a leader, takes one step towards the membership and leader that the directory specifies. Raft rejects a
+    /// premature step, which is retried later.
     fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
         let (directory, members) = (&self.directory, raft.members().configs());
         if self

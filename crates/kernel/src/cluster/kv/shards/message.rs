@@ -1,4 +1,4 @@
-//! What nodes tell each other about shards, in `postcard`.
+//! Messages about shards, encoded with `postcard`.
 
 use alloc::vec::Vec;
 use core::net::SocketAddr;
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardMessage {
     Raft(ShardId, Blob),
-    /// An operation after its label, for the leader.
+    /// An operation for the leader, prefixed with its `ProposalId`.
     Call {
         shard: ShardId,
         is_read: bool,
         entry: Blob,
     },
-    /// A part of an answer that has `total` bytes; 0 if the answer is gone.
+    /// Part of a response of `total` bytes; `total` is 0 if the response was discarded.
     Response {
         shard: ShardId,
         origin: u64,
@@ -22,7 +22,7 @@ pub enum ShardMessage {
         total: usize,
         bytes: Blob,
     },
-    /// Asks for the next part of the answer to call number `of`.
+    /// Requests the next part of the response to call number `of`.
     More {
         shard: ShardId,
         proposal: Blob,
@@ -32,15 +32,15 @@ pub enum ShardMessage {
     Report(NodeReport),
 }
 
-/// What every node tells all others a few times per second.
+/// Status that every node sends to all others a few times per second.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
     pub address: Option<SocketAddr>,
-    /// Of its directory.
+    /// Version of the node's directory.
     pub version: u64,
-    /// Bytes of data that it can still take.
+    /// Unused part of the node's data quota.
     pub free_bytes: u64,
-    /// Replicas that its log and its memory can hold.
+    /// Number of replicas that the node's log and memory can hold.
     pub replicas_max: usize,
     pub led: Vec<ShardReport>,
     /// Shards whose replica has stopped applying entries, and so must not lead.
@@ -55,7 +55,7 @@ pub struct ShardReport {
     pub bytes: u64,
     /// Requests per second.
     pub rate: u64,
-    /// The seats that vote; none while they change.
+    /// Replica IDs of the voters; empty during a membership change.
     pub voters: Vec<u64>,
 }
 

@@ -1,8 +1,8 @@
-//! The store in several Raft groups, and transactions across them.
+//! The store sharded over Raft groups, with cross-shard transactions.
 //!
-//! `Shards` is one node, without I/O. It has two halves that talk only by messages. One keeps this node's replicas
-//! (`group`) in one log (`journal`). The other runs tasks that call the leaders of shards (`hub`): clients' requests
-//! (`router`), two-phase commit (`commit`), and changes of the directory (`planner`).
+//! `Shards` is one node, without I/O. Its two halves communicate only by messages. One keeps this node's replicas
+//! (`group`) in a shared log (`journal`). The other runs tasks that call shard leaders (`hub`): client requests
+//! (`router`), two-phase commit (`commit`), and directory changes (`planner`).
 //!
 //! The first shard's replica belongs to the caller, who steps it as in a store that is not split.
 //! Invariant: replicas start only when the directory is known to be newer than this boot. So a deleted replica, whose
@@ -93,20 +93,20 @@ counters! {
     }
 }
 
-/// Rounds of a step, in which this node answers its own calls.
+/// Rounds per step, in which this node serves its own calls.
 const ROUNDS: usize = 4;
 
 #[derive(Clone, Copy)]
 pub struct ShardsConfig {
-    /// This node in the first shard.
+    /// This node's identity in the first shard.
     pub me: Member,
     pub seed: u64,
-    /// For all replicas together.
+    /// Budgets shared by all replicas.
     pub settings: RaftConfig,
     pub quota: u64,
-    /// Bytes of requests, of replies and of messages that may be under way, each.
+    /// Limit on bytes in flight; applies separately to requests, replies and messages.
     pub buffer_bytes: usize,
-    /// How long the load is watched after a change, and how long a node may be silent before it is replaced.
+    /// How long load is observed after a change, and how long a node may be silent before it is replaced.
     pub cooldown: Duration,
     pub node_timeout: Duration,
     pub crash_guard: &'static CrashGuard,
@@ -128,29 +128,30 @@ pub enum ShardOutcome {
 
 pub struct Shards {
     config: ShardsConfig,
-    /// Where Redis Cluster clients find this node.
+    /// The address advertised to Redis Cluster clients.
     pub address: Option<SocketAddr>,
     groups: BTreeMap<ShardId, ShardGroup>,
-    /// What the log held, until the replicas start.
+    /// State replayed from the log, held until the replicas start.
     recovered: Option<RecoveredReplicas>,
     /// The version of the directory that `groups` follows.
     directory_version: u64,
-    /// Seats whose records make no sense. They stay silent and keep the log until they are moved to another node.
+    /// IDs of replicas whose records cannot be decoded. They stay inactive and pin the log until they are moved to
+    /// another node.
     corrupt: Vec<u32>,
-    /// Whose turn it is to write first.
+    /// Round-robin position of the group that writes first.
     write_cursor: usize,
     handle: HubHandle,
     tasks: BTreeMap<u64, Pin<Box<dyn Future<Output = ()>>>>,
     last_task: u64,
-    /// The task that says hello, or plans.
+    /// ID of the hello or planner task.
     control_task: u64,
     outbox: ShardOutbox,
-    /// Since when this node, as a leader, knows of an unfinished transaction.
+    /// When this node, as leader, first saw each unfinished transaction.
     unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
     maintenance_at: Instant,
     /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
     apply_from: ShardId,
-    /// The same for reads.
+    /// Like `apply_from`, for reads.
     read_from: ShardId,
     reported: Instant,
     prng: Prng,
@@ -189,7 +190,7 @@ impl Shards {
         self.handle.view()
     }
 
-    /// The replicas of this node besides the first one.
+    /// This node's replicas, except that of the first shard.
     pub fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
         self.groups
             .iter()
@@ -215,7 +216,7 @@ impl Shards {
             .then_some("a shard has no leader; see shard list")
     }
 
-    /// A shard that has its majority only with this node.
+    /// A shard that would lose its majority without this node.
     pub fn needs_this_node(&self) -> Option<ShardId> {
         let hub = self.view();
         let is_other =
@@ -228,7 +229,7 @@ impl Shards {
             .map(|it| it.0)
     }
 
-    /// Takes a request; `next_outcome` gives the answer.
+    /// Submits a client request; `next_outcome` returns the result.
     pub fn submit(&mut self, client: ClientId, request: RoutedBatch) {
         let (handle, bytes) = (self.handle.clone(), request.entry.len());
         if self.tasks.len() >= SHARD_REQUESTS_MAX || !handle.hub().try_reserve(bytes) {
@@ -249,7 +250,7 @@ impl Shards {
         });
     }
 
-    /// Changes the directory. Returns the number that the outcome will have.
+    /// Starts a directory change. Returns the number that identifies its outcome.
     pub fn submit_admin(&mut self, request: ShardAdminRequest) -> u64 {
         let (handle, number) = (self.handle.clone(), self.last_task + 1);
         self.spawn(async move {
@@ -276,7 +277,7 @@ impl Shards {
         self.last_task
     }
 
-    /// Takes what `send` of another node has given out.
+    /// Processes a bundle from another node's `send`.
     pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
         self.handle.hub().now = now;
         while !bundle.is_empty() {
@@ -295,7 +296,7 @@ impl Shards {
                     .get_mut(&shard)
                     .and_then(|it| it.replica.as_mut())
                 {
-                    // Raft counts what it cannot read.
+                    // Raft counts the messages that it cannot decode.
                     let _ = replica.raft.receive(now, NodeId(from), &bytes.0);
                 }
             }
@@ -335,7 +336,7 @@ impl Shards {
         }
     }
 
-    /// Call it after the first shard has applied its entries.
+    /// Advances replicas and tasks. Call it after the first shard has applied its entries.
     pub fn step(&mut self, tick: ShardTick, first: &mut Replica, clients: &mut RedisClients) {
         let now = tick.now;
         self.handle.hub().now = now;
@@ -382,7 +383,7 @@ impl Shards {
         }
     }
 
-    /// Says whether there was a message.
+    /// Delivers this node's messages to itself. Returns whether there were any.
     fn deliver_loopback(&mut self, now: Instant) -> bool {
         let has_any = !self.outbox.loopback.is_empty();
         while let Some(message) = self.outbox.loopback.pop_front() {
@@ -452,7 +453,7 @@ impl Shards {
             .saturating_sub(self.groups.values().skip(1).map(|it| it.bytes).sum())
     }
 
-    /// Offers bundles of messages to `send`. One that it refuses is offered again later.
+    /// Passes message bundles to `send`. A rejected bundle is retried later.
     pub fn send(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
         for (shard, group) in &mut self.groups {
             group.send(*shard, &mut self.outbox);
@@ -466,7 +467,7 @@ impl Shards {
         replicas.for_each(|replica| replica.raft.on_pause(pause));
     }
 
-    /// Adapts the time-outs of elections to the network.
+    /// Adapts election timeouts to the round-trip times.
     pub fn update_round_trips(
         &mut self,
         now: Instant,

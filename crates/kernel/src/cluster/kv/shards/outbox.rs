@@ -1,4 +1,4 @@
-//! Messages that wait to leave. Those of all shards to one node go together.
+//! Outgoing messages of all shards, bundled by destination node.
 
 use super::{ProposalId, ShardMessage};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -6,18 +6,18 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_redis::sharding::{Blob, ShardId, ShardResponse};
 
-/// Of a bundle, and of a part of a long operation or answer.
+/// Maximum size of a bundle, and of one part of a long operation or response.
 pub const PART_BYTES: usize = 60 * 1024;
-/// A long answer is kept this long for its caller's next question.
+/// How long a long response is retained for the caller to fetch its next part.
 const RESPONSE_TTL: Duration = Duration::from_secs(2);
 
 pub struct ShardOutbox {
     node: u8,
     bytes_max: usize,
-    /// To this node itself.
+    /// Messages from this node to itself.
     pub loopback: VecDeque<ShardMessage>,
     bundles: BTreeMap<u8, VecDeque<Vec<u8>>>,
-    /// Answers that their callers fetch part by part, with the time of the last one.
+    /// Responses that are fetched in parts, with the time of the last fetch.
     long_responses: VecDeque<(ProposalId, Instant, Vec<u8>)>,
     pub dropped: u64,
 }
@@ -84,7 +84,7 @@ impl ShardOutbox {
             self.long_responses.pop_front();
             self.dropped += 1;
         }
-        // Parts of two answers to a repeated read must not be mixed.
+        // Parts of two responses to a repeated read must not be mixed.
         if self.index_of(&to.1, to.1.number).is_none() {
             self.long_responses.push_back((to.1, now, bytes));
         }

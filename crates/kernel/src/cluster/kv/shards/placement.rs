@@ -1,4 +1,4 @@
-//! The next directory: after an operator's order, a failure, or a new load.
+//! Computes the next directory after admin requests, failures or load changes.
 
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ const TRANSFER_BYTES: u64 = 512 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardAdminRequest {
-    /// This many equal shards; 1 is a store that is not split.
+    /// Spreads the slots evenly over this many shards; 1 undoes the split.
     Resize(usize),
     Split(ShardId),
     Merge {
@@ -359,7 +359,7 @@ impl ShardHub {
         }
         let held = |node: &u8| self.load(directory, &|it| it.is_on(*node));
         let led = |node: &u8| self.load(directory, &|it| it.leader == *node);
-        // A move has to gain more than the load wavers.
+        // A move has to gain more than the load fluctuates.
         let is_worthwhile = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
         requests.extend(directory.shards.iter().filter_map(|(&shard, placement)| {
             let from = placement.staying().map(|it| it.node).max_by_key(held)?;

@@ -1,6 +1,6 @@
 //! The leader of the first shard moves keys until the directory's goal is met.
 //!
-//! It keeps nothing of its own. The next leader repeats a transfer from its beginning, and an old one does no harm.
+//! The planner is stateless. The next leader repeats a transfer from the start, and a stale leader does no harm.
 
 use super::hub::HubHandle;
 use super::{ShardAdminRequest, ShardError};
@@ -28,7 +28,7 @@ impl HubHandle {
         }
     }
 
-    /// False if somebody else has changed the directory first.
+    /// Returns `false` if the directory was changed concurrently.
     async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, Failure> {
         next.version += 1;
         Ok(self
@@ -37,7 +37,7 @@ impl HubHandle {
             == ShardResponse::Done)
     }
 
-    /// Takes one step. What fails is found again by the next one.
+    /// Takes one planning step. The next step retries whatever fails.
     pub async fn plan(&self) -> Option<()> {
         self.view().planner_since?;
         let proposed = self.view().next_directory();
@@ -73,10 +73,10 @@ impl HubHandle {
             .then_some(())
     }
 
-    /// Returns the directory in which the transfer has ended.
+    /// Runs a transfer, and returns the directory that records its completion.
     async fn transfer(&self, transfer: SlotTransfer) -> Option<ShardDirectory> {
         let SlotTransfer { from, to, .. } = transfer;
-        // No key is frozen for a shard that does not answer.
+        // Probe the target first, so that no key is frozen for an unresponsive shard.
         self.complete_step(
             to,
             ShardOperation::Import(transfer, TransferChunk::default()),

@@ -1,4 +1,4 @@
-//! Takes a client's commands to the shards of their keys, in their order.
+//! Routes a client's commands, in order, to the shards that own their keys.
 
 use super::commit::CommitVerdict;
 use super::hub::HubHandle;
@@ -69,7 +69,7 @@ impl HubHandle {
                     CommitVerdict::Refused(reason) => error(&reason),
                 }
             }
-            // A waiting client asks often, and a read needs no disk.
+            // A blocked client polls often, so check with a read, which needs no disk write.
             BatchKind::Pop { .. }
                 if Box::pin(self.versions(entry, args)).await?.iter().max() == Some(&0) =>
             {
@@ -87,7 +87,7 @@ impl HubHandle {
         }))
     }
 
-    /// Executes some of the first commands. `None` if keys are locked or have moved.
+    /// Executes a prefix of the commands. Returns `None` if keys are locked or have moved.
     async fn try_execute_prefix(
         &self,
         request: &RoutedBatch,
@@ -150,7 +150,8 @@ impl HubHandle {
         })
     }
 
-    /// `SCAN` and its like take no locks: each shard answers at its own moment.
+    /// Reads from all shards, for `SCAN` and similar commands. Takes no locks, so each shard responds at a different
+    /// time.
     async fn read_all(
         &self,
         entry: &StoreEntry<'_>,

@@ -7,7 +7,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_redis::clients::ClientId;
 use rayos_redis::sharding::{ShardId, TransactionId};
 
-/// An open transaction holds no locks, so it can wait for a person.
+/// Long enough for a human user; an open transaction holds no locks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub enum TransactionStage {
     RollingBack,
     Committed,
     Aborted,
-    /// The shards know; this node was not told.
+    /// The shards know the outcome, but this node got no response.
     Unknown,
 }
 
@@ -64,7 +64,7 @@ pub struct TransactionSummary {
     pub reason: &'static str,
 }
 
-/// What an interactive transaction has done so far.
+/// The read and write sets of an interactive transaction.
 pub struct TransactionBuffer {
     /// `None` for the shell, whose sessions share their transactions.
     pub client: Option<ClientId>,
@@ -87,7 +87,7 @@ pub struct TransactionTable {
     log: VecDeque<TransactionSummary>,
     last_number: u64,
     attempts: u64,
-    /// Decisions that their primary may forget; it is told with the next one.
+    /// Decisions that their primary may forget; sent along with the next decision.
     finished: Vec<(ShardId, TransactionId)>,
 }
 
@@ -122,7 +122,7 @@ impl ShardHub {
         self.transactions.log.iter()
     }
 
-    /// Idle interactive transactions cannot take the places of `MULTI`.
+    /// Opens a transaction. Interactive ones have a separate limit, so that idle ones cannot starve `MULTI`.
     pub(super) fn begin(
         &mut self,
         isolation: Isolation,
@@ -152,7 +152,7 @@ impl ShardHub {
         Some(table.last_number)
     }
 
-    /// `None` until this boot has a number.
+    /// Allocates the ID of a commit attempt. `None` until this boot has a number.
     pub(super) fn next_attempt(&mut self) -> Option<TransactionId> {
         self.transactions.attempts += 1;
         Some(TransactionId {
@@ -178,7 +178,7 @@ impl ShardHub {
         }
     }
 
-    /// Aborts the pending transactions of a client that has gone, and idle ones.
+    /// Aborts the pending transactions of the disconnected client `gone`, and idle ones.
     pub(super) fn abort_abandoned(&mut self, gone: Option<ClientId>) {
         let ended = self.transactions.open.iter().filter_map(|(number, it)| {
             let buffer = it

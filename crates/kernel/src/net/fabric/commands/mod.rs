@@ -1,4 +1,4 @@
-//! The commands `network` and `netio`, and what they share.
+//! The `network` and `netio` commands and their shared helpers.
 
 pub mod netio;
 pub mod network;
@@ -19,7 +19,7 @@ use rayos_base::quantity::Quantity;
 use rayos_base::report::{Report, Value};
 use rayos_base::unit::Unit;
 
-/// The heap that must be free for a fabric, a network or a mirror port.
+/// Free heap required to create the fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
 /// A connection takes about 150 bytes, so they get a seventh of the spare heap at most.
 const SPARE_BYTES_PER_CONNECTION: usize = 1024;
@@ -33,7 +33,7 @@ fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
 }
 
 impl Network {
-    /// Changes the fabric, which is made if there is none.
+    /// Runs `work` on the data path, creating the fabric first if necessary.
     pub(super) fn change_fabric<R>(
         &mut self,
         cx: &mut KernelContext,
@@ -62,7 +62,7 @@ impl Network {
         result.ok_or(NO_MEMORY)
     }
 
-    /// Has so many cores forward; nothing changes if they cannot.
+    /// Sets the number of forwarding cores; changes nothing on failure.
     pub(super) fn dedicate_cores(
         &mut self,
         cx: &mut KernelContext,
@@ -89,7 +89,7 @@ impl Network {
     }
 }
 
-/// Changes the fabric, and says what `work` says.
+/// Runs `work` on the data path and prints the message that it returns.
 fn configure(
     cx: &mut KernelContext,
     report: &mut Report,
@@ -100,7 +100,7 @@ fn configure(
     Ok(CommandOutcome::Done)
 }
 
-/// The arguments that the row requires.
+/// The first `N` arguments, which the command table makes mandatory.
 fn required_arguments<'a, const N: usize>(call: &Call<'a>) -> [&'a str; N] {
     core::array::from_fn(|index| call.text(index).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! What `network` shows.
+//! The read-only actions of the `network` command.
 
 use super::fabric;
 use crate::net::fabric::headers::Mac;
@@ -23,7 +23,7 @@ fn switches(cx: &KernelContext) -> impl Iterator<Item = (&Fabric, usize, &Switch
     })
 }
 
-/// With commas; a dash if there is nothing.
+/// Joins the items with commas; a dash if there are none.
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
     if texts.is_empty() {

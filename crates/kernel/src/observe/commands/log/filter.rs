@@ -1,11 +1,10 @@
-//! Clauses such as `level>=warn`, which choose records of the log.
+//! Clauses such as `level>=warn` that select log records.
 
 use rayos_base::log::{Level, Record};
 use rayos_base::quantity::parse_duration;
 use rayos_base::span::TraceId;
 use rayos_base::time::{Duration, Instant};
 
-/// What completion offers.
 pub const COMPLETIONS: &[&str] = &[
     "level>=error",
     "level>=warn",
@@ -19,7 +18,7 @@ pub const COMPLETIONS: &[&str] = &[
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogFilter<'a> {
     level: Option<Level>,
-    /// This one, and all that are worse.
+    /// Matches this level and all more severe ones.
     level_min: Option<Level>,
     source: Option<&'a str>,
     /// The maximum age.
@@ -28,7 +27,7 @@ pub struct LogFilter<'a> {
 }
 
 impl<'a> LogFilter<'a> {
-    /// An error comes with the word that caused it.
+    /// Parses clauses; an error includes the offending clause.
     pub fn parse(clauses: &[&'a str]) -> Result<Self, (&'a str, &'static str)> {
         let mut filter = Self::default();
         for clause in clauses {

@@ -1,4 +1,4 @@
-//! A record as a line of JSON, or as one for people.
+//! Formats a log record as a line of JSON or of plain text.
 
 use core::fmt;
 use rayos_base::json::Quoted;

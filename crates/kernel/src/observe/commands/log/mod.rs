@@ -54,11 +54,11 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-/// Records copied in one go: the log is locked meanwhile, with interrupts off.
+/// Records copied per batch; the log is locked meanwhile, with interrupts off.
 const RECORDS_PER_BATCH: usize = 16;
 const TAIL_DEFAULT: u64 = 16;
 
-/// Calls `visit` for each record from `next` on that there is now.
+/// Calls `visit` for each existing record, starting at number `next`.
 fn visit(log: &Log, mut next: u64, mut visit: impl FnMut(&Record)) {
     let end = log.view().written;
     loop {

@@ -5,7 +5,7 @@ use core::fmt::{self, Display, Write};
 use rayos_base::log::{Level, Record};
 use rayos_base::wall_time::WallTime;
 
-/// Messages of a kernel, and log audit (RFC 5424, 6.2.1).
+/// The facilities "kernel messages" and "log audit" (RFC 5424, 6.2.1).
 const KERNEL: u8 = 0;
 const AUDIT: u8 = 13;
 
@@ -23,7 +23,7 @@ pub enum SyslogContent<'a> {
     Entry(&'a AuditEntry),
 }
 
-/// The same severity in the words of the log.
+/// Maps an audit level to a log level.
 pub const fn level_of(level: audit::Level) -> Level {
     match level {
         audit::Level::Debug => Level::Debug,
@@ -58,7 +58,7 @@ impl Display for SyslogMessage<'_> {
             }
             None => f.write_char('-')?,
         }
-        // It goes round behind 2^31 - 1.
+        // The sequence ID wraps after 2^31 - 1.
         let (host, sequence) = (self.host, self.sequence % 0x7fff_ffff + 1);
         write!(f, " {host} rayos - {id} [meta sequenceId=\"{sequence}\"] ")?;
         let mut text = OneLine(f);
@@ -87,7 +87,8 @@ impl Display for SyslogMessage<'_> {
     }
 }
 
-/// Receivers take a line end for the end of the message, and terminals obey other controls.
+/// Replaces control characters with spaces: receivers treat a newline as the end of a message, and terminals interpret
+/// the others.
 struct OneLine<'a, 'f>(&'a mut fmt::Formatter<'f>);
 
 impl Write for OneLine<'_, '_> {

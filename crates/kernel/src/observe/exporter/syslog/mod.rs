@@ -1,7 +1,7 @@
 //! Sends the kernel log, and the audit trail if wanted, to a syslog server.
 //!
-//! Limits: `LINES_A_TICK` datagrams a tick.
-//! Invariant: `next` is behind all that was sent, dropped or not wanted.
+//! Limits: `LINES_PER_TICK` datagrams per tick.
+//! Invariant: everything before `next` was sent, dropped or filtered out.
 
 mod line;
 
@@ -30,9 +30,9 @@ use rayos_tcp::ServicePorts;
 
 const PORT: u16 = 514;
 const LINES_PER_TICK: usize = 16;
-/// The source under which levels name the audit trail.
+/// The source name of the audit trail in level settings.
 const AUDIT: &str = "audit";
-/// Names may move to another address.
+/// How long a resolved address is used before the name is looked up again.
 const ADDRESS_TTL: Duration = Duration::from_secs(300);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ counters! {
     }
 }
 
-/// Where to send what: `10.0.0.3:514,warn,audit=info`.
+/// A server and the levels to send to it: `10.0.0.3:514,warn,audit=info`.
 #[derive(Clone, Debug)]
 pub struct SyslogTarget {
     host: Host,
@@ -67,7 +67,7 @@ impl SyslogTarget {
         Ok(Self { host, port, levels })
     }
 
-    /// The trail says what people do, so it is sent only if its level is given.
+    /// The audit trail records user activity, so it is sent only if its level is set explicitly.
     fn wants(&self, entry: &AuditEntry) -> bool {
         let min = self.levels.of(AUDIT);
         min.is_some_and(|min| line::level_of(entry.level) <= min)
@@ -102,7 +102,7 @@ impl fmt::Display for SyslogTarget {
 /// The numbers of the next record of the log and the next entry of the audit trail.
 type Cursor = (u64, u64);
 
-/// The numbers of those that come next.
+/// The current ends of the log and the audit trail.
 pub fn end_cursor(cx: &KernelContext) -> Cursor {
     let trail = &cx.get::<Security>().audit;
     (cx.log().view().written, trail.head().entries)
@@ -112,7 +112,6 @@ pub fn end_cursor(cx: &KernelContext) -> Cursor {
 pub struct Syslog {
     target: Option<SyslogTarget>,
     pub counters: SyslogCounters,
-    /// The number of the next record and of the next audit entry.
     next: Cursor,
     /// Messages that could not be sent yet.
     lines: Vec<String, LINES_PER_TICK>,
@@ -160,7 +159,7 @@ impl Syslog {
         });
     }
 
-    /// Where the server is.
+    /// The server's address; starts a DNS lookup when one is due.
     fn resolve(&mut self, cx: &mut KernelContext) -> Option<IpAddr> {
         let name = match &self.target.as_ref()?.host {
             Host::Address(address) => return Some(*address),
@@ -196,7 +195,7 @@ impl Syslog {
         self.address
     }
 
-    /// Counts the records that have left the log while the server was not found.
+    /// Counts the records that were overwritten while the server's name was unresolved.
     fn skip_lost(&mut self, cx: &KernelContext) {
         let log = cx.log().view();
         let first = log.written - log.retained;
@@ -226,7 +225,7 @@ impl Syslog {
             invariant!(pushed.is_ok(), "more messages were taken than fit");
         };
         let (record, entry) = &mut self.next;
-        // The log is locked while it is looked at, so that is done first.
+        // Copy the records first, because the log is locked during the visit.
         let mut records = Vec::<Record, { LINES_PER_TICK / 2 }>::new();
         cx.log().visit_from(*record, |it| {
             // The others are taken next time.

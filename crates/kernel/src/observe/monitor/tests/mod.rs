@@ -1,4 +1,4 @@
-//! Tests of monitoring with made-up measurements.
+//! Monitoring tests with synthetic measurements.
 
 mod payload;
 mod watcher;

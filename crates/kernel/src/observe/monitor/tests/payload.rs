@@ -1,4 +1,4 @@
-//! What the webhook's receiver gets is what Alertmanager would have sent.
+//! Tests that webhook payloads match Alertmanager's.
 
 use crate::config::alert_rule::{AlertRule, Severity};
 use crate::observe::monitor::payload::AlertPayload;
@@ -56,7 +56,7 @@ fn a_payload_has_alertmanagers_format() {
     }
     let resolved = payload(AlertTransition::Resolved, &clock);
     assert!(resolved.contains(r#""endsAt":"2025-01-01T00:01:30Z""#));
-    // Both are of the same alert.
+    // Both events belong to the same alert.
     let fingerprint = |text: &str| text[text.find("\"fingerprint\"").unwrap()..].to_string();
     assert_eq!(fingerprint(&firing), fingerprint(&resolved));
 }

@@ -13,7 +13,7 @@ use std::vec::Vec;
 
 type Synthetic<'a> = (&'static str, Labels<'a>, Value<'a>);
 
-/// A watcher that looks every five seconds at what a test makes up.
+/// Evaluates synthetic measurements every five seconds.
 struct Rig {
     watcher: AlertEvaluator,
     now: Instant,
@@ -39,7 +39,7 @@ impl Rig {
         assert_eq!(added, Ok(()), "{}", self.watcher.watches().len());
     }
 
-    /// One look; what it has changed.
+    /// Runs one evaluation; returns its events.
     fn evaluate(&mut self, measured: &[Synthetic<'_>]) -> Vec<String> {
         self.now = self.now + EVALUATION_INTERVAL;
         assert!(self.watcher.maybe_begin(self.now));
@@ -67,7 +67,7 @@ impl Rig {
         events
     }
 
-    /// So many looks at one level.
+    /// Runs `evaluations` evaluations with a constant gauge.
     fn level(&mut self, evaluations: usize, level: u64) -> Vec<String> {
         let evaluations =
             (0..evaluations).flat_map(|_| self.evaluate(&[("a", &[], Value::Gauge(level))]));
@@ -143,7 +143,7 @@ fn a_ratio_uses_the_total_with_the_same_label() {
         rig.evaluate(&[total, ("free", &[], Value::Gauge(99))]),
         ["firing warning 9.9%"]
     );
-    // Without a whole there is no share.
+    // Without a denominator there is no ratio.
     let mut rig = Rig::new(&["r free < 10% of total"]);
     assert_eq!(rig.evaluate(&[("free", &[], Value::Gauge(0))]), NOTHING);
     assert_eq!(
@@ -182,7 +182,7 @@ fn counter_ratios_use_the_increase_since_the_last_evaluation() {
 fn a_rate_survives_a_counter_reset() {
     let mut rig = Rig::new(&["r a > 10/s quiet 0s"]);
     let mut evaluate = |count| rig.evaluate(&[("a", &[], Value::Counter(count))]);
-    // What was counted before the first look came at an unknown time.
+    // Counts from before the first evaluation have no known rate.
     assert_eq!(evaluate(1_000_000), NOTHING);
     assert_eq!(evaluate(1_000_050), NOTHING);
     assert_eq!(evaluate(20), NOTHING);
@@ -249,7 +249,7 @@ fn a_time_jump_neither_fires_nor_resolves() {
     rig.now = rig.now + Duration::from_secs(86_400);
     assert_eq!(rig.level(12, 1), NOTHING);
     assert_eq!(rig.level(1, 1), ["resolved warning 1"]);
-    // Backwards: it goes on, and nothing has a rate.
+    // After a jump backwards, evaluation continues but yields no rate.
     let mut rig = Rig::new(&["r a > 1/s"]);
     rig.evaluate(&[("a", &[], Value::Counter(1))]);
     rig.now = Instant::ZERO;
@@ -278,7 +278,7 @@ fn a_silenced_rule_notifies_only_after_the_silence() {
     assert_eq!(rig.level(1, 1), ["resolved silently warning 1"]);
     assert_eq!(rig.level(3, 9), ["firing silently warning 9"]);
     assert_eq!(rig.level(1, 9), ["escalated critical 9"]);
-    // Whoever knows of an alert hears of its end.
+    // An announced alert's resolution is announced even during a silence.
     rig.watcher.silence("r", rig.now + Duration::from_secs(30));
     assert_eq!(rig.level(1, 1), ["resolved critical 1"]);
     assert!(!rig.watcher.silence("x", rig.now));
@@ -316,7 +316,7 @@ fn a_full_table_counts_rejections_and_keeps_working() {
             .add(rig.now, more, RuleOrigin::Added, &mut |_, _| {})
             .is_err()
     );
-    // One of the same name takes no room of its own.
+    // Replacing a rule needs no free slot.
     rig.add("r7 a > 6");
 }
 

@@ -1,4 +1,4 @@
-//! What is posted when, and what comes of it.
+//! Tests of webhook ordering, retries and overflow.
 
 use super::payload::notice;
 use crate::observe::monitor::ALERT_NOTICES_MAX;
@@ -96,7 +96,7 @@ fn a_full_queue_forgets_the_oldest_and_counts_it() {
     assert_eq!(begin(&mut webhook, at(0)), Some(1));
     webhook.push(notice(count + 1, AlertTransition::Fired));
     assert_eq!(webhook.usage().refused, Some(1));
-    // The one on its way had to go; its answer takes no other one along.
+    // The notice in flight was dropped; its response must not remove another one.
     on_response(&mut webhook, at(0), Ok(&response(200, None)));
     assert_eq!(
         (webhook.waiting(), begin(&mut webhook, at(0))),

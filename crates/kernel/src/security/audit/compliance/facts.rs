@@ -3,7 +3,7 @@
 use rayos_base::digest::Digest;
 use rayos_base::time::Instant;
 
-/// A fact that is unknown is `None`, and so is the result of the requirement that needs it.
+/// Inputs of an evaluation. An unknown fact is `None`, and makes the requirement that needs it unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ComplianceFacts {
     pub denials: Option<Denials>,
@@ -46,9 +46,8 @@ pub struct VerificationFacts {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AnchorFacts {
-    /// Has there been any anchor?
+    /// Whether any anchor has succeeded.
     pub is_anchored: bool,
-    /// Entries without an anchor.
     pub entries_unanchored: u64,
     /// The time of the newest anchor; the time of boot without one.
     pub at: Instant,
@@ -72,6 +71,6 @@ pub struct DefaultFacts {
 pub struct SecretFacts {
     /// The length of the shortest secret; `None` without secrets.
     pub shortest_bytes: Option<usize>,
-    /// Can an HTTP client without a token change anything?
+    /// Whether an HTTP client can make changes without a token.
     pub is_open_without_token: bool,
 }

@@ -33,7 +33,7 @@ const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
 pub struct RequirementState {
     pub requirement: Requirement,
     pub status: ComplianceStatus,
-    /// Since when it has this state; `None` before the first evaluation.
+    /// Time of the last status change; `None` before the first evaluation.
     pub since: Option<Instant>,
     pub violations: u64,
     /// When the newest violation began.
@@ -71,7 +71,7 @@ impl Compliance {
         }
     }
 
-    /// Would `step` evaluate anything now?
+    /// Whether an evaluation is due.
     pub fn is_due(&self, now: Instant) -> bool {
         let has_elapsed = |at: Instant| now >= at + STEP_PERIOD_MIN;
         self.stepped_at.is_none_or(has_elapsed)

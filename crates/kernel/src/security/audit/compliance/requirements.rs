@@ -29,7 +29,7 @@ pub enum Requirement {
 pub enum ComplianceStatus {
     Met,
     Violated(&'static str),
-    /// The facts that it needs are unknown.
+    /// The required facts are unknown.
     Unknown,
 }
 
@@ -75,7 +75,6 @@ impl Requirement {
         }
     }
 
-    /// What it requires, in a sentence.
     pub const fn description(self) -> &'static str {
         match self {
             Self::DenialsRecorded => "every denied operation is in the audit trail",
@@ -91,7 +90,6 @@ impl Requirement {
         }
     }
 
-    /// Evaluates the requirement.
     pub fn evaluate(self, now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
         let status = match self {
             Self::DenialsRecorded => facts.denials.map(|denials| {

@@ -13,8 +13,8 @@ pub use record::{EntryBytes, RecordBytes, TrailRecord, encode_entry, encode_star
 
 use super::entry::ChainLink;
 
-/// Does a run that starts at `from` belong to the same boot as the run that ended at
-/// `before`? Entries between them may be missing.
+/// Whether the run that starts at `from` belongs to the same boot as the run that ended at `before`. Entries between
+/// them may be missing.
 fn is_same_boot(from: &TrailPosition, before: Option<&TrailPosition>) -> bool {
     before.is_some_and(|before| before.boot == from.boot)
 }

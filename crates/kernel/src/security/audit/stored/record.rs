@@ -72,7 +72,7 @@ impl<'a> TrailRecord<'a> {
     }
 }
 
-/// Encodes a beginning.
+/// Encodes the start of a run.
 pub fn encode_start(from: &TrailPosition, before: Option<&TrailPosition>) -> RecordBytes {
     let mut bytes = RecordBytes::new();
     put(&mut bytes, &[START]);
@@ -84,7 +84,6 @@ pub fn encode_start(from: &TrailPosition, before: Option<&TrailPosition>) -> Rec
     bytes
 }
 
-/// Encodes an entry.
 pub fn encode_entry(sealed: &SealedEntry) -> RecordBytes {
     let mut bytes = RecordBytes::new();
     put(&mut bytes, &[ENTRY]);

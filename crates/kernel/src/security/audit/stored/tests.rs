@@ -55,7 +55,7 @@ fn check(records: &Records, trail: &AuditTrail) -> Result<(u64, u64), StoredTrai
     Ok((check.entries, check.boots))
 }
 
-/// Recomputes all hashes from this record to the next beginning.
+/// Recomputes all hashes from this record to the next start record.
 fn rehash(records: &mut Records, from: usize) {
     let Some(TrailRecord::Entry { hash, .. }) = TrailRecord::parse(&records[from - 1]) else {
         panic!("an entry stands before");
@@ -85,7 +85,7 @@ fn three_boots_verify_from_any_record() {
     records.iter().for_each(|record| summary.replay(record));
     assert_eq!((summary.entries, summary.boots), (12, 3));
     assert_eq!(summary.last.map(|last| last.link), Some(trail.head()));
-    // The oldest make room for the newest.
+    // The log drops the oldest records first.
     while !records.is_empty() {
         check(&records, &trail).expect("what is left holds");
         records.remove(0);
@@ -95,7 +95,7 @@ fn three_boots_verify_from_any_record() {
 #[test]
 fn a_boot_whose_start_was_dropped_still_links_to_the_next() {
     let (mut records, _) = three_boots();
-    // Of the third boot its entries are left, and its number is not.
+    // Entries of the third boot remain, but its number is lost.
     records.drain(..records.len() - 2);
     let trail = boot(&mut records, 2);
     let mut summary = StoredTrailSummary::default();
@@ -118,7 +118,7 @@ fn a_repeated_boot_number_starts_no_new_boot() {
     records.iter().for_each(|record| summary.replay(record));
     let here = summary.last.expect("three boots");
     let again = encode_start(&here, Some(&here)).to_vec();
-    // Behind the whole trail, and as the first record that says which boot it is.
+    // Appended to the whole trail, and as the first record to carry the boot number.
     for dropped in [0, records.len() - 2] {
         let mut records = records[dropped..].to_vec();
         records.push(again.clone());
@@ -164,7 +164,7 @@ fn a_rehashed_boot_does_not_link_to_the_next() {
         check(&records, &trail),
         Err(StoredTrailFinding::Discontinuous { boot: 2 })
     );
-    // With the beginning of the next boot made to fit, its own entry still names the truth.
+    // Even with a forged start record, the next boot's `join` entry has the true hash.
     let mut summary = StoredTrailSummary::default();
     records[..5]
         .iter()

@@ -1,4 +1,4 @@
-//! Filters, records of devices, anchors, and verifications that run in slices.
+//! Tests of filters, device records, anchors and incremental verification.
 
 use super::*;
 use crate::handlers::{Operation, Resource};
@@ -201,7 +201,7 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     let failures = trail.chain().iter_from(3);
     let failures = failures.filter(|sealed| sealed.entry.verb == Verb::Anchor);
     assert_eq!(failures.count(), 1);
-    // A missing answer counts as a refusal, and the anchor is retried.
+    // A timeout counts as a failure, and the anchor is retried.
     trail
         .apply(AuditChange::Anchor)
         .expect("it can be asked for");
@@ -215,7 +215,7 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     assert!(trail.anchor_due(now).is_some());
 }
 
-/// Steps until the operation is answered; returns the number of steps and the error.
+/// Runs a verification to completion; returns the number of steps and the error.
 fn run_verification(trail: &mut AuditTrail, from: Instant) -> (u32, Option<String>) {
     let (reply, answer) = channel();
     trail.verify(reply);

@@ -1,4 +1,4 @@
-//! The promises of the audit trail, on random trails.
+//! Tests of the audit trail, on random trails.
 
 mod features;
 mod ring;

@@ -3,13 +3,13 @@
 use super::*;
 use rayos_base::digest::Digest;
 
-/// A trail outside of the kernel, to be broken.
+/// A copy of a trail to tamper with.
 #[derive(Clone)]
 struct TrailCopy {
     base: ChainLink,
     head: ChainLink,
     entries: Vec<SealedEntry>,
-    /// Also says the hash before each entry, as exports do.
+    /// The hash before each entry, as in exports.
     previous: Option<Vec<Digest>>,
 }
 
@@ -72,7 +72,7 @@ impl TrailCopy {
     }
 }
 
-/// Whole trails: one from its beginning, one of which the oldest part has left.
+/// Intact trails: complete ones, and ones whose oldest entries were evicted.
 fn copies(random: &mut Prng) -> Vec<TrailCopy> {
     let trail = random_trail(random, 30);
     let mut late = TrailCopy::of(&trail, false);
@@ -94,7 +94,7 @@ fn copies(random: &mut Prng) -> Vec<TrailCopy> {
     copies
 }
 
-/// Every way to change one byte or one word of an entry, by what it would be encoded as.
+/// Variants of an entry, each with one minimal change to its encoding.
 fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     let mut changed = Vec::new();
     let mut add = |change: &dyn Fn(&mut AuditEntry)| {
@@ -132,7 +132,7 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     for text in single_edits(entry.text.as_str(), random) {
         add(&|entry| entry.text = AuditText::new(&text));
     }
-    // What one text loses the other gains: the bytes in a row stay the same.
+    // Move the boundary between object and text; their concatenation stays the same.
     let both = alloc::format!("{}{}", entry.object, entry.text);
     for (at, _) in both.char_indices() {
         add(&|entry| {
@@ -143,7 +143,7 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     changed
 }
 
-/// The text with one character changed, taken out or added, at every place.
+/// Variants of the text with one character changed, removed or inserted, at every position.
 fn single_edits(text: &str, random: &mut Prng) -> Vec<String> {
     let characters: Vec<char> = text.chars().collect();
     let mut texts = Vec::new();

@@ -1,6 +1,6 @@
 //! One connection of a handler: collects a request, and sends its response.
 //!
-//! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each piece of a body or a response.
+//! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each chunk of a body or a response.
 
 use super::cgi::{self, ResponseOptions};
 use alloc::string::String;
@@ -29,11 +29,11 @@ const BUSY: HttpError = HttpError {
 
 #[derive(Serialize, Deserialize)]
 pub struct HandlerClient {
-    /// Among the world's connections.
+    /// Slot in the WASI connection table.
     pub slot: usize,
     pub options: ResponseOptions,
     stage: Stage,
-    /// The head, the body or the response, as `stage` says.
+    /// The head, the body or the response, depending on `stage`.
     bytes: Vec<u8>,
     variables: Vec<String>,
     #[serde(skip)]
@@ -44,12 +44,12 @@ pub struct HandlerClient {
 #[derive(Serialize, Deserialize)]
 enum Stage {
     Head,
-    /// So many bytes are missing.
+    /// Number of bytes remaining.
     Body(usize),
     Chunks(ChunkedDecoder),
-    /// The request waits for its turn, or runs.
+    /// The request is queued or running.
     Complete,
-    /// So many bytes are sent.
+    /// Number of bytes sent.
     Response(usize),
 }
 
@@ -66,7 +66,7 @@ impl HandlerClient {
         }
     }
 
-    /// It has come from another node, whose clock is not this one's.
+    /// Restarts the timeout after a migration, since the nodes' clocks differ.
     pub fn renew_deadline(&mut self, now: Instant) {
         self.deadline = now + TIMEOUT;
     }
@@ -79,7 +79,7 @@ impl HandlerClient {
         (!matches!(self.stage, Stage::Complete)).then_some(self.deadline)
     }
 
-    /// Moves what can be moved, and closes the connection if nothing more is to come of it.
+    /// Sends and receives pending data, and closes the connection when it is finished.
     pub fn step(
         &mut self,
         now: Instant,
@@ -93,7 +93,7 @@ impl HandlerClient {
             connection.received.skip(count);
         }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            // Else a client that does not read would keep its place.
+            // Otherwise a client that does not read would keep its slot.
             connection.is_broken = true;
         }
         connection.is_closed |=
@@ -105,7 +105,7 @@ impl HandlerClient {
         !matches!(self.stage, Stage::Complete | Stage::Response(_))
     }
 
-    /// Says how many of the oldest bytes it has used.
+    /// Returns the number of input bytes consumed.
     fn receive(
         &mut self,
         now: Instant,
@@ -162,7 +162,7 @@ impl HandlerClient {
             Framing::Length(length) => Stage::Body(length),
             Framing::Chunked => Stage::Chunks(ChunkedDecoder::new()),
         };
-        // A client that does not get it sends its body a moment later anyway.
+        // Best effort: without 100 Continue, the client sends its body a moment later anyway.
         if head.expects_continue && connection.sent.space() >= CONTINUE.len() {
             connection.sent.push_some(CONTINUE);
         }

@@ -19,9 +19,9 @@ use rayos_http::{DateLine, HttpError, StatusCode};
 use rayos_wasi::{DescriptorTable, WasiContext};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
-/// Beyond that, requests are refused until clients have taken their responses.
+/// Above this, requests are refused until clients have read their responses.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
-/// The head of a request and a small page.
+/// Enough for a request head and a small page.
 const BUFFERED_BYTES_MIN: usize = 16 << 10;
 
 const FAILED: HttpError = HttpError {
@@ -36,17 +36,17 @@ const TIMED_OUT: HttpError = HttpError {
 pub type HandlerClients = VecDeque<HandlerClient>;
 
 pub struct HttpHandler {
-    /// `None` only while it is replaced.
+    /// `None` only while the instance is being replaced.
     instance: Option<Box<dyn EngineInstance>>,
-    /// What each instance finds open.
+    /// The descriptors that each instance starts with.
     descriptors: DescriptorTable,
-    /// How many of the world's variables are the container's own.
+    /// Number of environment variables that belong to the container, not the request.
     variables: usize,
-    /// They take turns.
+    /// Served round-robin.
     pub clients: HandlerClients,
-    /// It is to migrate, and begins no further request.
+    /// A migration is pending, so no new request is started.
     pub is_held: bool,
-    /// Whose request runs, and until when it may.
+    /// The client whose request is running, and its deadline.
     current: Option<(HandlerClient, Instant)>,
     date: DateLine,
     buffer_bytes: usize,
@@ -64,12 +64,12 @@ fn waiting_bytes(clients: &VecDeque<HandlerClient>) -> usize {
 }
 
 impl HttpHandler {
-    /// The part for buffers of the memory that the program does not need from the start.
+    /// Buffer budget, given the memory that the program does not need initially.
     pub fn buffer_bytes(spare_bytes: usize) -> usize {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }
 
-    /// The instance must not have begun.
+    /// The instance must not have run yet.
     pub(super) fn new(mut instance: Box<dyn EngineInstance>, buffer_bytes: usize) -> Self {
         let wasi = instance.wasi_mut();
         let variables = &mut wasi.environment;
@@ -133,7 +133,7 @@ impl HttpHandler {
         }
     }
 
-    /// Lets the current request run. `None` once it is answered.
+    /// Runs the current request. Returns `None` once it is answered.
     fn run_request(&mut self, now: Instant, until: Instant) -> Option<SliceOutcome> {
         if now >= until {
             self.finish(now, Err((TIMED_OUT, TIMED_OUT.message)));
@@ -156,7 +156,7 @@ impl HttpHandler {
         None
     }
 
-    /// Answers the current request, and leaves nothing of it for the next one.
+    /// Answers the current request and resets all state for the next one.
     fn finish(&mut self, now: Instant, result: Result<(), (HttpError, &str)>) {
         let Some((mut client, _)) = self.current.take() else {
             return;
@@ -209,7 +209,7 @@ impl HttpHandler {
         self.is_held && self.current.is_none()
     }
 
-    /// Goes on with the clients of a handler that has migrated here.
+    /// Takes over the clients of a handler that has migrated here.
     pub fn adopt(&mut self, now: Instant, clients: HandlerClients) {
         self.clients = clients;
         self.clients

@@ -1,6 +1,6 @@
-//! The destination's side: fills a new instance with what the source sends.
+//! Migration destination: fills a new instance with the source's state.
 //!
-//! Invariant: the program's entry is not called before `Go`.
+//! Invariant: the program's entry point is not called before `Commit`.
 
 use super::saved::SavedContainer;
 use super::wire::{MigrationMessage, UNEXPECTED, VERSION, bulk, decode};
@@ -16,11 +16,11 @@ use rayos_peer::bulk::BulkService;
 use rayos_wasi::transit::Transit;
 
 pub enum MigrationDestination {
-    /// Its program is being loaded.
+    /// The program is being loaded.
     Starting,
     Receiving,
     Complete(Box<SavedContainer>),
-    /// Until the program is back in its system call.
+    /// Waiting for the program to re-enter its system call.
     Resuming {
         broken: usize,
     },
@@ -106,7 +106,7 @@ impl MigrationDestination {
             (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.add(&payload),
             (Self::Receiving, MigrationMessage::State, _) => {
                 *self = Self::Complete(decode(&payload)?.0);
-                // What the source passes on may overtake `Go`.
+                // Packets that the source forwards may overtake `Commit`.
                 cx.get_mut::<Network>()
                     .hold(container.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);

@@ -1,4 +1,4 @@
-//! Shows an instance of the interpreter to a migration.
+//! Migration access to the state of a wasmi instance.
 
 use rayos_wasi::transit::InstanceState;
 use wasmi::{AsContextMut, Instance, Val};

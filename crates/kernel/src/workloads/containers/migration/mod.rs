@@ -1,9 +1,9 @@
-//! Live migration: a running container goes to another node.
+//! Live migration of a running container to another node.
 //!
-//! The scheduler tells both nodes to, and learns from each whether it has the container in the end.
+//! The scheduler starts it on both nodes, and each reports whether it ends up with the container.
 //!
 //! Limits: a node takes part in one migration at a time.
-//! Invariant: at most one of the two ever runs the program again (`departure`, `arrival`).
+//! Invariant: at most one of the two nodes ever runs the program again (see `source` and `destination`).
 
 mod destination;
 pub(super) mod interpreted;
@@ -35,32 +35,31 @@ use serde::{Deserialize, Serialize};
 const ENDED: &str = "the container has stopped";
 const SHORT_OF_MEMORY: &str = "its node is short of memory";
 
-/// What the scheduler tells a node about a migration.
+/// The scheduler's description of a migration, for one node.
 pub struct MigrationTicket {
     pub number: u32,
     pub container: String,
     pub is_source: bool,
     pub other_node: u8,
-    /// The address of the node that is to get the container.
     pub destination: IpAddr,
 }
 
-/// A node's last word on a migration.
+/// The final result of a migration on one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MigrationOutcome {
-    /// The source has not handed the container over, and why.
+    /// The source still has the container, for this reason.
     Kept(String),
-    /// The source does not have it any more; with figures if it has heard that it runs again.
+    /// The source has handed the container over; with statistics if the destination acknowledged that it runs.
     Left(Option<MigrationStats>),
-    /// The destination runs it, without so many of its connections.
+    /// The destination runs the container; `broken` connections were lost.
     Arrived { broken: usize },
-    /// The destination has not run it, and why.
+    /// The destination has not run the container, for this reason.
     Missed(String),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationStats {
-    /// From before its last slice at the source until that node hears that it runs again.
+    /// Downtime: from before the last slice on the source until the source receives `Running`.
     pub pause_ns: u64,
     pub sent_bytes: u64,
     pub connections: usize,
@@ -76,14 +75,14 @@ enum Side {
     Destination(MigrationDestination),
 }
 
-/// What both sides have.
+/// State common to both sides.
 struct Transfer {
     ticket: MigrationTicket,
     wire: MigrationStream,
     progress_at: Instant,
-    /// The container's, while it cannot answer them.
+    /// The container's probes, while they are suspended.
     probes: Option<Probes>,
-    /// The output that has come from the source.
+    /// Output received from the source.
     stdout: StdoutBuffer,
     failure: Option<ProgramError>,
     outcome: Option<MigrationOutcome>,
@@ -110,7 +109,7 @@ impl Containers {
         self.migration = Some(Box::new(Migration { side, transfer }));
     }
 
-    /// The outcome says whether that was in time.
+    /// Requests cancellation; the outcome shows whether it came in time.
     pub fn cancel_migration(&mut self, why: String) {
         if let Some(migration) = &mut self.migration {
             migration.transfer.failure.get_or_insert(why);
@@ -124,7 +123,7 @@ impl Containers {
         over?.transfer.outcome
     }
 
-    /// After programs were started, and before they get a slice.
+    /// Advances the migration. Call after starting programs and before running their slices.
     pub(super) fn migrate(&mut self, cx: &mut KernelContext) {
         let Some(mut migration) = self.migration.take() else {
             return;
@@ -146,7 +145,7 @@ impl Containers {
 }
 
 impl Container {
-    /// Can it be saved?
+    /// Whether the container's state can be saved.
     pub fn can_migrate(&self) -> bool {
         let is_prepared = self
             .program
@@ -155,7 +154,7 @@ impl Container {
         self.volumes.is_empty() && (self.settings.is_handler || is_prepared)
     }
 
-    /// Its own address, if `to` has a route back to it. A connection from there can migrate.
+    /// The container's floating address, if `to` has a route back to it. Connections from that address can migrate.
     pub(super) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
         let network = cx.get::<Network>();
         let is_node = network.is_local_address(to)
@@ -233,7 +232,7 @@ impl Transfer {
         }
     }
 
-    /// The other nodes learn it from the next plan.
+    /// Routes the container's address to the destination. Other nodes get the route with the next plan.
     fn move_address(&self, container: &Container, cx: &mut KernelContext) {
         let route = container.address.map(|it| (it, self.ticket.destination));
         cx.get_mut::<Network>()

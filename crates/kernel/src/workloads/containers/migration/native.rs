@@ -1,4 +1,4 @@
-//! Shows an instance of a compiled program to a migration.
+//! Migration access to the state of a Wasmtime instance.
 
 use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};

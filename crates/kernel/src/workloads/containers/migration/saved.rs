@@ -1,4 +1,4 @@
-//! All of a stopped container but its memory, as plain data.
+//! Serialisable state of a stopped container, except its memory.
 
 use super::wire::{COPIES, encode};
 use crate::net::network::Network;
@@ -19,7 +19,7 @@ use rayos_wasi::transit::{SavedCall, TransitGoal};
 use rayos_wasi::{DialState, Errno, SavedWasiContext};
 use serde::{Deserialize, Serialize};
 
-/// What `Container::save` writes.
+/// The data that `Container::save` encodes.
 pub type SavedContainer = (
     SavedWasiContext,
     Option<HandlerClients>,
@@ -31,7 +31,7 @@ pub type SavedContainer = (
 pub struct SavedMetadata {
     call: Option<SavedCall>,
     resolved: BTreeMap<String, IpAddr>,
-    /// Places of the connections that stay behind.
+    /// Slots of the connections that cannot migrate.
     broken: Vec<usize>,
     uptime_ns: u64,
     restarts: u32,
@@ -40,7 +40,7 @@ pub struct SavedMetadata {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedLinks {
-    /// With the place and the port of their `Link`.
+    /// Each connection with the slot and port of its `Link`.
     pub used: Vec<(usize, u16, SavedConnection)>,
     ports: Vec<SavedPort>,
 }
@@ -67,7 +67,7 @@ impl Links {
         }
     }
 
-    /// Says for how many there was no room.
+    /// Returns the number of connections that did not fit.
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
         let before = self.streams.len();
         for &(slot, port, ref connection) in &saved.used {
@@ -83,7 +83,7 @@ impl Links {
         before + saved.used.len() - self.streams.len()
     }
 
-    /// The program finds that the other side has gone.
+    /// Makes the connection appear closed by the peer.
     fn add_broken(&mut self, slot: usize) {
         self.add_pipe(slot, Pipe::pair().0);
     }
@@ -104,12 +104,12 @@ impl Container {
         }
     }
 
-    /// Its limit of CPU time is not to make the pause longer.
+    /// Schedules a slice at once, so that the CPU limit does not extend the downtime.
     pub(super) const fn run_now(&mut self, now: Instant) {
         (self.due, self.throttled_until) = (Some(now), now);
     }
 
-    /// Lets the program go on after it was stopped.
+    /// Resumes the program after it was stopped.
     pub(super) fn thaw(&mut self, now: Instant) {
         let Some(instance) = self.instance() else {
             return;
@@ -122,7 +122,8 @@ impl Container {
         self.run_now(now);
     }
 
-    /// From now on the packets for its address are held, and its connections are only in what is returned.
+    /// Saves the container. From now on, packets for its address are held, and its connections exist only in the
+    /// returned state.
     pub(super) fn save(
         &mut self,
         is_ready: bool,
@@ -169,7 +170,7 @@ impl Container {
         Ok((bytes, links))
     }
 
-    /// Says how many of its connections are broken.
+    /// Returns the number of broken connections.
     pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
         let (wasi, clients, links, metadata) = saved;
         self.links.reset_all(tcp);

@@ -1,6 +1,6 @@
-//! The source's side: copies memory while the program runs, then stops it.
+//! Migration source: pre-copies memory, then stops the program.
 //!
-//! Invariant: before `Go`, any failure lets the program go on here; after it, nothing does.
+//! Invariant: after a failure before `Commit`, the program resumes here; after `Commit`, it never does.
 
 use super::saved::SavedLinks;
 use super::wire::{MigrationMessage, UNEXPECTED, VERSION};
@@ -14,13 +14,13 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wasi::pages::DirtyPageScanner;
 use rayos_wasi::transit::{Transit, TransitGoal};
 
-/// After a pass with no more than these, the program is stopped.
+/// The program is stopped after a pass with at most this many dirty pages.
 const CONVERGED_PAGES: usize = 8;
-/// A program that changes its memory faster than it is copied is stopped after so many passes.
+/// Pass limit for a program that dirties memory faster than it is copied.
 const PASSES_MAX: u32 = 6;
-/// Without progress; longer than a handler's request may take.
+/// Maximum time without progress; longer than a handler's request may take.
 const TIMEOUT: Duration = Duration::from_secs(12);
-/// The same while clients wait.
+/// Maximum time without progress while the program is stopped and clients wait.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -29,9 +29,9 @@ enum Stage {
     Offered,
     Greeted,
     Copying,
-    /// Waits until the destination has the pass.
+    /// Waiting for the destination to acknowledge the pass.
     Copied,
-    /// Until the program's next system call, or the end of a handler's request.
+    /// Waiting for the program's next system call, or the end of a handler's request.
     Stopping,
     /// The last pass.
     Stopped,
@@ -43,9 +43,9 @@ enum Stage {
 pub struct MigrationSource {
     stage: Stage,
     passes: u32,
-    /// Of the latest pass.
+    /// Pages sent in the latest pass.
     pages: usize,
-    /// The program has not stopped before that.
+    /// The last time the program was known to be running.
     ran_at: Instant,
     stdout_offset: u64,
     links: SavedLinks,
@@ -73,7 +73,7 @@ impl MigrationSource {
                     connections: self.links.used.len(),
                 })));
             }
-            // Removing it can wait until the pause is over, unless somebody might start it again.
+            // Removal can wait until the downtime is over, unless the container could be started again.
             (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
             (_, _, None) => return Err(ENDED.into()),
             (
@@ -184,7 +184,7 @@ impl MigrationSource {
         Ok(true)
     }
 
-    /// Sends what the engine has found, and asks it for more.
+    /// Sends the engine's batch and requests the next. Returns whether the pass is complete.
     fn maybe_end_pass(
         &mut self,
         transfer: &mut Transfer,

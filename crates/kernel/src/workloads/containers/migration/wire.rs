@@ -1,4 +1,4 @@
-//! What two nodes say to each other while a container migrates.
+//! The migration protocol between two nodes.
 
 use crate::cluster::Cluster;
 use crate::subsystem::KernelContext;
@@ -10,16 +10,16 @@ use rayos_wasi::pages::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Change it with any type that is saved.
+/// Increment when any saved type changes.
 pub const VERSION: u32 = 1;
-/// Before each message.
+/// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// A container's state is in memory several times while it is encoded or decoded.
 pub const COPIES: usize = 4;
 pub const UNEXPECTED: &str =
     "the other node has sent an unexpected message; do both run the same version of RayOS?";
 
-/// In the order in which they are sent.
+/// Messages, in protocol order.
 #[derive(Serialize, Deserialize)]
 pub enum MigrationMessage {
     /// The destination has an instance ready for that migration.
@@ -27,10 +27,10 @@ pub enum MigrationMessage {
         version: u32,
         migration: u32,
     },
-    /// What the program has printed follows.
+    /// The payload is the program's output.
     Output,
     Pages(PageBatch),
-    /// All but the memory follows.
+    /// The payload is all state except the memory.
     State,
     /// The destination has everything.
     Complete,
@@ -44,7 +44,7 @@ pub enum MigrationMessage {
 pub struct MigrationStream {
     pub stream: Option<BulkId>,
     pub sent_bytes: u64,
-    /// With how much of it is written, or read.
+    /// Buffers, each with the number of bytes written or read.
     outgoing: (Vec<u8>, usize),
     incoming: (Vec<u8>, usize),
 }
@@ -61,13 +61,13 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(value).unwrap_or_default()
 }
 
-/// The value, and what follows it.
+/// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), ProgramError> {
     Ok(postcard::take_from_bytes(bytes).map_err(|_| UNEXPECTED)?)
 }
 
 impl MigrationStream {
-    /// Takes the first stream that this node opens.
+    /// Accepts the first stream that `node` opens.
     pub fn accept(&mut self, node: u8, cx: &mut KernelContext) -> Result<(), ProgramError> {
         let bulk = bulk(cx)?;
         while self.stream.is_none()
@@ -89,7 +89,7 @@ impl MigrationStream {
         }
     }
 
-    /// Says whether the stream has taken anything. Its errors show in `receive`, after the other node's last words.
+    /// Returns whether anything was written. Stream errors surface in `receive`, after the peer's last messages.
     pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
         let (bytes, written) = &mut self.outgoing;
         let stream = self.stream.zip(bulk(cx).ok());
@@ -108,7 +108,7 @@ impl MigrationStream {
         self.outgoing.0.is_empty()
     }
 
-    /// Has the other node got all that was sent?
+    /// Whether the peer has acknowledged everything sent.
     pub fn is_delivered(&self, cx: &mut KernelContext) -> bool {
         let stream = self.stream.zip(bulk(cx).ok());
         self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked(id) == 0)
@@ -137,7 +137,7 @@ impl MigrationStream {
         }
     }
 
-    /// Says whether so much of the next message is here.
+    /// Returns whether `wanted` bytes of the next message have arrived.
     fn fill(&mut self, wanted: usize, cx: &mut KernelContext) -> Result<bool, ProgramError> {
         let (bytes, read) = &mut self.incoming;
         if bytes.len() < wanted {

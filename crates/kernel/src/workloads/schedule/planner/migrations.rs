@@ -1,4 +1,4 @@
-//! Begins migrations, and ends them when both nodes have had their last word.
+//! Begins migrations, and ends them once both nodes report an outcome.
 
 use super::Planner;
 use crate::workloads::schedule::placement::PlacementRequest;
@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 const HISTORY_MAX: usize = 16;
-/// Then a replica that has to leave its node is replaced.
+/// Failed migrations after which a replica that must leave its node is replaced.
 const TRIES_MAX: u8 = 2;
 
 /// Why a replica cannot migrate to any node.
@@ -40,7 +40,7 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
         .find_map(|(fails, why)| fails.then_some(why))
 }
 
-/// `None` while one of the nodes may still get the container, or give it away.
+/// The migration's result; `None` while either node may still receive or hand over the container.
 fn resolution(
     state: &ScheduleState,
     from: NodeNumber,
@@ -89,7 +89,7 @@ impl Planner {
                         replica.phase = ReplicaPhase::Leaving(self.state.plan.number + 1)
                     }
                 }
-                // A node that only seems gone may have it, so both get the order to stop.
+                // A node that only appears gone may have the container, so both nodes must stop it.
                 replica.migration = replica.is_leaving().then_some(migration);
             }
         }
@@ -128,7 +128,7 @@ impl Planner {
         is_unwanted && replica.migration.is_none() && !replica.is_leaving()
     }
 
-    /// Where a replica migrates that has to leave its node.
+    /// The migration target for a replica that must leave its node.
     fn evacuation_target(&self, replica: &Replica) -> Option<NodeNumber> {
         let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
         let is_possible = self.must_evacuate(replica)
@@ -167,7 +167,7 @@ impl Planner {
         plan.replicas[index].phase = ReplicaPhase::Active;
     }
 
-    /// Tells why a replica is stopped that should have migrated.
+    /// Records why a replica is being replaced instead of migrated.
     pub(super) fn note_replacement(&mut self, id: ReplicaId) {
         let replicas = &self.state.plan.replicas;
         if let Some(index) = replicas

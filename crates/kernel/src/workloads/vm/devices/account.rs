@@ -1,4 +1,4 @@
-//! Admits a machine's operations in the name of its tenant.
+//! Admits a VM's operations on behalf of its tenant.
 
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
@@ -6,25 +6,24 @@ use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
-/// Messages of one queue that the control loop serves in a tick.
+/// Descriptor chains that the control loop serves per queue and tick.
 pub const BATCH: usize = 16;
-/// Before the next batch.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// A machine over its quota is looked at no more often; the burst of a quota lasts longer.
+/// Minimum retry delay for a VM over its quota; shorter than a quota's burst.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
 pub struct VmAccount {
     pub tenant: Tenant,
-    /// When its devices are served again though nothing happens.
+    /// When to serve the devices again, even without an event.
     pub retry_at: Option<Instant>,
 }
 
-/// An operation that was allowed. One that lasts has to be released.
+/// An admitted operation. Long-lived operations must be released.
 pub struct Admitted(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
 pub enum VmDenial {
-    /// `again_at` says when it may pass.
+    /// May be retried at `retry_at`.
     Throttled,
     Refused,
 }
@@ -63,7 +62,7 @@ impl VmAccount {
         cx.handlers.release(self.tenant, operation, ticket);
     }
 
-    /// Work is left.
+    /// Schedules another batch for the remaining work.
     pub fn retry_soon(&mut self, cx: &KernelContext) {
         self.schedule_retry(cx.now() + BATCH_DELAY);
     }

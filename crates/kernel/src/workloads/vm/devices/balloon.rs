@@ -1,11 +1,11 @@
-//! The balloon, by which a guest gives memory back (virtio 1.2, 5.5).
+//! The balloon, through which a guest releases memory (virtio 1.2, 5.5).
 
 use super::virtio::GuestTransport;
 use super::words_of;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
-/// The guest tells before it uses a page again.
+/// `VIRTIO_BALLOON_F_MUST_TELL_HOST`: the guest reports a page before reusing it.
 pub const FEATURES: u64 = 1;
 const INFLATE: usize = 0;
 const DEFLATE: usize = 1;
@@ -15,12 +15,12 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Balloon {
     pub target_pages: u32,
-    /// As the guest says; one that lies loses its own reservation.
+    /// As reported by the guest; a false report only costs the guest its own reservation.
     pub pages: u32,
 }
 
 impl Balloon {
-    /// Says whether there may be more to do.
+    /// Handles one request; returns whether there may be more.
     pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         let mut queues = [INFLATE, DEFLATE].into_iter();
         let Some((queue, chain)) =

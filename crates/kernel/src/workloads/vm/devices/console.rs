@@ -1,4 +1,4 @@
-//! Joins serial line and virtio console (virtio 1.2, 5.3) to one terminal.
+//! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
 use super::VmDeviceKind;
 use super::account::{BATCH, VmAccount};
@@ -15,20 +15,20 @@ use rayos_base::subject::Subject;
 
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
-/// Keys that wait here, and again at the serial port.
+/// Size of the input buffer here, and of the one in the serial port.
 const INPUT_BYTES: usize = 4096;
-/// No more of the output is kept.
+/// Longer output in one chain is truncated.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
 pub struct GuestConsole {
     input: Queue<u8, INPUT_BYTES>,
-    /// For the audit trail.
+    /// The current input line, for the audit trail.
     line: Text<LINE_MAX>,
 }
 
 impl GuestConsole {
-    /// Says how many keys found room.
+    /// Queues input; returns the number of bytes accepted.
     pub fn type_keys(
         &mut self,
         cx: &mut KernelContext,

@@ -18,10 +18,10 @@ use rayos_base::oneshot::Receiver;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
 
-/// Sizes of parts and messages are limited, blocks have the volume's size, and writes may be flushed.
+/// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE` (the volume's block size) and `FLUSH`.
 pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | 1 << 9;
 const HEADER_BYTES: usize = 16;
-/// Requests of one machine at the volume.
+/// Volume requests in flight per VM.
 const PENDING_MAX: usize = 8;
 
 const STATUS_OK: u8 = 0;
@@ -43,9 +43,9 @@ pub const fn configuration(blocks: u64) -> [u32; 6] {
 pub struct GuestDisk {
     pub volume: VolumeId,
     pub blocks: u64,
-    /// While the machine migrates: the chunks that it has written.
+    /// Chunks written during a migration.
     pub dirty_chunks: Option<BTreeSet<u64>>,
-    /// Guest and control loop take turns on one core, so each interrupt of the guest costs a tick.
+    /// Whether the guest shares a core with the control loop, so that each guest interrupt costs a tick.
     pub shares_core: bool,
     pending: Vec<Pending>,
 }
@@ -73,7 +73,7 @@ impl GuestDisk {
         self.pending.is_empty()
     }
 
-    /// On a shared core, the pieces of one long transfer are answered together.
+    /// Whether completions are ready. On a shared core, the chunks of one long transfer are completed together.
     pub fn has_completions(&self) -> bool {
         let completed = self
             .pending
@@ -88,7 +88,7 @@ impl GuestDisk {
                 || !self.pending.array_windows().all(continues))
     }
 
-    /// Gives the volume's answers to the guest.
+    /// Passes completed requests back to the guest.
     pub fn finish(&mut self, cx: &mut KernelContext, account: &VmAccount, board: &mut VmBoard) {
         if !self.has_completions() {
             return;
@@ -124,7 +124,7 @@ impl GuestDisk {
         }
     }
 
-    /// Brings the guest's requests to the volume.
+    /// Submits the guest's requests to the volume.
     pub fn begin(
         &mut self,
         cx: &mut KernelContext,
@@ -168,14 +168,14 @@ impl GuestDisk {
                     });
                 }
                 Err(VmDenial::Refused) if self.is_idle() => complete(board, chain, STATUS_IOERR),
-                // The end of another request may make room in the quota.
+                // Quota may become available when another request completes.
                 Err(_) => return transport.put_back(0, 1),
             }
         }
         account.retry_soon(cx);
     }
 
-    /// What a message asks for; `None` for what this disk cannot do.
+    /// Parses a request; `None` if it is unsupported.
     pub fn parse(
         &self,
         memory: &GuestMemory,
@@ -212,14 +212,14 @@ impl GuestDisk {
         ))
     }
 
-    /// The machine ends: answers are not passed on.
+    /// Discards completions while the VM shuts down.
     pub fn drop_completions(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         let completed = self.pending.extract_if(.., |it| it.completion.is_ready());
         completed.for_each(|pending| account.release(cx, pending.admitted));
     }
 }
 
-/// The last byte of a message says what has become of it.
+/// Completes a request; the status goes in the chain's last byte.
 fn complete(board: &mut VmBoard, chain: DescriptorChain, status: u8) {
     let writable = chain.writable_bytes();
     chain.write(&mut board.memory, writable.saturating_sub(1), &[status]);

@@ -1,4 +1,4 @@
-//! Random bytes of the node for the guest (virtio 1.2, 5.4).
+//! The guest's entropy device (virtio 1.2, 5.4).
 
 use super::VmDeviceKind;
 use super::account::{BATCH, VmAccount};

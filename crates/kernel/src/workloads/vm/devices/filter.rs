@@ -1,6 +1,6 @@
 //! The packet rules of one machine, checked on the core that runs it.
 //!
-//! Invariant: busy rules move to the front only past rules with the same verdict, so no decision changes.
+//! Invariant: frequently hit rules only overtake rules with the same verdict, so no decision changes.
 
 use super::packet::{ETHERNET_BYTES, ip_header};
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use rayos_firewall::{Rule, Tuple, Verdict};
 use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{TCP, UDP};
 
-/// Packets between two sortings.
+/// The rules are re-sorted after this many packets.
 const SORT_EVERY: u64 = 256;
 const ARP: [u8; 2] = [8, 6];
 
@@ -23,7 +23,7 @@ pub struct FilterLoad {
 
 #[derive(Default)]
 pub struct GuestFilter {
-    /// Each with its recent hits.
+    /// Rules and their recent hit counts.
     rules: Vec<(Rule, u32)>,
     pub load: FilterLoad,
 }
@@ -33,7 +33,7 @@ impl GuestFilter {
         self.rules = rules.iter().map(|rule| (*rule, 0)).collect();
     }
 
-    /// The first matching rule decides. Frames that rules cannot look into, such as those of a VLAN, are denied.
+    /// The first matching rule decides. Frames that cannot be inspected, such as VLAN frames, are denied.
     pub fn allows(&mut self, frame: &[u8], direction: Direction) -> bool {
         if self.rules.is_empty() || frame.get(12..ETHERNET_BYTES) == Some(&ARP) {
             return true;

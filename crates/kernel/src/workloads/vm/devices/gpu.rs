@@ -1,8 +1,8 @@
 //! The guest's GPU: one screen, in 2D (virtio 1.2, 5.7).
 //!
-//! Pictures stay in the guest's memory, and the display is painted from there.
+//! Resources stay in guest memory, and the display is painted from there.
 //!
-//! Limits: `PICTURES_MAX` pictures of `RUNS_MAX` runs of memory each.
+//! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
 use super::account::{Admitted, BATCH, VmAccount};
 use super::{VmDeviceKind, bytes_of, words_of};
@@ -20,7 +20,7 @@ pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
-/// The largest picture in single pages.
+/// Enough to back the largest resource with single pages.
 const RUNS_MAX: usize = 4096;
 const HEADER_WORDS: usize = 6;
 
@@ -43,7 +43,7 @@ const ERR_INVALID_PARAMETER: u32 = 0x1205;
 #[derive(Serialize, Deserialize)]
 struct Resource {
     size: (u16, u16),
-    /// Where each run ends in the picture, its length, and its address.
+    /// Backing memory as `(end offset in the resource, length, guest address)`.
     runs: Vec<(u32, u32, u32)>,
 }
 
@@ -51,9 +51,9 @@ struct Resource {
 pub struct GuestGpu {
     pub size: (u16, u16),
     resources: BTreeMap<u32, Resource>,
-    /// The picture on the screen, and its pixel in the upper left corner.
+    /// The displayed resource, and the coordinates of the screen's top left pixel in it.
     scanout: (u32, u16, u16),
-    /// Lines of the screen that the display does not have yet.
+    /// Screen lines not yet copied to the display.
     pub dirty_lines: Range<u16>,
 }
 
@@ -73,14 +73,14 @@ impl GuestGpu {
             && self.resources.values().all(|it| it.runs.len() <= RUNS_MAX)
     }
 
-    /// Carries out a command; returns the kind of its answer.
+    /// Executes a command; returns the response type.
     pub fn execute(&mut self, command: u32, words: &[u32]) -> Result<u32, u32> {
         match (command, words) {
             (GET_DISPLAY_INFO, _) => return Ok(OK_DISPLAY_INFO),
             (RESOURCE_CREATE_2D, _) if self.resources.len() >= RESOURCES_MAX => {
                 return Err(ERR_OUT_OF_MEMORY);
             }
-            // Formats 1 and 2 are blue, green, red and one more byte.
+            // Formats 1 and 2 are BGRA and BGRX.
             (
                 RESOURCE_CREATE_2D,
                 &[
@@ -144,7 +144,7 @@ impl GuestGpu {
         Ok(OK_NODATA)
     }
 
-    /// Reads a line of the screen, as far as there is a picture.
+    /// Reads a screen line, clipped to the displayed resource.
     pub fn read_line(&self, memory: &GuestMemory, line: u16, into: &mut [u8]) -> Option<()> {
         let resource = self.resources.get(&self.scanout.0)?;
         let [x, y, line, width] =
@@ -166,7 +166,7 @@ impl GuestGpu {
     }
 }
 
-/// What each picture takes of the tenant's quota.
+/// The tenant quota held by each GPU resource.
 #[derive(Default)]
 pub struct GpuResourceQuota(BTreeMap<u32, Admitted>);
 
@@ -181,7 +181,7 @@ impl GpuResourceQuota {
     ) {
         const CONTROL: usize = 0;
         const CURSOR: usize = 1;
-        /// Each of 16 screens has its place, its size, and whether it is on.
+        /// Each of the 16 scanouts has a position, a size and an enabled flag.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
         let (transport, gpu) = (
             &mut chipset.devices.transports[VmDeviceKind::Gpu as usize],
@@ -199,7 +199,7 @@ impl GpuResourceQuota {
             let mut words: Vec<u32> =
                 words_of(&chain.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
             words.resize(words.len().max(HEADER_WORDS), 0);
-            // The answer repeats the rest of the header, with its fence.
+            // The response echoes the rest of the header, including the fence.
             words[0] = account
                 .admit(cx, Operation::GpuRender)
                 .map_or(ERR_UNSPEC, |admitted| {
@@ -221,7 +221,7 @@ impl GpuResourceQuota {
         account.retry_soon(cx);
     }
 
-    /// Follows the GPU's pictures, and removes those over the quota; says whether all fit.
+    /// Updates the charges to match the GPU's resources and removes those over quota; returns whether all fit.
     fn charge(
         &mut self,
         cx: &mut KernelContext,

@@ -9,10 +9,10 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::input::{InputEvent, event};
 
-/// Also without a quota.
+/// Limit on queued keys; applies even without a quota.
 const QUEUED_MAX: usize = 1024;
 
-/// The answer to what the driver has selected.
+/// The configuration space for the driver's `select` and `subsel`.
 pub fn configuration(select: [u8; 2]) -> Vec<u8> {
     const NAME: u8 = 1;
     const EVENTS: u8 = 0x11;
@@ -27,7 +27,7 @@ pub fn configuration(select: [u8; 2]) -> Vec<u8> {
     [&select[..], &[data.len() as u8, 0, 0, 0, 0, 0], data].concat()
 }
 
-/// Keys that wait for a buffer of the guest.
+/// Key events waiting for a guest buffer.
 #[derive(Default)]
 pub struct KeyQueue(VecDeque<(InputEvent, Admitted)>);
 

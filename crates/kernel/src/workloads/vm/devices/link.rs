@@ -16,13 +16,13 @@ use rayos_socket::packet::Direction;
 
 pub struct GuestLink {
     mac: [u8; 6],
-    /// Frames that wait for the quota, or have followed the machine from another node.
+    /// Frames waiting for quota, or forwarded from another node during a migration.
     pub rx_queue: VecDeque<VmFrame>,
-    /// Admitted, and waiting for the port.
+    /// Admitted frames waiting for the NIC.
     tx_queue: VecDeque<VmFrame>,
-    /// The card or the quota takes no more now.
+    /// Whether a full card or the quota blocks reception.
     is_blocked: bool,
-    /// Given to the card since somebody has last taken the number.
+    /// Bytes passed to the card since this counter was last reset.
     pub received_bytes: usize,
 }
 
@@ -54,7 +54,7 @@ impl GuestLink {
         cx.get_mut::<Network>().detach_vm_nic(self.mac);
     }
 
-    /// Tells switches where the card is now, by a reverse ARP request as QEMU does.
+    /// Announces the card's new location to switches with a RARP request, as QEMU does.
     pub fn announce(&mut self) {
         let own = &self.mac[..];
         let frame = [
@@ -73,7 +73,7 @@ impl GuestLink {
         !self.is_blocked && (!self.rx_queue.is_empty() || network.has_vm_frame(self.mac))
     }
 
-    /// All frames that the guest has not seen.
+    /// Takes all frames not yet delivered to the guest.
     pub fn take_undelivered(
         &mut self,
         cx: &mut KernelContext,
@@ -139,7 +139,7 @@ impl GuestLink {
         board.chipset.devices.has_work |= before != (is_full(&card.sent), card.received.len());
     }
 
-    /// Sends what `serve` has admitted; the machine need not be locked for that.
+    /// Sends the frames that `serve` admitted; does not need the VM's lock.
     pub fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
         while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
             let is_sent = cx.with(|network: &mut Network, cx| {

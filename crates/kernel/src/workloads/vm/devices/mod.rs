@@ -1,7 +1,7 @@
-//! The guest's virtio devices, with their places and interrupts.
+//! The guest's virtio devices, with their addresses and interrupts.
 //!
-//! Network card and balloon work in the guest's own time, on its core. The control loop serves the others, and admits
-//! every operation in the name of the machine's tenant.
+//! The network card and the balloon run on the guest's core, within its time slice. The control loop serves the other
+//! devices and admits every operation on behalf of the VM's tenant.
 
 pub mod account;
 pub mod balloon;
@@ -27,7 +27,7 @@ use super::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
-/// Their registers follow each other.
+/// Base address of the devices' consecutive register blocks.
 pub const ADDRESS: u64 = 0xfeb0_0000;
 pub const BYTES: u64 = 0x200;
 pub const COUNT: usize = 7;
@@ -58,7 +58,7 @@ impl VmDeviceKind {
         Self::Keyboard,
     ];
 
-    /// Its name, its number in virtio, and its features.
+    /// The name, virtio device ID and feature bits.
     pub const fn info(self) -> (&'static str, u32, u64) {
         match self {
             Self::Network => ("network", 1, network_card::FEATURES),
@@ -82,9 +82,9 @@ pub struct VmDevices {
     keyboard_select: [u8; 2],
     /// The guest's last output came from the virtio console, so input goes there instead of the serial line.
     pub uses_console: bool,
-    /// For `work`.
+    /// Whether `work` has anything to do.
     pub has_work: bool,
-    /// For the control loop.
+    /// Whether the control loop has anything to serve.
     pub needs_service: bool,
 }
 
@@ -107,7 +107,7 @@ impl VmDevices {
         }
     }
 
-    /// Are these saved devices the same ones, and within their limits?
+    /// Whether these saved devices match `own` and are within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {
         let mut pairs = self.transports.iter().zip(&own.transports);
         pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)
@@ -159,10 +159,10 @@ impl VmDevices {
         }
     }
 
-    /// Does a bounded part of what needs nothing of the node.
+    /// Does a bounded amount of the work that does not need the control loop.
     pub fn work(&mut self, memory: &mut GuestMemory) {
         if self.needs_service {
-            // The control loop is coming, and will find further requests by itself.
+            // The control loop is already due, and will find further requests without a notification.
             self.transport(VmDeviceKind::Disk)
                 .set_notification(0, memory, false);
         }

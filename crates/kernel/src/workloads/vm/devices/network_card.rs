@@ -1,6 +1,6 @@
-//! The guest's network card (virtio 1.2, 5.1), with large segments.
+//! The guest's network card (virtio 1.2, 5.1), with segmentation offload.
 //!
-//! Invariant: a frame leaves only with the card's own address, and is not changed by the guest after it was checked.
+//! Invariant: a frame is only sent with the card's own source address, and the guest cannot modify it after the check.
 
 use super::filter::GuestFilter;
 use super::packet::{self, FRAME_BYTES_MAX, PacketLayout};
@@ -25,23 +25,23 @@ const HEADER_BYTES: usize = 12;
 const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
 const VLAN_BYTES: usize = 4;
-/// Frames and bytes that wait in each direction; more stay in the guest's queue or at the port.
+/// Frames and bytes queued in each direction; further ones stay in the guest's queue or at the NIC.
 pub const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
-/// That one frame may be spread over.
+/// Receive buffers per frame.
 const BUFFERS_MAX: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct NetworkCard {
     pub mac: [u8; 6],
-    /// The longest segment that the node's port cuts.
+    /// The largest frame that the node's NIC can segment.
     pub segments_bytes_max: usize,
     #[serde(skip)]
     pub filter: GuestFilter,
-    /// For the guest.
+    /// Frames for the guest.
     #[serde(skip)]
     pub received: VecDeque<VmFrame>,
-    /// From the guest.
+    /// Frames from the guest.
     #[serde(skip)]
     pub sent: VecDeque<VmFrame>,
 }
@@ -62,10 +62,10 @@ impl NetworkCard {
         !is_full(&self.received)
     }
 
-    /// Gives the guest what has come, and takes what it sends; says whether there is more.
+    /// Delivers received frames and collects transmitted ones; returns whether work remains.
     pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         if !self.received.is_empty() {
-            // Before the look at the queue, or a buffer from another processor could be missed.
+            // Enable before checking the queue, or a buffer added by another vCPU could be missed.
             transport.set_notification(RECEIVE, memory, true);
             while self.receive(transport, memory).is_some() {}
             transport.set_notification(RECEIVE, memory, !self.received.is_empty());
@@ -123,7 +123,7 @@ impl NetworkCard {
         Some(())
     }
 
-    /// Deals with the oldest frame; `None` if there is none, or no buffer for it.
+    /// Handles the oldest received frame; `None` if there is none, or no buffer for it.
     fn receive(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> Option<()> {
         let VmFrame { mut bytes, offload } = self.received.pop_front()?;
         if !self.filter.allows(&bytes, Direction::In) {
@@ -156,7 +156,7 @@ impl NetworkCard {
             capacity += chain.writable_bytes();
             used.push((chain, 0));
         }
-        // A frame that is too long arrives cut off, and the guest drops it.
+        // An oversized frame is truncated, and the guest drops it.
         used[0].1 = used[0]
             .0
             .write(memory, 0, &header(offload, used.len() as u16));
@@ -170,7 +170,7 @@ impl NetworkCard {
     }
 }
 
-/// `virtio_net_hdr`: what is still to be done to the frame.
+/// Builds the `virtio_net_hdr`, which describes the frame's pending offloads.
 fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
     const TCP_IPV4: u8 = 1;
     const TCP_IPV6: u8 = 4;

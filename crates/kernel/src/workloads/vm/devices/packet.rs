@@ -1,6 +1,6 @@
-//! Completes checksums and cuts TCP segments where no device does it.
+//! Software fallback for checksum and TCP segmentation offload.
 //!
-//! Offsets come from the packet's own headers, never from what a guest says about them.
+//! Offsets come from the packet's own headers, never from the guest's virtio header.
 
 use crate::net::ip::IpHeader;
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {
     }
 }
 
-/// Sums from `start` on, and stores the result `offset` bytes behind it.
+/// Checksums the frame from `start` on, and stores the result at `start + offset`.
 pub fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
     let summed = frame.get_mut(start..)?;
     let sum = Some(checksum(summed))
@@ -34,7 +34,7 @@ pub fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Optio
     Some(())
 }
 
-/// Where the parts of a whole TCP or UDP packet are in its frame.
+/// Layout of an unfragmented TCP or UDP packet in its frame.
 pub struct PacketLayout {
     ip: IpHeader,
     start: usize,
@@ -43,7 +43,7 @@ pub struct PacketLayout {
 }
 
 impl PacketLayout {
-    /// Also removes the frame's padding.
+    /// Parses the headers and strips the frame's padding.
     pub fn of(frame: &mut Vec<u8>) -> Option<Self> {
         let ip = ip_header(frame).filter(|it| it.fragment.is_none())?;
         frame.truncate(ETHERNET_BYTES + ip.end);
@@ -62,13 +62,13 @@ impl PacketLayout {
         })
     }
 
-    /// The payload of each piece, if the frame has to be cut.
+    /// Payload bytes per segment, if the frame needs segmentation.
     fn segment_size(&self, frame: &[u8], wanted: usize) -> Option<usize> {
         let bytes = wanted.clamp(SEGMENT_BYTES_MIN, FRAME_BYTES_MAX - self.payload);
         (self.ip.protocol == TCP && frame.len() - self.payload > bytes).then_some(bytes)
     }
 
-    /// Prepares the frame for a device that does the rest.
+    /// Prepares the frame for offloading to a device.
     pub fn offload(&self, frame: &mut [u8], segment_bytes: usize) -> Offload {
         let sum = InternetChecksum::pseudo_header(
             self.ip.source,
@@ -90,7 +90,7 @@ impl PacketLayout {
         }
     }
 
-    /// The frames that such a device would send.
+    /// Segments and checksums the frame in software.
     pub fn split(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
         let mut segments = match self.segment_size(&frame, segment_bytes) {
             Some(bytes) => (self.payload..frame.len())

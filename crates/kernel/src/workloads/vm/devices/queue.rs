@@ -1,15 +1,15 @@
 //! The device's side of a split virtqueue (virtio 1.2, 2.7).
 //!
-//! Invariant: whatever a guest writes into the rings, only its own memory is read and written, each descriptor is read
-//! once, and a look at a queue ends.
+//! Invariant: whatever a guest writes into the rings, only its own memory is accessed, each descriptor is read once,
+//! and every walk of a queue terminates.
 
 use alloc::vec::Vec;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
-/// Room for as many of the longest requests as a disk takes at a time.
+/// Enough for a disk's in-flight requests at their maximum length.
 pub const QUEUE_SIZE: u16 = 512;
-/// Buffers of one message: the longest request to a disk has 34.
+/// Descriptors per chain; the longest disk request has 34.
 const CHAIN_LENGTH_MAX: usize = 40;
 
 const DESCRIPTORS: usize = 0;
@@ -25,10 +25,10 @@ pub struct GuestVirtqueue {
     next_used: u16,
 }
 
-/// Buffers of the guest that belong together.
+/// A chain of guest buffers that forms one request.
 pub struct DescriptorChain {
     head: u16,
-    /// Address, length, and whether it is to be written.
+    /// Address, length, and whether the buffer is device-writable.
     descriptors: Vec<(u64, usize, bool)>,
 }
 
@@ -56,7 +56,7 @@ impl GuestVirtqueue {
         memory.load(self.at(AVAILABLE, 2)) == Some(self.next_available)
     }
 
-    /// The next message of a queue that is not empty; `None` if it makes no sense.
+    /// Pops the next chain from a non-empty queue; `None` if it is malformed.
     pub fn take(&mut self, memory: &GuestMemory) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
@@ -91,7 +91,7 @@ impl GuestVirtqueue {
         None
     }
 
-    /// Tells the driver whether it has to announce new buffers, which costs an exit.
+    /// Sets whether the driver must notify the device of new buffers, which costs a VM exit.
     pub fn set_notification(&self, memory: &mut GuestMemory, is_enabled: bool) {
         const NO_NOTIFY: u16 = 1;
         if self.is_ready {
@@ -103,7 +103,7 @@ impl GuestVirtqueue {
         self.next_available = self.next_available.wrapping_sub(count);
     }
 
-    /// Says whether the driver wants an interrupt; `None` if the ring makes no sense.
+    /// Adds chains to the used ring. Returns whether the driver wants an interrupt; `None` if the ring is invalid.
     pub fn add_used(
         &mut self,
         memory: &mut GuestMemory,
@@ -121,7 +121,7 @@ impl GuestVirtqueue {
 }
 
 impl DescriptorChain {
-    /// The buffers of one direction, without their first bytes.
+    /// The readable or the writable buffers, without the first `skip` bytes.
     fn buffers(&self, is_writable: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
         self.descriptors
             .iter()
@@ -133,12 +133,11 @@ impl DescriptorChain {
             })
     }
 
-    /// How much the guest has written into it.
+    /// Total length of the device-readable buffers.
     pub fn length(&self) -> usize {
         self.buffers(false, 0).map(|(_, length)| length).sum()
     }
 
-    /// How much can be put into it.
     pub fn writable_bytes(&self) -> usize {
         self.buffers(true, 0).map(|(_, length)| length).sum()
     }
@@ -151,14 +150,14 @@ impl DescriptorChain {
         }
     }
 
-    /// What the guest has written behind the first bytes, at most so much.
+    /// Reads at most `max` bytes, starting at offset `skip`.
     pub fn read(&self, memory: &GuestMemory, skip: usize, max: usize) -> Vec<u8> {
         let mut bytes = alloc::vec![0; self.length().saturating_sub(skip).min(max)];
         self.read_into(memory, skip, &mut bytes);
         bytes
     }
 
-    /// Puts bytes into it as far as they fit; says how many did.
+    /// Writes at offset `skip`; returns the number of bytes that fit.
     pub fn write(&self, memory: &mut GuestMemory, skip: usize, bytes: &[u8]) -> usize {
         let mut written = 0;
         for (address, length) in self.buffers(true, skip) {

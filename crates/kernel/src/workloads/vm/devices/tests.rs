@@ -1,4 +1,4 @@
-//! Devices with drivers that are honest, and with some that are not.
+//! Device tests with well-behaved and malicious drivers.
 
 use super::disk::GuestDisk;
 use super::filter::GuestFilter;
@@ -15,7 +15,7 @@ use std::vec::Vec;
 
 const DATA: u64 = 0x1000;
 
-/// A queue with its rings at 0, 0x100 and 0x200 that offers these buffers: length and flags.
+/// A queue with its rings at 0, 0x100 and 0x200, and these `(length, flags)` buffers available.
 fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemory) {
     let mut transport = GuestTransport::new(1, network_card::FEATURES);
     let mut memory = GuestMemory::new(0x8000).unwrap();
@@ -41,7 +41,7 @@ fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemor
     (transport, memory)
 }
 
-/// A TCP segment that ends its connection, without a checksum.
+/// A TCP FIN segment without a checksum.
 fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
     let mut frame = vec![0; 54];
     frame.extend((0..payload_bytes).map(|it| (it % 251) as u8));

@@ -1,6 +1,6 @@
-//! The registers that all virtio devices have (virtio 1.2, 4.2).
+//! The MMIO registers common to all virtio devices (virtio 1.2, 4.2).
 //!
-//! A queue that violates the protocol is counted and stays off until the driver resets the device.
+//! A protocol violation is counted, and disables the queue until the driver resets the device.
 
 pub use super::queue::DescriptorChain;
 use super::queue::{GuestVirtqueue, QUEUE_SIZE};
@@ -22,18 +22,18 @@ pub struct RequestCounts {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct GuestTransport {
-    /// Of its kind; 0 if the machine does not have the device.
+    /// The virtio device ID; 0 if the VM does not have the device.
     pub device_id: u32,
     device_features: u64,
     pub driver_features: u64,
-    /// Which half of the features is read, and which one written.
+    /// `DeviceFeaturesSel` and `DriverFeaturesSel`.
     feature_select: (u32, u32),
     selected: usize,
     status: u32,
     interrupt: u32,
     is_asserted: bool,
     queues: [GuestVirtqueue; 2],
-    /// Requests from before a reset are not answered.
+    /// Reset count; requests from before a reset are not completed.
     #[serde(skip)]
     pub resets: u64,
     #[serde(skip)]
@@ -94,7 +94,7 @@ impl GuestTransport {
         }
     }
 
-    /// Does it begin to interrupt? It does so once until the guest has taken notice.
+    /// Whether to raise an interrupt; true only once until the guest acknowledges it.
     pub const fn poll_interrupt(&mut self) -> bool {
         let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
         self.is_asserted && !was_asserted
@@ -106,7 +106,7 @@ impl GuestTransport {
         }
     }
 
-    /// The next message that the guest offers.
+    /// Pops the next available chain.
     pub fn take(&mut self, queue: usize, memory: &GuestMemory) -> Option<DescriptorChain> {
         if !self.queues[queue].is_ready || self.queues[queue].is_empty(memory) {
             return None;
@@ -122,12 +122,12 @@ impl GuestTransport {
         self.queues[queue].set_notification(memory, is_enabled);
     }
 
-    /// The messages that were taken last will be taken again.
+    /// Puts the last `count` chains back, to be taken again.
     pub const fn put_back(&mut self, queue: usize, count: usize) {
         self.queues[queue].put_back(count as u16);
     }
 
-    /// Gives messages back together, each with so many bytes in it.
+    /// Adds chains to the used ring as one batch, each with its number of bytes written.
     pub fn add_used(
         &mut self,
         queue: usize,
@@ -142,7 +142,7 @@ impl GuestTransport {
         }
     }
 
-    /// Gives a message back with as many of these bytes as fit; says how many.
+    /// Writes `bytes` to a chain and marks it used; returns the number of bytes that fit.
     pub fn complete(
         &mut self,
         queue: usize,

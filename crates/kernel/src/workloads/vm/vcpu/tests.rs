@@ -1,4 +1,4 @@
-//! Processors that follow a script.
+//! Tests with scripted vCPUs.
 
 use super::super::{devices::VmDevices, machine::VmParts, settings::VmSettings};
 use super::*;
@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::vec::Vec;
 
-/// Why it stops, and what the guest has done until then.
+/// An exit, and the guest's state changes before it.
 type Step = (VmExit, fn(&mut VcpuState));
 
-/// Stops for what it was told, each time a microsecond later.
+/// Replays scripted exits, one microsecond apart.
 struct Script {
     exits: VecDeque<Step>,
     state: VcpuState,
@@ -70,7 +70,7 @@ impl VirtualProcessor for Script {
     }
 }
 
-/// With two processors; the first one follows the script.
+/// A VM with two vCPUs; the first follows the script.
 fn parts(exits: &[Step]) -> VmParts {
     let script = |exits: &[Step]| {
         Box::new(Script {

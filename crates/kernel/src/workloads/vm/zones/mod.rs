@@ -1,7 +1,7 @@
-//! Zones: a tree of rules, and the queue that brings changes to machines.
+//! Zones: a tree of rules, and a queue that propagates changes to VMs.
 //!
-//! Invariants: zones and machines share their names; a parent is older than its children and outlives them, so there
-//! are no cycles; the nearest rule holds.
+//! Invariants: zones and VMs share one namespace; a parent is older than its children and outlives them, so there are
+//! no cycles; the nearest rule wins.
 
 mod commands;
 mod rule;
@@ -32,26 +32,26 @@ limits! {
     ZONE_BROADCASTS_MAX = 512;
 }
 
-/// Machines that take changes in one tick.
+/// VMs updated per tick.
 const DELIVERIES_MAX: usize = 8;
 
 #[derive(Default)]
 pub struct Zones {
-    /// Each with its parent, which may be empty.
+    /// `(name, parent)` pairs; the parent may be empty.
     pub all: Vec<(String, String)>,
     pub rules: BTreeMap<String, Vec<ZoneRule>>,
-    /// The latest changes: whose rules, and when.
+    /// Recent changes, as the rules' owner and the time.
     queue: VecDeque<(String, Instant)>,
-    /// Since boot.
+    /// The number of changes since boot.
     pub changes: u64,
-    /// From the latest change until the last machine had it.
+    /// Time that the latest change took to reach all VMs.
     delivery_time: Option<Duration>,
     zones_refused: u64,
-    /// Of `ZONE_RULES_MAX` and `ZONE_FILTERS_MAX`.
+    /// Rejections due to `ZONE_RULES_MAX` and `ZONE_FILTERS_MAX`.
     rules_refused: [u64; 2],
 }
 
-/// A machine's place in the queue of changes.
+/// A VM's position in the change queue.
 #[derive(Default)]
 pub struct ZoneSubscription {
     pub seen: u64,
@@ -91,7 +91,7 @@ impl Guests {
         zone.or_else(|| Some(&self.get(name).ok()?.settings.parent))
     }
 
-    /// Itself, its parent, and so on.
+    /// `name`, followed by its ancestors.
     fn ancestry<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         core::iter::successors(Some(name), |name| {
             self.parent_of(name).filter(|it| !it.is_empty())
@@ -102,7 +102,7 @@ impl Guests {
         self.ancestry(name).find(|it| self.get(it).is_err())
     }
 
-    /// The rules that hold for it, the nearest first: whose each is, and its number there.
+    /// The effective rules, nearest first, as `(owner, number within the owner, rule)`.
     pub(super) fn rules_of<'a>(
         &'a self,
         name: &'a str,
@@ -138,7 +138,7 @@ impl Guests {
         match self.parent_of(name) {
             Some(_) => Err("a zone or virtual machine has that name already".into()),
             None if parent.is_empty() => Ok(()),
-            // It may be about to leave this node.
+            // The parent may be about to leave this node.
             None if self.get(parent).is_ok_and(|it| {
                 it.state() == "stopping" || it.running().is_some_and(|it| it.has_migrated)
             }) =>
@@ -177,7 +177,7 @@ impl Guests {
         Ok(())
     }
 
-    /// A rule replaces one of the same owner that it overrides. Either all are added or none.
+    /// Adds all rules or none. A rule replaces any rule of the same owner that it overrides.
     pub(super) fn add_rules(
         &mut self,
         now: Instant,
@@ -222,7 +222,7 @@ impl Guests {
             .any(|it| !it.machine.is_busy())
     }
 
-    /// Brings changes to the machines that are furthest behind.
+    /// Delivers changes to the VMs that lag the most.
     pub(super) fn broadcast(&mut self, cx: &mut KernelContext) {
         for _ in 0..DELIVERIES_MAX {
             let behind = self.all.iter().enumerate().filter_map(|(index, guest)| {

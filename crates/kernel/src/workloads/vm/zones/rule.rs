@@ -1,4 +1,4 @@
-//! One rule of a zone or machine, and the policy that rules add up to.
+//! Rules of zones and VMs, and the policy that results from them.
 
 use crate::handlers::Resource;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
 use rayos_firewall::{Rule, Verdict, parser};
 
-/// What a machine holds unless a rule denies it.
+/// Capabilities that a VM has unless a rule denies them.
 const DEFAULT_CAPABILITIES: CapabilitySet =
     CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
 
@@ -58,7 +58,7 @@ impl ZoneRule {
         matches!(self, Self::Packets(_))
     }
 
-    /// Are both about the same, so that only one can hold?
+    /// Whether both rules set the same thing, so that only one can apply.
     pub fn overrides(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Capability(one, _), Self::Capability(other, _)) => one == other,
@@ -88,14 +88,14 @@ impl fmt::Display for ZoneRule {
 #[derive(Default)]
 pub struct VmPolicy {
     pub capabilities: CapabilitySet,
-    /// `None` where the default holds.
+    /// `None` where the default applies.
     pub quotas: [Option<Option<u64>>; Resource::ALL.len()],
     pub processor_percent: Option<u64>,
     pub packets: Vec<Rule>,
 }
 
 impl VmPolicy {
-    /// Of rules that do not override each other.
+    /// Combines rules, which must not override each other.
     pub fn of<'a>(rules: impl Iterator<Item = &'a ZoneRule>) -> Self {
         let mut policy = Self {
             capabilities: DEFAULT_CAPABILITIES,
