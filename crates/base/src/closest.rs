@@ -30,7 +30,7 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 }
 
 /// Whether `word` is within one edit of `known`.
-pub fn is_near(word: &str, known: &str) -> bool {
+pub(crate) fn is_near(word: &str, known: &str) -> bool {
     word.len().abs_diff(known.len()) <= 1
         && letters(word)
             .zip(letters(known))

@@ -44,7 +44,7 @@ pub fn set_clock(clock: fn() -> Instant) {
 
 /// Runs `wait` and records its duration.
 #[cold]
-pub fn wait<R>(location: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
+pub(crate) fn wait<R>(location: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
     let Some(clock) = CLOCK.get() else {
         return wait();
     };

@@ -12,7 +12,7 @@ const CRASHES_MAX: usize = 2;
 const HISTORY: usize = 64;
 const IDLE: u64 = 0;
 /// A checksum and the history.
-pub const RECORD_BYTES: usize = 4 + 8 * HISTORY;
+pub(crate) const RECORD_BYTES: usize = 4 + 8 * HISTORY;
 
 /// Uses atomics, because the panic handler cannot take a lock.
 pub struct CrashGuard {

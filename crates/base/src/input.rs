@@ -10,9 +10,9 @@ pub mod event {
     pub const ABSOLUTE: u16 = 3;
     pub const LED: u16 = 0x11;
     /// Codes below this are keyboard keys; the rest are pointer buttons.
-    pub const FIRST_BUTTON: u16 = 0x100;
-    pub const TOUCH_BUTTON: u16 = 0x14a;
-    pub const FIRST_TOUCH_AXIS: u16 = 0x2f;
+    pub(crate) const FIRST_BUTTON: u16 = 0x100;
+    pub(crate) const TOUCH_BUTTON: u16 = 0x14a;
+    pub(crate) const FIRST_TOUCH_AXIS: u16 = 0x2f;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

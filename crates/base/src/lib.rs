@@ -1,6 +1,7 @@
 //! L0: types shared by all layers; no devices, lock order or unsafe code.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 

@@ -25,7 +25,7 @@ pub struct LogSite {
 }
 
 #[derive(Debug)]
-pub struct LogRateLimiter {
+pub(crate) struct LogRateLimiter {
     sites: Vec<LogSite, LOG_SITES_MAX>,
     /// Number of sites over the limit.
     flooding: usize,
@@ -33,7 +33,7 @@ pub struct LogRateLimiter {
 }
 
 impl LogRateLimiter {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             sites: Vec::new(),
             flooding: 0,
@@ -42,7 +42,7 @@ impl LogRateLimiter {
     }
 
     /// Counts a record from this call site; returns whether it may be written.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         now: Instant,
         level: Level,
@@ -86,7 +86,7 @@ impl LogRateLimiter {
     }
 
     /// Removes a rate-limited site whose window has ended.
-    pub fn take_expired(&mut self, now: Instant) -> Option<LogSite> {
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Option<LogSite> {
         if self.flooding == 0 {
             return None;
         }
@@ -97,12 +97,12 @@ impl LogRateLimiter {
     }
 
     /// The sites that are currently over the limit.
-    pub fn flooding(&self) -> impl Iterator<Item = &LogSite> {
+    pub(crate) fn flooding(&self) -> impl Iterator<Item = &LogSite> {
         self.sites.iter().filter(|site| site.suppressed > 0)
     }
 
     /// Records suppressed since boot.
-    pub const fn suppressed(&self) -> u64 {
+    pub(crate) const fn suppressed(&self) -> u64 {
         self.suppressed
     }
 }

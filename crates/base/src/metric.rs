@@ -15,7 +15,7 @@ impl Counter {
         self.add(1);
     }
 
-    pub fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Relaxed);
     }
 

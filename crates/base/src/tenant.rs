@@ -15,7 +15,7 @@ impl Tenant {
     /// Number of tenants that are always listed; the others take memory only once they are used.
     pub const STANDARD: usize = 8;
     /// Tenants from this number on are leased to pods and virtual machines.
-    pub const FIRST_LEASED: usize = 64;
+    pub(crate) const FIRST_LEASED: usize = 64;
 
     /// `None` when there is no tenant of that number.
     pub const fn new(number: usize) -> Option<Self> {

@@ -9,7 +9,7 @@ use core::fmt::Write;
 use core::hint::black_box;
 
 /// Shorter tokens could be brute-forced.
-pub const TOKEN_BYTES_MIN: usize = 8;
+pub(crate) const TOKEN_BYTES_MIN: usize = 8;
 /// The placeholder for a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.

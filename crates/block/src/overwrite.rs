@@ -32,7 +32,7 @@ impl OverwritePermit {
         }
     }
 
-    pub const fn is_for(self, disk: usize) -> bool {
+    pub(crate) const fn is_for(self, disk: usize) -> bool {
         self.disk == disk
     }
 }

@@ -19,7 +19,7 @@ impl IoPriority {
     /// For background work such as scrubbing and resynchronising.
     pub const IDLE: Self = Self(17);
 
-    pub const fn new(index: usize) -> Option<Self> {
+    pub(crate) const fn new(index: usize) -> Option<Self> {
         if index < Self::COUNT {
             Some(Self(index as u8))
         } else {
@@ -28,7 +28,7 @@ impl IoPriority {
     }
 
     /// Level 0 to 7 of real time.
-    pub const fn real_time(level: u8) -> Self {
+    pub(crate) const fn real_time(level: u8) -> Self {
         Self(1 + if level > 7 { 7 } else { level })
     }
 
@@ -55,7 +55,7 @@ impl IoPriority {
     }
 
     /// The index into `CLASSES`.
-    pub const fn class_index(self) -> usize {
+    pub(crate) const fn class_index(self) -> usize {
         match self.0 {
             0 => 0,
             1..=8 => 1,

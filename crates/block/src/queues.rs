@@ -109,7 +109,7 @@ impl BlockQueues {
         self.queues.get(disk)?.as_deref()
     }
 
-    pub fn queue_mut(&mut self, disk: usize) -> Option<&mut BlockQueue> {
+    pub(crate) fn queue_mut(&mut self, disk: usize) -> Option<&mut BlockQueue> {
         self.queues.get_mut(disk)?.as_deref_mut()
     }
 

@@ -65,7 +65,7 @@ impl IoOwner {
     }
 
     /// Whether this owner may write to `disk` at all.
-    pub const fn may_write(self, disk: usize) -> bool {
+    pub(crate) const fn may_write(self, disk: usize) -> bool {
         match self {
             // These stay within their own partitions, or create them.
             Self::Layout | Self::Log | Self::Volume | Self::File | Self::Update => true,

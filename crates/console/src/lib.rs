@@ -1,6 +1,7 @@
 //! The text console: terminal emulation, fonts and keyboards.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -89,7 +89,7 @@ impl DhcpClients {
     }
 
     /// Removes the client. The caller must undo its configuration by sending `LinkDown` first.
-    pub fn remove(&mut self, interface: usize) {
+    pub(crate) fn remove(&mut self, interface: usize) {
         self.entries.retain(|entry| entry.interface != interface);
     }
 
@@ -134,12 +134,6 @@ impl DhcpClients {
         let mut entries = self.entries.iter();
         let entry = entries.find(|entry| entry.interface == interface);
         entry.is_some_and(|entry| entry.client.next_deadline().is_some())
-    }
-
-    /// The interfaces that have a client, optionally restricted to `only`.
-    pub fn interfaces(&self, only: Option<usize>) -> DhcpInterfaces {
-        let all = self.entries.iter().map(|entry| entry.interface);
-        collect(all.filter(|interface| only.is_none_or(|only| only == *interface)))
     }
 
     /// The interfaces whose clients are due for `DhcpInput::Timer`.

@@ -7,14 +7,14 @@ use rayos_base::time::Instant;
 
 /// The IP addresses in an ARP packet from another host.
 #[derive(Clone, Copy, Debug)]
-pub struct ObservedArp {
+pub(crate) struct ObservedArp {
     pub sender: Ipv4Addr,
     pub target: Ipv4Addr,
 }
 
 /// Checks with three ARP probes whether an address is in use.
 #[derive(Clone, Debug)]
-pub struct Probe {
+pub(crate) struct Probe {
     address: Ipv4Addr,
     schedule: ProbeSchedule,
     sent: u32,
@@ -23,7 +23,7 @@ pub struct Probe {
 
 /// The result of polling a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProbeStep {
+pub(crate) enum ProbeStep {
     Wait,
     Send,
     /// No host replied.
@@ -31,7 +31,7 @@ pub enum ProbeStep {
 }
 
 impl Probe {
-    pub fn begin(
+    pub(crate) fn begin(
         address: Ipv4Addr,
         schedule: ProbeSchedule,
         now: Instant,
@@ -46,15 +46,15 @@ impl Probe {
         }
     }
 
-    pub const fn address(&self) -> Ipv4Addr {
+    pub(crate) const fn address(&self) -> Ipv4Addr {
         self.address
     }
 
-    pub const fn next_deadline(&self) -> Instant {
+    pub(crate) const fn next_deadline(&self) -> Instant {
         self.next_at
     }
 
-    pub fn on_timer(&mut self, now: Instant, prng: &mut Prng) -> ProbeStep {
+    pub(crate) fn on_timer(&mut self, now: Instant, prng: &mut Prng) -> ProbeStep {
         if now < self.next_at {
             return ProbeStep::Wait;
         }
@@ -74,7 +74,7 @@ impl Probe {
     }
 
     /// Whether the packet shows another host using or probing the address.
-    pub fn conflicts_with(&self, arp: ObservedArp) -> bool {
+    pub(crate) fn conflicts_with(&self, arp: ObservedArp) -> bool {
         let is_probing = arp.sender.is_unspecified() && arp.target == self.address;
         arp.sender == self.address || is_probing
     }
@@ -82,7 +82,7 @@ impl Probe {
 
 /// Announces an address in use twice, then watches for conflicts.
 #[derive(Clone, Debug)]
-pub struct Defence {
+pub(crate) struct Defence {
     announcements: u32,
     announce_at: Instant,
     /// An earlier conflict is blamed on the server: the hosts may not have noticed each other yet.
@@ -92,13 +92,13 @@ pub struct Defence {
 
 /// The response to another host using our address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConflictAction {
+pub(crate) enum ConflictAction {
     Defend,
     Abandon,
 }
 
 impl Defence {
-    pub fn begin(now: Instant) -> Self {
+    pub(crate) fn begin(now: Instant) -> Self {
         Self {
             announcements: 0,
             announce_at: now,
@@ -107,12 +107,12 @@ impl Defence {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         (self.announcements < ANNOUNCEMENTS).then_some(self.announce_at)
     }
 
     /// Returns whether to announce the address now.
-    pub fn on_timer(&mut self, now: Instant) -> bool {
+    pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
         let is_due = self.next_deadline().is_some_and(|at| at <= now);
         if is_due {
             self.announcements += 1;
@@ -122,7 +122,7 @@ impl Defence {
     }
 
     /// Handles another host sending from our address.
-    pub fn on_conflict(&mut self, now: Instant) -> ConflictAction {
+    pub(crate) fn on_conflict(&mut self, now: Instant) -> ConflictAction {
         let is_repeated = self
             .last_conflict
             .is_some_and(|before| now.since(before) < DEFEND_INTERVAL);

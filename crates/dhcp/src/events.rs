@@ -14,7 +14,7 @@ use rayos_base::time::Instant;
 
 impl DhcpClient {
     /// Checks that the command applies in the current state, or returns why not.
-    pub fn check_command(
+    pub(crate) fn check_command(
         &self,
         command: DhcpCommand,
         static_address: Option<Ipv4Addr>,

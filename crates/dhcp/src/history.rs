@@ -81,7 +81,7 @@ impl DhcpHistory {
         self.events.iter()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(DHCP_HISTORY_MAX, used: self.events.len()).ring()
     }
 

@@ -4,12 +4,11 @@ use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::parameters::{DhcpParameters, LeasedRoute, mask_of};
 use crate::wire::DhcpMessage;
 use core::net::Ipv4Addr;
-use rayos_base::limits::LEASE_ROUTES_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::is_host_address;
 
 /// A shorter lease would expire before it could be probed and renewed.
-pub const LEASE_SECONDS_MIN: u32 = 5;
+pub(crate) const LEASE_SECONDS_MIN: u32 = 5;
 /// An infinite lease (RFC 2131 3.3).
 pub const LEASE_INFINITE: u32 = u32::MAX;
 
@@ -97,12 +96,8 @@ impl Lease {
         self.drop_own_address(errors);
     }
 
-    pub fn mask(&self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(mask_of(self.prefix))
-    }
-
     /// Whether `address` is in the leased subnet.
-    pub fn is_on_link(&self, address: Ipv4Addr) -> bool {
+    pub(crate) fn is_on_link(&self, address: Ipv4Addr) -> bool {
         (address.to_bits() ^ self.address.to_bits()) & mask_of(self.prefix) == 0
     }
 
@@ -142,9 +137,6 @@ impl Lease {
             && self.parameters == other.parameters
     }
 }
-
-/// Maximum routes per lease: each may need an extra route to its router.
-pub const LEASE_ROUTES_TOTAL_MAX: usize = 2 * LEASE_ROUTES_MAX;
 
 impl LeaseTimes {
     fn new(

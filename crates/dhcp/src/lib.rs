@@ -5,6 +5,7 @@
 //! answers, a link-local address of RFC 3927.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -34,13 +35,13 @@ pub use client::DhcpClient;
 pub use clients::{DhcpClients, DhcpCommand, DhcpInterfaceView, DhcpInterfaces, InterfaceName};
 pub use counters::{DhcpError, DhcpErrorCounts};
 pub use history::{DhcpEvent, DhcpEventKind, DhcpHistory};
-pub use lease::{LEASE_INFINITE, LEASE_ROUTES_TOTAL_MAX, LEASE_SECONDS_MIN, Lease, LeaseTimes};
+pub use lease::{LEASE_INFINITE, Lease, LeaseTimes};
 pub use options::code;
 pub use parameters::{DhcpParameters, LeaseAddresses, LeaseName, LeasedRoute};
 pub use view::{DhcpClientView, DhcpMessageCounts};
 pub use wire::{
     CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, COOKIE, DhcpMessage, DhcpMessageType, HEADER_BYTES,
-    MESSAGE_BYTES_MIN, SERVER_PORT,
+    SERVER_PORT,
 };
 
 use core::net::Ipv4Addr;

@@ -7,7 +7,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Debug)]
-pub struct LinkLocal {
+pub(crate) struct LinkLocal {
     /// Seeded with the hardware address, so that a host always tries the same addresses.
     prng: Prng,
     conflicts: u32,
@@ -32,7 +32,7 @@ enum State {
 
 /// An action for the client to carry out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LinkLocalAction {
+pub(crate) enum LinkLocalAction {
     Probe(Ipv4Addr),
     Claim(Ipv4Addr),
     Announce(Ipv4Addr),
@@ -40,7 +40,7 @@ pub enum LinkLocalAction {
 }
 
 impl LinkLocal {
-    pub fn new(hardware_address: [u8; 6]) -> Self {
+    pub(crate) fn new(hardware_address: [u8; 6]) -> Self {
         let [a, b, c, d, e, f] = hardware_address;
         Self {
             prng: Prng::new(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
@@ -49,18 +49,18 @@ impl LinkLocal {
         }
     }
 
-    pub const fn is_off(&self) -> bool {
+    pub(crate) const fn is_off(&self) -> bool {
         matches!(self.state, State::Off)
     }
 
-    pub const fn address(&self) -> Option<Ipv4Addr> {
+    pub(crate) const fn address(&self) -> Option<Ipv4Addr> {
         match &self.state {
             State::Held { address, .. } => Some(*address),
             _ => None,
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Off => None,
             State::Waiting { until } => Some(*until),
@@ -69,7 +69,7 @@ impl LinkLocal {
         }
     }
 
-    pub fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         let address = self.candidate();
         self.state = State::Probing {
             probe: Probe::begin(address, STANDARD_PROBE, now, &mut self.prng),
@@ -77,13 +77,13 @@ impl LinkLocal {
     }
 
     /// Stops and returns the address that was in use.
-    pub fn end(&mut self) -> Option<Ipv4Addr> {
+    pub(crate) fn end(&mut self) -> Option<Ipv4Addr> {
         let address = self.address();
         self.state = State::Off;
         address
     }
 
-    pub fn on_timer(&mut self, now: Instant) -> Option<LinkLocalAction> {
+    pub(crate) fn on_timer(&mut self, now: Instant) -> Option<LinkLocalAction> {
         match &mut self.state {
             State::Probing { probe } => {
                 let address = probe.address();
@@ -112,7 +112,7 @@ impl LinkLocal {
         }
     }
 
-    pub fn on_arp(&mut self, now: Instant, arp: ObservedArp) -> Option<LinkLocalAction> {
+    pub(crate) fn on_arp(&mut self, now: Instant, arp: ObservedArp) -> Option<LinkLocalAction> {
         match &mut self.state {
             State::Probing { probe } if probe.conflicts_with(arp) => {
                 self.try_another(now);

@@ -10,44 +10,44 @@ use rayos_base::limits::DHCP_OPTION_BYTES_MAX;
 /// The option codes used here, from RFC 2132 and later RFCs.
 pub mod code {
     pub const PAD: u8 = 0;
-    pub const SUBNET_MASK: u8 = 1;
-    pub const ROUTERS: u8 = 3;
-    pub const NAME_SERVERS: u8 = 6;
-    pub const HOST_NAME: u8 = 12;
+    pub(crate) const SUBNET_MASK: u8 = 1;
+    pub(crate) const ROUTERS: u8 = 3;
+    pub(crate) const NAME_SERVERS: u8 = 6;
+    pub(crate) const HOST_NAME: u8 = 12;
     pub const DOMAIN_NAME: u8 = 15;
-    pub const INTERFACE_MTU: u8 = 26;
-    pub const BROADCAST_ADDRESS: u8 = 28;
-    pub const TIME_SERVERS: u8 = 42;
-    pub const REQUESTED_ADDRESS: u8 = 50;
-    pub const LEASE_TIME: u8 = 51;
+    pub(crate) const INTERFACE_MTU: u8 = 26;
+    pub(crate) const BROADCAST_ADDRESS: u8 = 28;
+    pub(crate) const TIME_SERVERS: u8 = 42;
+    pub(crate) const REQUESTED_ADDRESS: u8 = 50;
+    pub(crate) const LEASE_TIME: u8 = 51;
     pub const OVERLOAD: u8 = 52;
     pub const MESSAGE_TYPE: u8 = 53;
-    pub const SERVER: u8 = 54;
-    pub const PARAMETER_LIST: u8 = 55;
-    pub const MESSAGE: u8 = 56;
-    pub const MESSAGE_BYTES_MAX: u8 = 57;
-    pub const RENEW_TIME: u8 = 58;
-    pub const REBIND_TIME: u8 = 59;
-    pub const VENDOR_CLASS: u8 = 60;
-    pub const CLIENT_ID: u8 = 61;
-    pub const RAPID_COMMIT: u8 = 80;
-    pub const DOMAIN_SEARCH: u8 = 119;
-    pub const ROUTES: u8 = 121;
+    pub(crate) const SERVER: u8 = 54;
+    pub(crate) const PARAMETER_LIST: u8 = 55;
+    pub(crate) const MESSAGE: u8 = 56;
+    pub(crate) const MESSAGE_BYTES_MAX: u8 = 57;
+    pub(crate) const RENEW_TIME: u8 = 58;
+    pub(crate) const REBIND_TIME: u8 = 59;
+    pub(crate) const VENDOR_CLASS: u8 = 60;
+    pub(crate) const CLIENT_ID: u8 = 61;
+    pub(crate) const RAPID_COMMIT: u8 = 80;
+    pub(crate) const DOMAIN_SEARCH: u8 = 119;
+    pub(crate) const ROUTES: u8 = 121;
     pub const END: u8 = 255;
 }
 
 /// The bytes of one option, its parts joined.
-pub type Value = Vec<u8, DHCP_OPTION_BYTES_MAX>;
+pub(crate) type Value = Vec<u8, DHCP_OPTION_BYTES_MAX>;
 
 /// The option fields of a message, with all lengths validated.
 #[derive(Clone, Copy, Debug)]
-pub struct Options<'a> {
+pub(crate) struct Options<'a> {
     fields: [&'a [u8]; 3],
 }
 
 impl<'a> Options<'a> {
     /// Validates the lengths of all options; a bad one rejects the whole message.
-    pub fn new_checked(
+    pub(crate) fn new_checked(
         options: &'a [u8],
         file: &'a [u8],
         server_name: &'a [u8],
@@ -74,7 +74,7 @@ impl<'a> Options<'a> {
     }
 
     /// The option's value; `None` when the message has none, or one that is too long.
-    pub fn value(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<Value> {
+    pub(crate) fn value(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<Value> {
         let mut joined: Option<Value> = None;
         for field in self.fields {
             for part in values(field, code) {
@@ -89,7 +89,11 @@ impl<'a> Options<'a> {
     }
 
     /// The value of an option of exactly `N` bytes; any other length counts as an error.
-    pub fn array<const N: usize>(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<[u8; N]> {
+    pub(crate) fn array<const N: usize>(
+        &self,
+        code: u8,
+        errors: &mut DhcpErrorCounts,
+    ) -> Option<[u8; N]> {
         let value = self.value(code, errors)?;
         let array = value[..].try_into();
         if array.is_err() {

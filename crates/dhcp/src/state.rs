@@ -81,7 +81,7 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    pub fn begin(now: Instant, prng: &mut Prng) -> Self {
+    pub(crate) fn begin(now: Instant, prng: &mut Prng) -> Self {
         Self {
             transaction: (prng.next_u64() >> 32) as u32,
             began_at: now,
@@ -93,35 +93,35 @@ impl Exchange {
     }
 
     /// Records a transmission and schedules a retry with the standard backoff.
-    pub fn on_sent(&mut self, now: Instant, prng: &mut Prng) {
+    pub(crate) fn on_sent(&mut self, now: Instant, prng: &mut Prng) {
         self.on_sent_with_delay(now, Duration::ZERO);
         self.next_at = now + timing::retransmit_after(self.sent, prng);
     }
 
     /// Records a transmission and schedules a retry after `wait`.
-    pub fn on_sent_with_delay(&mut self, now: Instant, wait: Duration) {
+    pub(crate) fn on_sent_with_delay(&mut self, now: Instant, wait: Duration) {
         self.sent = self.sent.saturating_add(1);
         self.sent_at = now;
         self.next_at = now + wait;
     }
 
     /// The same transaction with its transmission count reset for the next message.
-    pub const fn next_message(self) -> Self {
+    pub(crate) const fn next_message(self) -> Self {
         Self { sent: 0, ..self }
     }
 
-    pub fn stamp_seconds(&mut self, now: Instant) {
+    pub(crate) fn stamp_seconds(&mut self, now: Instant) {
         let seconds = now.since(self.began_at).as_millis() / 1_000;
         self.seconds = seconds.min(u64::from(u16::MAX)) as u16;
     }
 
-    pub fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.next_at <= now
     }
 }
 
 impl State {
-    pub const fn name(&self) -> &'static str {
+    pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Init { .. } => "init",
             Self::Selecting { .. } => "selecting",
@@ -138,7 +138,7 @@ impl State {
     }
 
     /// The lease whose address is in use.
-    pub const fn held(&self) -> Option<&ActiveLease> {
+    pub(crate) const fn held(&self) -> Option<&ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    pub const fn held_mut(&mut self) -> Option<&mut ActiveLease> {
+    pub(crate) const fn held_mut(&mut self) -> Option<&mut ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    pub const fn exchange(&self) -> Option<&Exchange> {
+    pub(crate) const fn exchange(&self) -> Option<&Exchange> {
         match self {
             Self::Selecting { exchange, .. }
             | Self::Requesting { exchange, .. }
@@ -167,7 +167,7 @@ impl State {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let times = self.held().map(|held| &held.lease.times);
         match self {
             Self::Init { wake_at } => *wake_at,

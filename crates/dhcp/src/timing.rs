@@ -9,31 +9,31 @@ const RETRANSMIT_MAX: Duration = Duration::from_secs(64);
 const RETRANSMIT_JITTER: Duration = Duration::from_secs(1);
 
 /// Requests for an offered address before discovery restarts: 4 + 8 + 16 + 32 s, one minute.
-pub const REQUESTS_MAX: u32 = 4;
+pub(crate) const REQUESTS_MAX: u32 = 4;
 /// Requests for the previous address before discovery starts: 4 + 8 s.
-pub const REBOOT_REQUESTS_MAX: u32 = 2;
-pub const INFORMS_MAX: u32 = 4;
+pub(crate) const REBOOT_REQUESTS_MAX: u32 = 2;
+pub(crate) const INFORMS_MAX: u32 = 4;
 /// Unanswered DISCOVERs before the client uses a fallback address: 4 + 8 + 16 s.
-pub const FALL_BACK_DISCOVERS: u32 = 3;
+pub(crate) const FALL_BACK_DISCOVERS: u32 = 3;
 
 /// Minimum interval between requests to extend a lease (RFC 2131 4.4.5).
-pub const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
+pub(crate) const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Delay after a DECLINE (RFC 2131 3.1).
-pub const DECLINE_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const DECLINE_WAIT: Duration = Duration::from_secs(10);
 /// Consecutive NAKs and conflicts before the client slows down (RFC 5227 2.1.1).
-pub const FAILURES_MAX: u32 = 10;
+pub(crate) const FAILURES_MAX: u32 = 10;
 /// Delay between attempts after `FAILURES_MAX` failures.
-pub const FAILURE_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const FAILURE_WAIT: Duration = Duration::from_secs(60);
 
 /// An address with two conflicts within this time is abandoned (RFC 5227 2.4).
-pub const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
-pub const ANNOUNCEMENTS: u32 = 2;
-pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const ANNOUNCEMENTS: u32 = 2;
+pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number and timing of ARP probes.
 #[derive(Clone, Copy, Debug)]
-pub struct ProbeSchedule {
+pub(crate) struct ProbeSchedule {
     pub probes: u32,
     /// Maximum delay before the first probe.
     pub wait_max: Duration,
@@ -44,7 +44,7 @@ pub struct ProbeSchedule {
 }
 
 /// As in RFC 5227 1.1: between four and seven seconds.
-pub const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
+pub(crate) const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
     wait_max: Duration::from_secs(1),
     interval_min: Duration::from_secs(1),
@@ -56,7 +56,7 @@ pub const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
 ///
 /// An Ethernet host answers ARP within milliseconds. A later conflict is detected while the address is in use, which is
 /// then declined; see `conflict`.
-pub const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
+pub(crate) const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
     wait_max: Duration::from_millis(50),
     interval_min: Duration::from_millis(150),
@@ -65,7 +65,7 @@ pub const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
 };
 
 /// 4, 8, 16, 32, 64, 64... seconds, each with up to one second of jitter.
-pub fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
+pub(crate) fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     let doublings = sent.saturating_sub(1).min(16);
     let nanos = RETRANSMIT_MIN.as_nanos() << doublings;
     let nanos = nanos.min(RETRANSMIT_MAX.as_nanos());
@@ -74,12 +74,12 @@ pub fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
 }
 
 /// Half of the remaining time, but at least a minute.
-pub fn renew_after(left: Duration) -> Duration {
+pub(crate) fn renew_after(left: Duration) -> Duration {
     Duration::from_nanos(left.as_nanos() / 2).max(RENEW_INTERVAL_MIN)
 }
 
 /// No delay after the first NAK, then 1, 2, 4... seconds.
-pub fn nak_backoff(failures: u32) -> Duration {
+pub(crate) fn nak_backoff(failures: u32) -> Duration {
     match failures {
         0 | 1 => Duration::ZERO,
         FAILURES_MAX.. => FAILURE_WAIT,
@@ -88,7 +88,7 @@ pub fn nak_backoff(failures: u32) -> Duration {
 }
 
 /// A uniformly random duration in `min..=max`.
-pub fn between(min: Duration, max: Duration, prng: &mut Prng) -> Duration {
+pub(crate) fn between(min: Duration, max: Duration, prng: &mut Prng) -> Duration {
     let (min, max) = (min.as_nanos(), max.as_nanos());
     Duration::from_nanos(min + prng.below(max.saturating_sub(min) + 1))
 }

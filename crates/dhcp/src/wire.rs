@@ -13,7 +13,7 @@ pub const CLIENT_PORT: u16 = 68;
 /// The fixed part with the magic cookie; options follow.
 pub const HEADER_BYTES: usize = 240;
 /// The minimum message size that older relays require (RFC 951).
-pub const MESSAGE_BYTES_MIN: usize = 300;
+pub(crate) const MESSAGE_BYTES_MIN: usize = 300;
 /// The size that every server must accept (RFC 2131 2), without IP and UDP headers. All client messages fit.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 548;
 /// The magic cookie that distinguishes DHCP from BOOTP.
@@ -43,7 +43,7 @@ impl DhcpMessageType {
         Self::Inform,
     ];
 
-    pub fn from_number(number: u8) -> Option<Self> {
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
     }
 

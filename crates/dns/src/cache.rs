@@ -19,12 +19,12 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct Cache {
+pub(crate) struct Cache {
     entries: Table<Entry, DNS_CACHE_MAX>,
 }
 
 impl Cache {
-    pub fn find(
+    pub(crate) fn find(
         &self,
         now: Instant,
         name: &DomainName,
@@ -40,7 +40,7 @@ impl Cache {
         }))
     }
 
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         now: Instant,
         (name, kind): (&DomainName, DnsRecordType),
@@ -67,7 +67,7 @@ impl Cache {
         self.entries.push_evicting(entry, |known| known.expires_at);
     }
 
-    pub fn visit(&self, now: Instant, visit: &mut dyn FnMut(&CacheEntryView<'_>)) {
+    pub(crate) fn visit(&self, now: Instant, visit: &mut dyn FnMut(&CacheEntryView<'_>)) {
         for entry in self.entries.iter().filter(|entry| now < entry.expires_at) {
             let first = entry.result.as_ref().ok();
             visit(&CacheEntryView {
@@ -79,18 +79,18 @@ impl Cache {
         }
     }
 
-    pub fn len(&self, now: Instant) -> usize {
+    pub(crate) fn len(&self, now: Instant) -> usize {
         self.entries
             .iter()
             .filter(|entry| now < entry.expires_at)
             .count()
     }
 
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.entries.retain(|_| false);
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.entries.occupancy("DNS_CACHE_MAX").ring()
     }
 }

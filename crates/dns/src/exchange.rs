@@ -37,7 +37,7 @@ enum Transport {
 }
 
 /// The resolver state and I/O that an exchange uses.
-pub struct DnsContext<'a> {
+pub(crate) struct DnsContext<'a> {
     pub now: Instant,
     pub servers: &'a [IpAddr],
     pub tls_mode: &'a Protection,
@@ -48,7 +48,7 @@ pub struct DnsContext<'a> {
     pub prng: &'a mut Prng,
 }
 
-pub struct Exchange {
+pub(crate) struct Exchange {
     name: DomainName,
     kind: DnsRecordType,
     id: u16,
@@ -62,7 +62,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    pub const fn idle() -> Self {
+    pub(crate) const fn idle() -> Self {
         Self {
             name: DomainName::root(),
             kind: DnsRecordType::A,
@@ -76,7 +76,7 @@ impl Exchange {
         }
     }
 
-    pub fn begin(&mut self, name: &DomainName, kind: DnsRecordType) {
+    pub(crate) fn begin(&mut self, name: &DomainName, kind: DnsRecordType) {
         self.name = name.clone();
         self.kind = kind;
         self.transport = Transport::Idle;
@@ -85,16 +85,16 @@ impl Exchange {
     }
 
     /// The server queried last.
-    pub const fn server(&self) -> Option<IpAddr> {
+    pub(crate) const fn server(&self) -> Option<IpAddr> {
         self.server
     }
 
-    pub const fn deadline(&self) -> Instant {
+    pub(crate) const fn deadline(&self) -> Instant {
         self.deadline
     }
 
     /// Advances as far as possible without blocking.
-    pub fn step(&mut self, cx: &mut DnsContext<'_>) -> Option<Result<DnsReply, DnsError>> {
+    pub(crate) fn step(&mut self, cx: &mut DnsContext<'_>) -> Option<Result<DnsReply, DnsError>> {
         loop {
             let reply = match self.transport {
                 Transport::Idle => match self.query_next(cx) {
@@ -122,7 +122,7 @@ impl Exchange {
     }
 
     /// Closes the socket or stream; the next step queries the next server.
-    pub fn close(&mut self, cx: &mut DnsContext<'_>) {
+    pub(crate) fn close(&mut self, cx: &mut DnsContext<'_>) {
         match core::mem::replace(&mut self.transport, Transport::Idle) {
             Transport::Idle => {}
             Transport::Datagram(socket) => cx.datagrams.close(socket),

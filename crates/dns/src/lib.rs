@@ -1,6 +1,7 @@
 //! DNS resolver: looks host names up (RFC 1034, 1035).
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -11,7 +11,7 @@ use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 
 const HEADER: usize = 12;
 /// Size of a header, the longest encoded name, type and class.
-pub const QUERY_MAX: usize = HEADER + DNS_NAME_MAX + 2 + 4;
+pub(crate) const QUERY_MAX: usize = HEADER + DNS_NAME_MAX + 2 + 4;
 /// Maximum length of a CNAME chain within one reply.
 const ALIASES_MAX: usize = 8;
 const CLASS_IN: u16 = 1;

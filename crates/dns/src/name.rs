@@ -5,7 +5,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::DNS_NAME_MAX;
 
 /// Maximum length of a label in bytes (RFC 1035, 2.3.4).
-pub const LABEL_MAX: usize = 63;
+pub(crate) const LABEL_MAX: usize = 63;
 
 /// Dot-separated labels without a trailing dot; empty for the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ impl DomainName {
     /// Appends a label. Returns whether the result is a valid name.
     ///
     /// Only graphic ASCII is accepted, as no queried name contains anything else.
-    pub fn push_label(&mut self, label: &[u8]) -> bool {
+    pub(crate) fn push_label(&mut self, label: &[u8]) -> bool {
         let is_valid = |byte: &u8| byte.is_ascii_graphic() && *byte != b'.';
         if label.is_empty() || label.len() > LABEL_MAX || !label.iter().all(is_valid) {
             return false;

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::vec::Vec;
 
 pub const FIRST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3));
-pub const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 4));
+pub(crate) const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 4));
 
 #[derive(Default)]
 pub struct Wire {
@@ -92,7 +92,7 @@ impl Rig {
         id
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.resolver
             .step(self.now, &self.servers, &mut self.wire, &mut self.streams);
     }
@@ -103,7 +103,7 @@ impl Rig {
     }
 
     /// Takes the next query sent: its socket, server and bytes.
-    pub fn next_query(&mut self) -> (SocketId, IpAddr, Vec<u8>) {
+    pub(crate) fn next_query(&mut self) -> (SocketId, IpAddr, Vec<u8>) {
         let (socket, to, bytes) = self.wire.sent.pop_front().expect("no question was sent");
         assert_eq!(to.port, 53);
         (socket, to.address, bytes)

@@ -10,7 +10,7 @@ use crate::controller::{ControllerKind, Host, Result};
 use alloc::boxed::Box;
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: ControllerKind = ControllerKind {
+pub(crate) const KIND: ControllerKind = ControllerKind {
     name: "e1000",
     matches: |it| it.vendor == 0x8086 && matches!(it.device, 0x10d3 | 0x100e | 0x100f),
     bars: &[0],
@@ -20,7 +20,7 @@ pub const KIND: ControllerKind = ControllerKind {
 };
 
 /// 82576, I350, I210 and I211, for copper.
-pub const IGB: ControllerKind = ControllerKind {
+pub(crate) const IGB: ControllerKind = ControllerKind {
     name: "igb",
     matches: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
     run: |host| Box::pin(run(host, true)),

@@ -1,6 +1,7 @@
 //! L2: device drivers.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -10,16 +11,17 @@ pub mod acpi;
 pub mod ahci;
 pub mod controller;
 pub mod devices;
-pub mod e1000;
+mod e1000;
 pub mod input_queue;
 pub mod nvme;
 pub mod pci;
-pub mod realtek;
+mod realtek;
 pub mod rtc;
-pub mod scsi;
+mod scsi;
 #[cfg(target_os = "none")]
 pub mod serial;
-pub mod serial_flow;
+#[cfg(any(test, target_os = "none"))]
+mod serial_flow;
 pub mod usb;
 pub mod virtio;
-pub mod vmxnet3;
+mod vmxnet3;

@@ -12,7 +12,7 @@ use rayos_platform::memory::SharedMemory;
 
 const VENDOR: u16 = 0x10ec;
 
-pub const RTL8169: ControllerKind = ControllerKind {
+pub(crate) const RTL8169: ControllerKind = ControllerKind {
     name: "r8169",
     matches: |it| (it.vendor, it.device) == (VENDOR, 0x8169),
     bars: &[1],
@@ -21,14 +21,14 @@ pub const RTL8169: ControllerKind = ControllerKind {
     halt,
 };
 
-pub const RTL8168: ControllerKind = ControllerKind {
+pub(crate) const RTL8168: ControllerKind = ControllerKind {
     matches: |it| it.vendor == VENDOR && matches!(it.device, 0x8168 | 0x8161 | 0x8136),
     bars: &[2],
     ..RTL8169
 };
 
 /// Only QEMU's emulation: real cards have shorter rings or none.
-pub const RTL8139: ControllerKind = ControllerKind {
+pub(crate) const RTL8139: ControllerKind = ControllerKind {
     matches: |it| (it.vendor, it.device, it.subsystem) == (VENDOR, 0x8139, 0x1100),
     run: |host| Box::pin(run(host, &C_PLUS)),
     ..RTL8169

@@ -6,17 +6,17 @@ use crate::controller::{Host, Result, invalid, printable};
 use rayos_base::disk::DiskOperation;
 
 /// A command descriptor block, padded with zeroes.
-pub type Cdb = [u8; 16];
+pub(crate) type Cdb = [u8; 16];
 
-pub const SENSE_BYTES: usize = 18;
-pub const REQUEST_SENSE: Cdb = cdb6(0x03, 0, SENSE_BYTES as u8);
+pub(crate) const SENSE_BYTES: usize = 18;
+pub(crate) const REQUEST_SENSE: Cdb = cdb6(0x03, 0, SENSE_BYTES as u8);
 const SYNCHRONIZE_CACHE: Cdb = cdb6(0x35, 0, 0);
 /// TEST UNIT READY attempts, ten per second, while a disk spins up.
 const READY_TRIES: usize = 300;
 
 /// The outcome of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ScsiStatus {
+pub(crate) enum ScsiStatus {
     Good,
     /// The disk was reset, or its medium or size has changed.
     UnitAttention,
@@ -27,7 +27,7 @@ pub enum ScsiStatus {
 
 impl ScsiStatus {
     /// Decodes the sense data of a failed command (SPC-4, 4.5).
-    pub const fn from_sense(sense: &[u8; SENSE_BYTES]) -> Self {
+    pub(crate) const fn from_sense(sense: &[u8; SENSE_BYTES]) -> Self {
         let (key, code) = match sense[0] & 0x7e {
             0x72 => (sense[1], sense[2]),
             _ => (sense[2], sense[12]),
@@ -42,14 +42,14 @@ impl ScsiStatus {
 }
 
 /// Builds a CDB with the 6-byte layout.
-pub const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
+pub(crate) const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
     let mut cdb = [0; 16];
     (cdb[0], cdb[2], cdb[4]) = (code, page, bytes);
     cdb
 }
 
 /// The length of a CDB without its padding.
-pub const fn length(cdb: &Cdb) -> u8 {
+pub(crate) const fn length(cdb: &Cdb) -> u8 {
     match cdb[0] >> 5 {
         0 => 6,
         1 | 2 => 10,
@@ -58,7 +58,7 @@ pub const fn length(cdb: &Cdb) -> u8 {
 }
 
 /// Encodes a read, write or flush. Many USB sticks support only the 10-byte forms.
-pub fn encode(command: Command) -> Cdb {
+pub(crate) fn encode(command: Command) -> Cdb {
     let mut cdb = match command.operation {
         DiskOperation::Flush => return SYNCHRONIZE_CACHE,
         DiskOperation::Read => cdb6(0x28, 0, 0),
@@ -76,7 +76,7 @@ pub fn encode(command: Command) -> Cdb {
 }
 
 /// Identifies a unit; `None` leaves it idle with a reason. `execute` runs a data-in command.
-pub async fn identify(
+pub(crate) async fn identify(
     host: &Host,
     (unit, description): (&Unit, &'static str),
     mut execute: impl AsyncFnMut(Cdb, &mut [u8]) -> Result<ScsiStatus>,

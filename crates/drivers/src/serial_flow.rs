@@ -14,29 +14,30 @@ const XOFF: u8 = 0x13;
 
 /// A flow control signal for the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FlowSignal {
+pub(crate) struct FlowSignal {
     pub is_ready: bool,
     /// XON or XOFF, for a line without RTS.
     pub byte: Option<u8>,
 }
 
 #[derive(Default)]
-pub struct SerialFlow {
+pub(crate) struct SerialFlow {
     is_stopped: bool,
     has_overrun: bool,
 }
 
 impl SerialFlow {
-    pub const fn is_stopped(&self) -> bool {
+    #[cfg(target_os = "none")]
+    pub(crate) const fn is_stopped(&self) -> bool {
         self.is_stopped
     }
 
-    pub const fn on_overrun(&mut self) {
+    pub(crate) const fn on_overrun(&mut self) {
         self.has_overrun = true;
     }
 
     /// Returns the signal to send if the number of queued bytes has crossed a water mark.
-    pub fn on_queue_level(&mut self, bytes: usize) -> Option<FlowSignal> {
+    pub(crate) fn on_queue_level(&mut self, bytes: usize) -> Option<FlowSignal> {
         let is_stopped = match self.is_stopped {
             true => bytes > RESUME_AT,
             false => bytes >= STOP_AT,

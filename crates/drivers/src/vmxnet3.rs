@@ -9,7 +9,7 @@ use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid
 use alloc::boxed::Box;
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: ControllerKind = ControllerKind {
+pub(crate) const KIND: ControllerKind = ControllerKind {
     name: "vmxnet3",
     matches: |it| (it.vendor, it.device) == (0x15ad, 0x07b0),
     bars: &[0, 1],

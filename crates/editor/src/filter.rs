@@ -4,7 +4,7 @@ use crate::parse_error::{ParseError, excerpt};
 use core::cmp::Ordering;
 
 /// The names of all filters, for completion, help and corrections.
-pub const FILTER_NAMES: [&str; 6] = ["where", "sort", "limit", "match", "json", "text"];
+pub(crate) const FILTER_NAMES: [&str; 6] = ["where", "sort", "limit", "match", "json", "text"];
 
 /// One usage line per filter, for `help` and error messages.
 pub const FILTER_USAGE: [(&str, &str); 6] = [
@@ -54,7 +54,7 @@ impl Relation {
     ];
 
     /// Whether the ordering satisfies this relation.
-    pub fn matches(self, cell_to_value: Ordering) -> bool {
+    pub(crate) fn matches(self, cell_to_value: Ordering) -> bool {
         match self {
             Self::Equal => cell_to_value.is_eq(),
             Self::NotEqual => cell_to_value.is_ne(),

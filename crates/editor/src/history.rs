@@ -15,7 +15,7 @@ pub struct History {
 }
 
 impl History {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             text: Text::new(),
             lengths: Vec::new(),
@@ -25,7 +25,7 @@ impl History {
 
     /// Adds a line unless it is empty, begins with whitespace, or repeats the newest. Secret settings are redacted,
     /// because others may read the history later.
-    pub fn add(&mut self, line: &str) {
+    pub(crate) fn add(&mut self, line: &str) {
         let redacted: Text<{ 2 * LINE_MAX }>;
         let line = match token::contains_secret(line) {
             true => {
@@ -60,11 +60,11 @@ impl History {
     }
 
     /// The line that is `age` lines older than the newest.
-    pub fn get(&self, age: usize) -> Option<&str> {
+    pub(crate) fn get(&self, age: usize) -> Option<&str> {
         self.newest_first().nth(age)
     }
 
-    pub fn newest_first(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &str> {
         let mut end = self.text.len();
         self.lengths.iter().rev().map(move |length| {
             let line = &self.text[end - usize::from(*length)..end];
@@ -94,11 +94,6 @@ impl History {
     /// Number of lines dropped for lack of space.
     pub const fn evicted(&self) -> u64 {
         self.evicted
-    }
-
-    pub fn clear(&mut self) {
-        self.text.clear();
-        self.lengths.clear();
     }
 }
 

@@ -9,7 +9,7 @@ use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{LINE_MAX, LINE_TOKENS_MAX};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Token {
+pub(crate) enum Token {
     Word {
         /// Range of the unquoted word in `TokenBuffer::text`.
         text: Range<usize>,
@@ -30,7 +30,7 @@ pub enum Token {
 
 impl Token {
     /// The token's range in the original line.
-    pub fn raw(&self) -> Range<usize> {
+    pub(crate) fn raw(&self) -> Range<usize> {
         match self {
             Self::Word { raw, .. } | Self::JsonFlag { raw } => raw.clone(),
             Self::Bar { at } | Self::Semicolon { at } => *at..*at + 1,
@@ -40,7 +40,7 @@ impl Token {
 
 /// The lexer's state at the end of the line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LexerState {
+pub(crate) enum LexerState {
     Normal,
     InQuote { quote: char, at: usize },
     InBackslash { at: usize },
@@ -66,12 +66,12 @@ impl TokenBuffer {
         &self.text
     }
 
-    pub fn tokens(&self) -> &[Token] {
+    pub(crate) fn tokens(&self) -> &[Token] {
         &self.tokens
     }
 
     /// Tokenises `line`, treating an unclosed quote as closed at the end.
-    pub fn tokenize(&mut self, line: &str) -> Result<LexerState, ParseError> {
+    pub(crate) fn tokenize(&mut self, line: &str) -> Result<LexerState, ParseError> {
         self.text.clear();
         self.tokens.clear();
         if line.len() > LINE_MAX {

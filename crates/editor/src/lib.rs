@@ -1,6 +1,7 @@
 //! The shell's line editor, parser, pager and report renderer.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -9,7 +10,7 @@ extern crate rayos_base;
 pub mod filter;
 pub mod history;
 pub mod keys;
-pub mod lexer;
+mod lexer;
 pub mod line;
 pub mod pager;
 pub mod parse;

@@ -48,7 +48,7 @@ pub fn report() -> Box<Report> {
 
 /// Frees space in an unfinished report by dropping rows that `apply` would drop anyway. Runs the filters of the
 /// report's command only up to the first `limit`, because later ones must not see additional rows.
-pub fn prefilter(report: &mut Report) {
+pub(crate) fn prefilter(report: &mut Report) {
     let command = Text::<LINE_MAX>::truncated(report.command());
     let mut scratch = Box::<TokenBuffer>::default();
     let Ok(line) = ParsedLine::parse(&command, &mut scratch) else {

@@ -30,7 +30,7 @@ impl Default for ClusterSearch {
 
 impl ClusterSearch {
     /// Starts a new pass at the current position.
-    pub const fn restarted(self) -> Self {
+    pub(crate) const fn restarted(self) -> Self {
         Self {
             next: self.next,
             scanned: 0,
@@ -39,7 +39,7 @@ impl ClusterSearch {
     }
 
     /// Renews the scan budget for another transaction.
-    pub const fn with_new_budget(self) -> Self {
+    pub(crate) const fn with_new_budget(self) -> Self {
         Self {
             left: SCAN_BUDGET,
             ..self
@@ -48,7 +48,7 @@ impl ClusterSearch {
 
     /// Skips the range in which `probe` found too few free clusters. A whole pass of such ranges means that the volume
     /// is full.
-    pub const fn past(self, probe: Self) -> Self {
+    pub(crate) const fn past(self, probe: Self) -> Self {
         Self {
             next: probe.next,
             scanned: self.scanned.saturating_add(SCAN_BUDGET),
@@ -85,7 +85,7 @@ impl ClusterSearch {
 
 /// Updates the free cluster count in the FAT32 FSInfo sector, a hint for other systems. Does nothing if the sector is
 /// invalid or the count unknown.
-pub fn adjust_free_hint(
+pub(crate) fn adjust_free_hint(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     allocated: u32,
@@ -116,7 +116,7 @@ fn free_hint(sectors: &mut dyn Sectors, geometry: &FatGeometry) -> Result<Option
 }
 
 /// Writes the free cluster count to the FSInfo sector if it differs.
-pub fn set_free_hint(
+pub(crate) fn set_free_hint(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     free: u32,

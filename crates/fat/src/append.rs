@@ -11,7 +11,7 @@ use rayos_base::disk::SECTOR_BYTES;
 
 /// The result of `append`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Appended {
+pub(crate) struct Appended {
     pub search: ClusterSearch,
     /// False if the search for free clusters must continue; nothing was changed in that case.
     pub is_done: bool,
@@ -21,7 +21,7 @@ pub struct Appended {
 
 /// `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written first, then the link to
 /// the new clusters, then the new size.
-pub fn append(
+pub(crate) fn append(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     search: ClusterSearch,

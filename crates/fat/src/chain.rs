@@ -16,7 +16,7 @@ pub struct ClusterChain {
 }
 
 impl ClusterChain {
-    pub fn new(geometry: &FatGeometry, first: u32) -> Result<Self, FatError> {
+    pub(crate) fn new(geometry: &FatGeometry, first: u32) -> Result<Self, FatError> {
         match geometry.has_cluster(first) {
             true => Ok(Self {
                 cluster: first,
@@ -28,7 +28,7 @@ impl ClusterChain {
     }
 
     /// Moves to the next cluster. At the end it stays in place and returns false.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         sectors: &mut dyn Sectors,
         geometry: &FatGeometry,
@@ -50,7 +50,7 @@ impl ClusterChain {
         }
     }
 
-    pub const fn walked(&self) -> u32 {
+    pub(crate) const fn walked(&self) -> u32 {
         self.walked
     }
 }
@@ -78,7 +78,7 @@ impl FatReader {
     }
 
     /// Whether `item` is the file being read.
-    pub const fn is_reading(&self, item: &FatEntry) -> bool {
+    pub(crate) const fn is_reading(&self, item: &FatEntry) -> bool {
         self.first == item.first && self.size == item.size
     }
 
@@ -88,7 +88,7 @@ impl FatReader {
     }
 
     /// Whether all bytes were read.
-    pub const fn is_at_end(&self) -> bool {
+    pub(crate) const fn is_at_end(&self) -> bool {
         self.at >= self.size
     }
 

@@ -21,7 +21,7 @@ pub struct SlotLocation {
 
 /// A cursor over a directory's slots. Cluster 0 is the root of FAT12 and FAT16.
 #[derive(Clone, Debug)]
-pub struct SlotCursor {
+pub(crate) struct SlotCursor {
     first: u32,
     chain: Option<ClusterChain>,
     next: u32,
@@ -37,7 +37,7 @@ impl SlotCursor {
     }
 
     /// The directory's first cluster; 0 for the root of FAT12 and FAT16.
-    pub const fn first(&self) -> u32 {
+    pub(crate) const fn first(&self) -> u32 {
         self.first
     }
 
@@ -114,7 +114,7 @@ impl DirectoryWalk {
     }
 
     /// Resumes at a position between two entries.
-    pub fn at(slots: SlotCursor) -> Self {
+    pub(crate) fn at(slots: SlotCursor) -> Self {
         Self {
             slots,
             assembly: LongNameBuilder::default(),
@@ -123,7 +123,7 @@ impl DirectoryWalk {
     }
 
     /// The current position.
-    pub const fn slots(&self) -> &SlotCursor {
+    pub(crate) const fn slots(&self) -> &SlotCursor {
         &self.slots
     }
 
@@ -232,7 +232,7 @@ pub struct FatLookup {
 }
 
 impl FatLookup {
-    pub fn new(directory: u32, name: LongName) -> Self {
+    pub(crate) fn new(directory: u32, name: LongName) -> Self {
         let exact = exact(&name);
         let parts = match exact {
             Some(_) => 0,
@@ -256,7 +256,7 @@ impl FatLookup {
         &self.name
     }
 
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         sectors: &mut dyn Sectors,
         geometry: &FatGeometry,

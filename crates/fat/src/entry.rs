@@ -6,15 +6,15 @@ use crate::short_name::ShortName;
 use crate::{put, u16_at};
 use rayos_base::wall_time::{CalendarTime, WallTime};
 
-pub const SLOT_BYTES: usize = 32;
-pub const SLOTS_PER_SECTOR: usize = 16;
-pub const DELETED: u8 = 0xe5;
-pub const ATTRIBUTES_AT: usize = 11;
+pub(crate) const SLOT_BYTES: usize = 32;
+pub(crate) const SLOTS_PER_SECTOR: usize = 16;
+pub(crate) const DELETED: u8 = 0xe5;
+pub(crate) const ATTRIBUTES_AT: usize = 11;
 
 const READ_ONLY: u8 = 0x01;
 const LABEL: u8 = 0x08;
 const DIRECTORY: u8 = 0x10;
-pub const ARCHIVE: u8 = 0x20;
+pub(crate) const ARCHIVE: u8 = 0x20;
 /// The `MOVING` mark flags an entry whose source may still exist. It consists of invalid values in the creation time's
 /// fraction and in the last access date.
 const CREATION_FRACTION_AT: usize = 13;
@@ -74,7 +74,7 @@ impl core::fmt::Display for FatTimestamp {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DirectorySlot {
+pub(crate) enum DirectorySlot {
     /// This slot and all later ones are unused.
     End,
     Free,
@@ -86,7 +86,7 @@ pub enum DirectorySlot {
 
 /// A part of a long name; the last comes first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LongEntry {
+pub(crate) struct LongEntry {
     pub number: u8,
     pub is_last: bool,
     pub checksum: u8,
@@ -94,7 +94,7 @@ pub struct LongEntry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ShortEntry {
+pub(crate) struct ShortEntry {
     pub name: ShortName,
     /// Whether the base name and the extension are shown in lower case.
     pub lower: (bool, bool),
@@ -108,7 +108,7 @@ pub struct ShortEntry {
 }
 
 impl DirectorySlot {
-    pub fn parse(bytes: &[u8; SLOT_BYTES], kind: FatType) -> Self {
+    pub(crate) fn parse(bytes: &[u8; SLOT_BYTES], kind: FatType) -> Self {
         let attributes = bytes[11];
         match bytes[0] {
             0 => Self::End,
@@ -121,7 +121,7 @@ impl DirectorySlot {
 }
 
 /// Sets or clears the `MOVING` mark.
-pub fn set_moving(bytes: &mut [u8; SLOT_BYTES], is_moving: bool) {
+pub(crate) fn set_moving(bytes: &mut [u8; SLOT_BYTES], is_moving: bool) {
     let is_marked = (bytes[CREATION_FRACTION_AT], u16_at(bytes, ACCESSED_AT)) == MOVING;
     let (fraction, accessed) = match (is_moving, is_marked) {
         (true, _) => MOVING,
@@ -142,7 +142,7 @@ impl LongEntry {
         }
     }
 
-    pub fn emit(&self) -> [u8; SLOT_BYTES] {
+    pub(crate) fn emit(&self) -> [u8; SLOT_BYTES] {
         let mut bytes = [0; SLOT_BYTES];
         bytes[0] = self.number | if self.is_last { LAST_PART } else { 0 };
         bytes[11] = LONG;
@@ -155,7 +155,12 @@ impl LongEntry {
 }
 
 impl ShortEntry {
-    pub const fn file(name: ShortName, first: u32, size: u32, timestamp: FatTimestamp) -> Self {
+    pub(crate) const fn file(
+        name: ShortName,
+        first: u32,
+        size: u32,
+        timestamp: FatTimestamp,
+    ) -> Self {
         Self {
             name,
             lower: (false, false),
@@ -168,7 +173,7 @@ impl ShortEntry {
         }
     }
 
-    pub const fn directory(name: ShortName, first: u32, timestamp: FatTimestamp) -> Self {
+    pub(crate) const fn directory(name: ShortName, first: u32, timestamp: FatTimestamp) -> Self {
         Self {
             is_directory: true,
             ..Self::file(name, first, 0, timestamp)
@@ -203,7 +208,7 @@ impl ShortEntry {
     }
 
     /// Encodes a new entry.
-    pub fn emit(&self) -> [u8; SLOT_BYTES] {
+    pub(crate) fn emit(&self) -> [u8; SLOT_BYTES] {
         let mut bytes = [0; SLOT_BYTES];
         put(&mut bytes, 0, &self.name);
         bytes[11] = if self.is_directory {
@@ -218,7 +223,7 @@ impl ShortEntry {
     }
 
     /// Updates only the first cluster, size and modification time of an entry.
-    pub fn emit_contents(&self, bytes: &mut [u8]) {
+    pub(crate) fn emit_contents(&self, bytes: &mut [u8]) {
         put(bytes, 20, &((self.first >> 16) as u16).to_le_bytes());
         put(bytes, 22, &self.timestamp.time.to_le_bytes());
         put(bytes, 24, &self.timestamp.date.to_le_bytes());

@@ -19,7 +19,7 @@ pub struct NewChain {
 
 impl NewChain {
     /// The cluster of a new directory.
-    pub const fn of_directory(first: u32) -> Self {
+    pub(crate) const fn of_directory(first: u32) -> Self {
         Self {
             first,
             last: first,
@@ -31,7 +31,7 @@ impl NewChain {
 
 /// The result of `extend`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Extended {
+pub(crate) struct Extended {
     pub new_chain: NewChain,
     pub search: ClusterSearch,
     /// Bytes consumed; 0 if the search for free clusters must continue first.
@@ -40,7 +40,7 @@ pub struct Extended {
 }
 
 /// Appends `data` to a chain. It must be whole sectors, except at the end of the file.
-pub fn extend(
+pub(crate) fn extend(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     search: ClusterSearch,

@@ -47,7 +47,7 @@ pub struct FatFormat {
 
 impl FatFormat {
     /// Chooses the default FAT type and cluster size; `None` if `sectors` is out of range. `serial` is the volume ID.
-    pub fn new(sectors: u64, hidden: u64, serial: u32, label: &[u8; 11]) -> Option<Self> {
+    pub(crate) fn new(sectors: u64, hidden: u64, serial: u32, label: &[u8; 11]) -> Option<Self> {
         if !(SECTORS_MIN..=u64::from(u32::MAX)).contains(&sectors) {
             return None;
         }
@@ -94,10 +94,6 @@ impl FatFormat {
         self.sectors
     }
 
-    pub const fn cluster_bytes(&self) -> u64 {
-        self.sectors_per_cluster * SECTOR_BYTES as u64
-    }
-
     /// Grows the tables until they cover all clusters. Terminates because larger tables leave fewer clusters.
     fn fit_tables(&mut self) {
         loop {
@@ -117,7 +113,7 @@ impl FatFormat {
     }
 
     /// The number of sectors to write, starting at sector 0.
-    pub const fn metadata_sectors(&self) -> u64 {
+    pub(crate) const fn metadata_sectors(&self) -> u64 {
         match self.kind {
             FatType::Fat32 => self.data_first() + self.sectors_per_cluster,
             FatType::Fat12 | FatType::Fat16 => self.data_first(),
@@ -125,7 +121,7 @@ impl FatFormat {
     }
 
     /// Fills `bytes` with the contents of a metadata sector.
-    pub fn fill(&self, sector: u64, bytes: &mut Sector) {
+    pub(crate) fn fill(&self, sector: u64, bytes: &mut Sector) {
         bytes.fill(0);
         let is_fat32 = self.kind == FatType::Fat32;
         let root = self.reserved + TABLES * self.table_sectors;

@@ -169,17 +169,17 @@ impl FatGeometry {
     }
 
     /// Whether `cluster` is a valid cluster number.
-    pub fn has_cluster(&self, cluster: u32) -> bool {
+    pub(crate) fn has_cluster(&self, cluster: u32) -> bool {
         cluster >= 2 && cluster - 2 < self.clusters
     }
 
     /// The first sector of a valid cluster.
-    pub fn sector_of(&self, cluster: u32) -> u64 {
+    pub(crate) fn sector_of(&self, cluster: u32) -> u64 {
         let index = u64::from(cluster.saturating_sub(2));
         self.data_first + index * u64::from(self.sectors_per_cluster)
     }
 
-    pub const fn cluster_bytes(&self) -> u32 {
+    pub(crate) const fn cluster_bytes(&self) -> u32 {
         self.sectors_per_cluster * SECTOR_BYTES as u32
     }
 

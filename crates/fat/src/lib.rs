@@ -10,6 +10,7 @@
 //! power cut leaves files intact.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -38,20 +39,23 @@ mod table;
 mod tests;
 
 pub use allocation::ClusterSearch;
-pub use append::append;
+pub(crate) use append::append;
 pub use chain::{ClusterChain, FatReader};
 pub use directory::{DirectoryWalk, FatEntry, FatLookup, FatLookupResult, SlotLocation};
 pub use entry::FatTimestamp;
 pub use error::{FatAbort, FatError};
-pub use file::{NewChain, extend};
+pub use file::NewChain;
+pub(crate) use file::extend;
 pub use format::{FatFormat, OEM_NAME};
 pub use geometry::{FatGeometry, FatType};
-pub use moving::{end_move, rename};
+pub(crate) use moving::{end_move, rename};
 pub use name::{FileNameError, LongName};
-pub use path::{is_directory_path, path_components};
-pub use publish::{EntryTarget, make_directory, publish};
+pub(crate) use path::{is_directory_path, path_components};
+pub use publish::EntryTarget;
+pub(crate) use publish::{make_directory, publish};
 pub use reclaim::{ClusterReclaimer, ReclaimedClusters};
-pub use removal::{ChainToFree, remove};
+pub use removal::ChainToFree;
+pub(crate) use removal::remove;
 pub use table::FreeClusterCounter;
 
 use rayos_base::disk::SECTOR_BYTES;

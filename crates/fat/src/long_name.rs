@@ -6,11 +6,11 @@ use crate::name::PART_UNITS;
 use crate::short_name::{checksum, display_name};
 
 /// Parts of the longest name.
-pub const PARTS_MAX: usize = 20;
+pub(crate) const PARTS_MAX: usize = 20;
 
 /// Assembles a long name from its parts in disk order, last part first.
 #[derive(Clone, Debug)]
-pub struct LongNameBuilder {
+pub(crate) struct LongNameBuilder {
     units: [u16; PARTS_MAX * PART_UNITS],
     parts: u8,
     /// The part that has to come next; 0 for the entry itself.
@@ -31,7 +31,7 @@ impl Default for LongNameBuilder {
 
 impl LongNameBuilder {
     /// Adds a part; returns whether it continues the sequence.
-    pub fn push(&mut self, part: &LongEntry) -> bool {
+    pub(crate) fn push(&mut self, part: &LongEntry) -> bool {
         let is_first = part.is_last;
         if is_first {
             self.parts = part.number;
@@ -49,17 +49,17 @@ impl LongNameBuilder {
         true
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.parts, self.next) = (0, 0);
     }
 
     /// Whether the long name is complete and belongs to `short`.
-    pub fn belongs_to(&self, short: &ShortEntry) -> bool {
+    pub(crate) fn belongs_to(&self, short: &ShortEntry) -> bool {
         self.parts > 0 && self.next == 0 && self.checksum == checksum(&short.name)
     }
 
     /// Returns the entry's long name if it has one, otherwise its short name.
-    pub fn name_of(&self, short: &ShortEntry) -> LongName {
+    pub(crate) fn name_of(&self, short: &ShortEntry) -> LongName {
         if !self.belongs_to(short) {
             return display_name(&short.name, short.lower);
         }
@@ -70,7 +70,7 @@ impl LongNameBuilder {
 }
 
 /// Returns part `number` of a name, counting from 1.
-pub fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
+pub(crate) fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
     let units = name.units();
     let parts = name.parts();
     let first = (number - 1) * PART_UNITS;

@@ -18,7 +18,7 @@ const PARENT_NAME: &[u8] = b"..         ";
 
 /// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the new entry is in
 /// another sector, it stays marked until `end_move`.
-pub fn rename(
+pub(crate) fn rename(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     search: ClusterSearch,
@@ -55,14 +55,14 @@ pub fn rename(
 }
 
 /// Clears the mark on the new entry once the old one is gone.
-pub fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<(), FatAbort> {
+pub(crate) fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<(), FatAbort> {
     change_slot(sectors, at, CommitStage::Visible, |slot| {
         set_moving(slot, false)
     })
 }
 
 /// Points a directory's `..` entry at `parent`, which is 0 for the root.
-pub fn set_parent(
+pub(crate) fn set_parent(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     directory: u32,

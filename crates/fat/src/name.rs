@@ -4,9 +4,9 @@ use core::fmt::{self, Write};
 use rayos_base::fixed::Vec;
 
 /// Maximum name length in UTF-16 code units.
-pub const NAME_UNITS_MAX: usize = 255;
+pub(crate) const NAME_UNITS_MAX: usize = 255;
 /// Code units per slot, and the long name slots that fit in one sector with the short entry.
-pub const PART_UNITS: usize = 13;
+pub(crate) const PART_UNITS: usize = 13;
 const PARTS_WRITTEN_MAX: usize = 15;
 /// Maximum length of a new name. All its slots must be in one sector, which is written atomically.
 const WRITTEN_UNITS_MAX: usize = PART_UNITS * PARTS_WRITTEN_MAX;
@@ -69,7 +69,7 @@ impl LongName {
     }
 
     /// Builds a name from on-disk code units, truncated to the maximum length.
-    pub fn from_units(from: impl Iterator<Item = u16>) -> Self {
+    pub(crate) fn from_units(from: impl Iterator<Item = u16>) -> Self {
         let mut units = Vec::new();
         for unit in from.take(NAME_UNITS_MAX) {
             // Cannot fail: `take` limits the count.
@@ -78,12 +78,12 @@ impl LongName {
         Self { units }
     }
 
-    pub fn units(&self) -> &[u16] {
+    pub(crate) fn units(&self) -> &[u16] {
         &self.units
     }
 
     /// The number of long name slots.
-    pub fn parts(&self) -> usize {
+    pub(crate) fn parts(&self) -> usize {
         self.units.len().div_ceil(PART_UNITS)
     }
 

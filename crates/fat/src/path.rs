@@ -1,11 +1,11 @@
 //! Slash-separated paths, relative to the root.
 
 /// The components of a path; none for the root.
-pub fn path_components(path: &str) -> impl Iterator<Item = &str> + Clone {
+pub(crate) fn path_components(path: &str) -> impl Iterator<Item = &str> + Clone {
     path.split('/').filter(|name| !matches!(*name, "" | "."))
 }
 
 /// Whether the path ends with a slash and so must be a directory.
-pub fn is_directory_path(path: &str) -> bool {
+pub(crate) fn is_directory_path(path: &str) -> bool {
     path.ends_with('/')
 }

@@ -18,7 +18,7 @@ pub enum EntryTarget {
 
 /// The result of `publish`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Published {
+pub(crate) struct Published {
     pub search: ClusterSearch,
     /// Clusters allocated to grow the directory.
     pub clusters: u32,
@@ -28,7 +28,7 @@ pub struct Published {
 
 /// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
 /// since.
-pub fn publish(
+pub(crate) fn publish(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     search: ClusterSearch,
@@ -99,7 +99,7 @@ fn replace(sectors: &mut dyn Sectors, item: &FatEntry, entry: EntryTarget) -> Re
 }
 
 /// Sets the first cluster and size of a file's entry, and its archive attribute for backup tools.
-pub fn set_contents(
+pub(crate) fn set_contents(
     sectors: &mut dyn Sectors,
     at: SlotLocation,
     first: u32,
@@ -188,7 +188,7 @@ fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Res
 
 /// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
 /// root.
-pub fn make_directory(
+pub(crate) fn make_directory(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     search: ClusterSearch,

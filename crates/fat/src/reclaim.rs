@@ -126,7 +126,7 @@ impl Tree {
 }
 
 impl ClusterReclaimer {
-    pub fn new(geometry: &FatGeometry, marks: &mut [u8]) -> Self {
+    pub(crate) fn new(geometry: &FatGeometry, marks: &mut [u8]) -> Self {
         Self::round(geometry, marks, 2, ReclaimedClusters::default())
     }
 
@@ -155,7 +155,7 @@ impl ClusterReclaimer {
     }
 
     /// Does a bounded amount of work; returns the result when finished.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         marks: &mut [u8],
         sectors: &mut dyn Sectors,

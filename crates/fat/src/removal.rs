@@ -9,7 +9,7 @@ use crate::table::{FatLink, is_usable, link, sector_of_link, set_link};
 use crate::{CommitStage, FatAbort, Sectors};
 
 /// Removes an entry from its directory at `stage`. The caller frees its clusters afterwards.
-pub fn remove(
+pub(crate) fn remove(
     sectors: &mut dyn Sectors,
     item: &FatEntry,
     stage: CommitStage,
@@ -46,7 +46,7 @@ impl ChainToFree {
     const SECTORS_PER_CALL: usize = 8;
 
     /// Starts at cluster `first`; 0 means nothing to free.
-    pub const fn new(first: u32) -> Self {
+    pub(crate) const fn new(first: u32) -> Self {
         Self {
             next: first,
             last: 0,
@@ -61,12 +61,12 @@ impl ChainToFree {
         }
     }
 
-    pub const fn is_done(&self) -> bool {
+    pub(crate) const fn is_done(&self) -> bool {
         self.next == 0
     }
 
     /// Frees part of the chain; returns the remainder and the number of usable clusters freed. Stops at a damaged link.
-    pub fn step(
+    pub(crate) fn step(
         mut self,
         sectors: &mut dyn Sectors,
         geometry: &FatGeometry,

@@ -2,10 +2,10 @@
 
 use crate::LongName;
 
-pub type ShortName = [u8; 11];
+pub(crate) type ShortName = [u8; 11];
 
 /// Short names that are tried for one long name: numbered, then numbered with a hash.
-pub const CANDIDATES: usize = 18;
+pub(crate) const CANDIDATES: usize = 18;
 const NUMBERS: usize = 9;
 
 fn is_allowed(byte: u8) -> bool {
@@ -13,7 +13,7 @@ fn is_allowed(byte: u8) -> bool {
 }
 
 /// Returns the name in 8.3 form if that is lossless, so that no long name is needed.
-pub fn exact(name: &LongName) -> Option<ShortName> {
+pub(crate) fn exact(name: &LongName) -> Option<ShortName> {
     let mut short = [b' '; 11];
     let (mut at, mut end) = (0, 8);
     for unit in name.units() {
@@ -30,7 +30,7 @@ pub fn exact(name: &LongName) -> Option<ShortName> {
 }
 
 /// The possible aliases of a long name.
-pub fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
+pub(crate) fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
     let units = name.units();
     let dot = units.iter().rposition(|unit| *unit == u16::from(b'.'));
     let dot = dot.filter(|at| *at > 0);
@@ -77,14 +77,14 @@ fn hash(units: &[u16]) -> u16 {
 }
 
 /// The checksum that ties each part of a long name to its short name.
-pub fn checksum(short: &ShortName) -> u8 {
+pub(crate) fn checksum(short: &ShortName) -> u8 {
     short
         .iter()
         .fold(0, |sum: u8, byte| sum.rotate_right(1).wrapping_add(*byte))
 }
 
 /// Converts a short name for display. `lower` holds the lower-case flags of the base name and the extension.
-pub fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
+pub(crate) fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
     let unit = |byte: &u8, is_lower: bool| match *byte {
         byte if is_lower => u16::from(byte.to_ascii_lowercase()),
         byte if byte.is_ascii() => u16::from(byte),

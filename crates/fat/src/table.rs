@@ -9,7 +9,7 @@ const FAT32_MASK: u32 = 0x0fff_ffff;
 
 /// A decoded FAT entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FatLink {
+pub(crate) enum FatLink {
     Free,
     Next(u32),
     /// The chain ends here.
@@ -27,17 +27,17 @@ fn entry_position(geometry: &FatGeometry, cluster: u32) -> (u64, usize) {
 }
 
 /// The sector of the first table in which an entry begins.
-pub fn sector_of_link(geometry: &FatGeometry, cluster: u32) -> u64 {
+pub(crate) fn sector_of_link(geometry: &FatGeometry, cluster: u32) -> u64 {
     entry_position(geometry, cluster).0
 }
 
 /// Whether an entry spans two sectors. A power cut could update only one of them.
-pub fn is_split(geometry: &FatGeometry, cluster: u32) -> bool {
+pub(crate) fn is_split(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.kind == FatType::Fat12 && entry_position(geometry, cluster).1 == SECTOR_BYTES - 1
 }
 
 /// Whether the cluster may be allocated. Clusters with a split entry are never used.
-pub fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
+pub(crate) fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.has_cluster(cluster) && !is_split(geometry, cluster)
 }
 
@@ -63,7 +63,7 @@ fn raw(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Resul
 }
 
 /// Reads the FAT entry of a cluster.
-pub fn link(
+pub(crate) fn link(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     cluster: u32,
@@ -86,7 +86,7 @@ pub fn link(
 }
 
 /// Writes an entry into every copy of the table.
-pub fn set_link(
+pub(crate) fn set_link(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     cluster: u32,
@@ -137,7 +137,7 @@ pub fn set_link(
 }
 
 /// Makes the other tables match this sector of the first; returns whether they differed.
-pub fn sync_copies(
+pub(crate) fn sync_copies(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
     sector: u64,
@@ -184,7 +184,7 @@ impl FreeClusterCounter {
     const CLUSTERS_PER_CALL: u32 = 2048;
 
     /// Returns the count once all clusters have been scanned.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         sectors: &mut dyn Sectors,
         geometry: &FatGeometry,

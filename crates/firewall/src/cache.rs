@@ -8,21 +8,21 @@ use alloc::vec::Vec;
 const BUCKETS: usize = 64;
 const SLOTS: usize = 4;
 
-pub struct Cache<K, V> {
+pub(crate) struct Cache<K, V> {
     /// `BUCKETS * SLOTS` entries; frequently used ones move to the front of their bucket.
     slots: Vec<Option<(K, V)>>,
     used: usize,
 }
 
 impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             slots: (0..BUCKETS * SLOTS).map(|_| None).collect(),
             used: 0,
         }
     }
 
-    pub fn get(&mut self, hash: SeededHash, key: &K) -> Option<V> {
+    pub(crate) fn get(&mut self, hash: SeededHash, key: &K) -> Option<V> {
         let bucket = self.bucket(hash);
         let position = find(bucket, key)?;
         let value = bucket[position].as_ref()?.1;
@@ -34,7 +34,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
     }
 
     /// Inserts a new key into a free slot, or replaces the least used entry of the bucket.
-    pub fn put(&mut self, hash: SeededHash, key: K, value: V) {
+    pub(crate) fn put(&mut self, hash: SeededHash, key: K, value: V) {
         let bucket = self.bucket(hash);
         let free = bucket.iter().position(Option::is_none);
         let is_new = free.is_some();
@@ -43,7 +43,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
     }
 
     /// Like `put`, but never evicts. Returns whether the key was inserted.
-    pub fn put_if_free(&mut self, hash: SeededHash, key: K, value: V) -> bool {
+    pub(crate) fn put_if_free(&mut self, hash: SeededHash, key: K, value: V) -> bool {
         let has_free_slot = self.bucket(hash).iter().any(Option::is_none);
         if has_free_slot {
             self.put(hash, key, value);
@@ -51,7 +51,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
         has_free_slot
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if self.used > 0 {
             self.slots.fill(None);
             self.used = 0;
@@ -59,7 +59,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
     }
 
     /// Slots in use.
-    pub const fn used(&self) -> usize {
+    pub(crate) const fn used(&self) -> usize {
         self.used
     }
 

@@ -6,18 +6,18 @@ use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 
 /// The null slot index.
-pub const NONE: u16 = u16::MAX;
+pub(crate) const NONE: u16 = u16::MAX;
 
 /// Head and tail of a queue whose links are stored in `Links`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Queue {
+pub(crate) struct Queue {
     pub head: u16,
     tail: u16,
     pub length: u16,
 }
 
 /// The neighbours of each slot. A slot is in one queue at a time.
-pub struct Links(Vec<Neighbours>);
+pub(crate) struct Links(Vec<Neighbours>);
 
 #[derive(Clone, Copy)]
 struct Neighbours {
@@ -26,13 +26,13 @@ struct Neighbours {
 }
 
 /// A chained hash table: the first slot of each bucket, and the successor of each slot.
-pub struct Buckets {
+pub(crate) struct Buckets {
     first: Vec<u16>,
     next: Vec<u16>,
 }
 
 impl Queue {
-    pub const EMPTY: Self = Self {
+    pub(crate) const EMPTY: Self = Self {
         head: NONE,
         tail: NONE,
         length: 0,
@@ -40,7 +40,7 @@ impl Queue {
 }
 
 impl Links {
-    pub fn new(slots: usize) -> Self {
+    pub(crate) fn new(slots: usize) -> Self {
         let unlinked = Neighbours {
             previous: NONE,
             next: NONE,
@@ -49,7 +49,7 @@ impl Links {
     }
 
     /// Appends a slot, which must not be in any queue.
-    pub fn push(&mut self, queue: &mut Queue, slot: u16) {
+    pub(crate) fn push(&mut self, queue: &mut Queue, slot: u16) {
         let previous = core::mem::replace(&mut queue.tail, slot);
         queue.length += 1;
         match previous {
@@ -63,7 +63,7 @@ impl Links {
     }
 
     /// `slot` must be in `queue`.
-    pub fn remove(&mut self, queue: &mut Queue, slot: u16) {
+    pub(crate) fn remove(&mut self, queue: &mut Queue, slot: u16) {
         let Neighbours { previous, next } = self.0[usize::from(slot)];
         match previous {
             NONE => queue.head = next,
@@ -77,7 +77,7 @@ impl Links {
     }
 
     /// Moves a slot to the end of its queue.
-    pub fn move_to_back(&mut self, queue: &mut Queue, slot: u16) {
+    pub(crate) fn move_to_back(&mut self, queue: &mut Queue, slot: u16) {
         if queue.tail != slot {
             self.remove(queue, slot);
             self.push(queue, slot);
@@ -85,20 +85,20 @@ impl Links {
     }
 
     /// The slots of a queue from head to tail.
-    pub fn iter(&self, queue: &Queue) -> impl Iterator<Item = u16> {
+    pub(crate) fn iter(&self, queue: &Queue) -> impl Iterator<Item = u16> {
         let first = Some(queue.head).filter(|slot| *slot != NONE);
         core::iter::successors(first, |slot| self.next(*slot))
     }
 
     /// The next slot of the same queue.
-    pub fn next(&self, slot: u16) -> Option<u16> {
+    pub(crate) fn next(&self, slot: u16) -> Option<u16> {
         let next = self.0.get(usize::from(slot))?.next;
         (next != NONE).then_some(next)
     }
 }
 
 impl Buckets {
-    pub fn new(slots: usize) -> Self {
+    pub(crate) fn new(slots: usize) -> Self {
         Self {
             first: alloc::vec![NONE; slots],
             next: alloc::vec![NONE; slots],
@@ -106,7 +106,7 @@ impl Buckets {
     }
 
     /// The first slot in the bucket of `hash` that satisfies `is_match`.
-    pub fn find(&self, hash: SeededHash, is_match: impl Fn(usize) -> bool) -> Option<u16> {
+    pub(crate) fn find(&self, hash: SeededHash, is_match: impl Fn(usize) -> bool) -> Option<u16> {
         let mut slot = self.first[hash.bucket(self.first.len())];
         while slot != NONE && !is_match(usize::from(slot)) {
             slot = self.next[usize::from(slot)];
@@ -114,12 +114,12 @@ impl Buckets {
         (slot != NONE).then_some(slot)
     }
 
-    pub fn insert(&mut self, hash: SeededHash, slot: u16) {
+    pub(crate) fn insert(&mut self, hash: SeededHash, slot: u16) {
         let bucket = hash.bucket(self.first.len());
         self.next[usize::from(slot)] = core::mem::replace(&mut self.first[bucket], slot);
     }
 
-    pub fn remove(&mut self, hash: SeededHash, slot: u16) {
+    pub(crate) fn remove(&mut self, hash: SeededHash, slot: u16) {
         let bucket = hash.bucket(self.first.len());
         let next = self.next[usize::from(slot)];
         if self.first[bucket] == slot {

@@ -38,7 +38,7 @@ pub enum VerdictReason {
 
 impl VerdictReason {
     /// Number of variants; all rules count as one.
-    pub const KINDS: usize = 12;
+    pub(crate) const KINDS: usize = 12;
 
     pub const fn kind(self) -> usize {
         match self {
@@ -78,7 +78,7 @@ impl VerdictReason {
     }
 
     /// The verdict when no rule decides.
-    pub const fn default_verdict(self) -> Verdict {
+    pub(crate) const fn default_verdict(self) -> Verdict {
         match self {
             Self::EchoLimit | Self::ClosedPort | Self::Threat => Verdict::Deny,
             _ => Verdict::Allow,

@@ -7,10 +7,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
 
 /// Bits of the flags in a TCP header.
-pub const FIN: u8 = 0x01;
-pub const SYN: u8 = 0x02;
-pub const RST: u8 = 0x04;
-pub const ACK: u8 = 0x10;
+pub(crate) const FIN: u8 = 0x01;
+pub(crate) const SYN: u8 = 0x02;
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const ACK: u8 = 0x10;
 
 /// Identifies a flow regardless of packet direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,7 +135,7 @@ impl FlowKey {
     }
 
     /// The flow of the packet quoted in an ICMP error, which went in the opposite direction.
-    pub const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
+    pub(crate) const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
             Direction::Out => Direction::In,
@@ -153,7 +153,7 @@ impl FlowKey {
     }
 
     /// The tuple of the flow's packets in `direction`.
-    pub const fn tuple(&self, direction: Direction) -> Tuple {
+    pub(crate) const fn tuple(&self, direction: Direction) -> Tuple {
         let (source, destination) = match direction {
             Direction::In => (self.remote, self.local),
             Direction::Out => (self.local, self.remote),
@@ -173,7 +173,7 @@ impl FlowKey {
 
 impl Flow {
     /// `origin` may differ from the packet's direction if the TCP connection predates the flow.
-    pub fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
+    pub(crate) fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
         let progress = match facts.protocol {
             protocol::TCP => Progress::Tcp {
                 is_open: false,
@@ -200,7 +200,7 @@ impl Flow {
     }
 
     /// Updates the counters and state for a packet.
-    pub fn on_packet(&mut self, now: Instant, facts: &PacketFacts) {
+    pub(crate) fn on_packet(&mut self, now: Instant, facts: &PacketFacts) {
         self.packets += 1;
         self.bytes += facts.bytes as u64;
         self.last_at = self.last_at.max(now);
@@ -233,7 +233,7 @@ impl Flow {
     }
 
     /// Whether this packet opens a new connection between the same endpoints.
-    pub fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
+    pub(crate) fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
         is_initial_syn(facts) && self.state() == FlowState::Closing
     }
 
@@ -257,19 +257,19 @@ impl Flow {
     }
 
     /// The party that the flow is charged to.
-    pub const fn owner(&self) -> FlowOwner {
+    pub(crate) const fn owner(&self) -> FlowOwner {
         match self.origin {
             Direction::In => FlowOwner::Remote(self.key.remote.address),
             Direction::Out => FlowOwner::Tenant(self.key.tenant),
         }
     }
 
-    pub fn expires_at(&self) -> Instant {
+    pub(crate) fn expires_at(&self) -> Instant {
         self.last_at + self.state().timeout()
     }
 }
 
 /// Whether the packet is a TCP SYN without ACK.
-pub const fn is_initial_syn(facts: &PacketFacts) -> bool {
+pub(crate) const fn is_initial_syn(facts: &PacketFacts) -> bool {
     facts.protocol == protocol::TCP && facts.tcp_flags & (SYN | ACK) == SYN
 }

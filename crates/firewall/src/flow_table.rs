@@ -55,7 +55,7 @@ counters! {
 }
 
 impl FlowTable {
-    pub fn new(seed: u64, memory_bytes: u64) -> Self {
+    pub(crate) fn new(seed: u64, memory_bytes: u64) -> Self {
         let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
         let flows = flows.clamp(FLOWS_MIN, FLOWS_MAX);
         let seed = SeededHash::new(seed);
@@ -84,12 +84,12 @@ impl FlowTable {
             .then_some(slot)
     }
 
-    pub fn get(&self, slot: u16) -> Option<&Flow> {
+    pub(crate) fn get(&self, slot: u16) -> Option<&Flow> {
         self.slots.get(usize::from(slot))?.as_ref()
     }
 
     /// Modifies a flow and marks it as recently used.
-    pub fn update(&mut self, slot: u16, change: impl FnOnce(&mut Flow)) {
+    pub(crate) fn update(&mut self, slot: u16, change: impl FnOnce(&mut Flow)) {
         let flow = self.slots.get_mut(usize::from(slot));
         let Some(flow) = flow.and_then(Option::as_mut) else {
             return;
@@ -107,7 +107,7 @@ impl FlowTable {
         self.shares.touch(slot);
     }
 
-    pub fn set_grant(&mut self, slot: u16, grant: Grant) {
+    pub(crate) fn set_grant(&mut self, slot: u16, grant: Grant) {
         let flow = self.slots.get_mut(usize::from(slot));
         if let Some(flow) = flow.and_then(Option::as_mut) {
             flow.grant = grant;
@@ -115,7 +115,7 @@ impl FlowTable {
     }
 
     /// Tracks a new flow, evicting another if necessary.
-    pub fn insert(&mut self, now: Instant, flow: Flow) {
+    pub(crate) fn insert(&mut self, now: Instant, flow: Flow) {
         if let Some(old) = self.find_any(&flow.key) {
             // Expired, but not yet removed.
             self.counts.expired += 1;
@@ -177,7 +177,7 @@ impl FlowTable {
     }
 
     /// Removes expired flows.
-    pub fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: Instant) {
         for state in FlowState::ALL {
             let head = |table: &Self| table.by_state[state as usize].head;
             while self
@@ -191,7 +191,7 @@ impl FlowTable {
     }
 
     /// When the next flow expires.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let heads = self
             .by_state
             .iter()
@@ -232,7 +232,7 @@ impl FlowTable {
         self.counts
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(
             &Usage::of("FLOWS_MAX", self.capacity())
                 .used(self.used() as u64)

@@ -11,6 +11,7 @@
 //! Invariant: after the rules change, no packet passes on a verdict from the old rules.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

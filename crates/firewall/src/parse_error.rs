@@ -7,9 +7,9 @@ use rayos_base::limits::{FIREWALL_RULES_MAX, TENANTS_MAX};
 use rayos_base::tenant::Tenant;
 
 /// The offending word, truncated for the error message.
-pub type Excerpt = Text<40>;
+pub(crate) type Excerpt = Text<40>;
 
-pub fn excerpt(word: &str) -> Excerpt {
+pub(crate) fn excerpt(word: &str) -> Excerpt {
     Text::truncated(word)
 }
 

@@ -16,7 +16,7 @@ pub struct OpenPort {
     pub port: u16,
 }
 
-pub struct DefaultPolicy {
+pub(crate) struct DefaultPolicy {
     /// Listener count per port; there may be one per address family, for example.
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
@@ -30,7 +30,7 @@ const DHCP_SERVER_PORT: u16 = 67;
 const DHCP_CLIENT_PORT: u16 = 68;
 
 impl DefaultPolicy {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             open_ports: Map::new(),
             refused: 0,
@@ -39,7 +39,7 @@ impl DefaultPolicy {
         }
     }
 
-    pub fn open_port(&mut self, open_port: OpenPort) -> Result<(), Full> {
+    pub(crate) fn open_port(&mut self, open_port: OpenPort) -> Result<(), Full> {
         if let Some(count) = self.open_ports.get_mut(&open_port) {
             *count = count.saturating_add(1);
             return Ok(());
@@ -49,38 +49,38 @@ impl DefaultPolicy {
         result
     }
 
-    pub fn close_port(&mut self, open_port: OpenPort) {
+    pub(crate) fn close_port(&mut self, open_port: OpenPort) {
         match self.open_ports.get_mut(&open_port) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.open_ports.remove(&open_port)),
         }
     }
 
-    pub fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
+    pub(crate) fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
         set_bit(&mut self.dhcp_clients, interface, is_running);
     }
 
-    pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
+    pub(crate) fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
         set_bit(&mut self.loopbacks, interface, is_loopback);
     }
 
-    pub fn is_loopback(&self, interface: usize) -> bool {
+    pub(crate) fn is_loopback(&self, interface: usize) -> bool {
         self.loopbacks & bit_of(interface) != 0
     }
 
-    pub fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
+    pub(crate) fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
         self.open_ports.iter().map(|(open_port, _)| *open_port)
     }
 
-    pub fn is_open(&self, open_port: &OpenPort) -> bool {
+    pub(crate) fn is_open(&self, open_port: &OpenPort) -> bool {
         self.open_ports.get(open_port).is_some()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(FIREWALL_OFFERS_MAX, used: self.open_ports.len(), refused: self.refused)
     }
 
-    pub fn classify(&self, facts: &PacketFacts) -> VerdictReason {
+    pub(crate) fn classify(&self, facts: &PacketFacts) -> VerdictReason {
         if self.is_loopback(facts.interface) {
             return VerdictReason::Loopback;
         }
@@ -109,7 +109,7 @@ impl DefaultPolicy {
     /// returns the filter that selects those rules.
     ///
     /// So `deny in any` blocks outside traffic without breaking neighbour discovery or DHCP.
-    pub fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
+    pub(crate) fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
         match facts.protocol {
             _ if self.is_loopback(facts.interface) => Some(|rule| rule.interface.is_some()),
             protocol::ICMPV6 if icmp::is_link_control(facts.icmp_type) => {
@@ -148,18 +148,18 @@ fn bit_of(interface: usize) -> u64 {
 }
 
 /// Types of ICMP messages.
-pub mod icmp {
-    pub const ECHO_REQUEST: u8 = 8;
-    pub const ECHO_REQUEST_V6: u8 = 128;
+pub(crate) mod icmp {
+    pub(crate) const ECHO_REQUEST: u8 = 8;
+    pub(crate) const ECHO_REQUEST_V6: u8 = 128;
 
     /// IPv6 does not work on a link without these (RFC 4890, section 4.4.1): neighbour and
     /// router discovery, multicast listeners.
-    pub const fn is_link_control(kind: u8) -> bool {
+    pub(crate) const fn is_link_control(kind: u8) -> bool {
         matches!(kind, 130..=137 | 143)
     }
 
     /// Whether the type is an error that belongs to the quoted packet's flow. Excludes redirects.
-    pub const fn is_error(kind: u8, is_ipv6: bool) -> bool {
+    pub(crate) const fn is_error(kind: u8, is_ipv6: bool) -> bool {
         match is_ipv6 {
             false => matches!(kind, 3 | 11 | 12),
             true => matches!(kind, 1..=4),

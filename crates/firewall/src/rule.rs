@@ -63,7 +63,7 @@ pub struct PortRange {
 
 impl Rule {
     /// Matches every packet.
-    pub const fn any(verdict: Verdict) -> Self {
+    pub(crate) const fn any(verdict: Verdict) -> Self {
         const ANY: EndpointMatch = EndpointMatch {
             prefix: None,
             ports: None,
@@ -101,7 +101,7 @@ impl Rule {
         EndpointDisplay(&self.destination, "port")
     }
 
-    pub const fn has_ports(&self) -> bool {
+    pub(crate) const fn has_ports(&self) -> bool {
         self.source.ports.is_some() || self.destination.ports.is_some()
     }
 }
@@ -115,13 +115,13 @@ impl EndpointMatch {
 
 impl Prefix {
     /// `None` if `length` is too large or the address has host bits set.
-    pub fn new(address: IpAddr, length: u8) -> Option<Self> {
+    pub(crate) fn new(address: IpAddr, length: u8) -> Option<Self> {
         let prefix = Self::containing(address, length)?;
         (prefix.address == address).then_some(prefix)
     }
 
     /// The prefix of this length that contains `address`.
-    pub fn containing(address: IpAddr, length: u8) -> Option<Self> {
+    pub(crate) fn containing(address: IpAddr, length: u8) -> Option<Self> {
         let address = match address {
             IpAddr::V4(address) if length <= 32 => {
                 let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
@@ -137,32 +137,32 @@ impl Prefix {
     }
 
     /// The prefix that contains only `address`.
-    pub const fn host(address: IpAddr) -> Self {
+    pub(crate) const fn host(address: IpAddr) -> Self {
         let length = if address.is_ipv4() { 32 } else { 128 };
         Self { address, length }
     }
 
-    pub fn contains(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         address.is_ipv4() == self.address.is_ipv4()
             && Self::containing(address, self.length) == Some(*self)
     }
 
-    pub const fn address(&self) -> IpAddr {
+    pub(crate) const fn address(&self) -> IpAddr {
         self.address
     }
 
-    pub const fn length(&self) -> u8 {
+    pub(crate) const fn length(&self) -> u8 {
         self.length
     }
 
-    pub const fn is_host(&self) -> bool {
+    pub(crate) const fn is_host(&self) -> bool {
         self.length == if self.address.is_ipv4() { 32 } else { 128 }
     }
 }
 
 impl PortRange {
     /// `None` if `last` is below `first`.
-    pub const fn new(first: u16, last: u16) -> Option<Self> {
+    pub(crate) const fn new(first: u16, last: u16) -> Option<Self> {
         if first <= last {
             Some(Self { first, last })
         } else {
@@ -170,15 +170,15 @@ impl PortRange {
         }
     }
 
-    pub const fn contains(&self, port: u16) -> bool {
+    pub(crate) const fn contains(&self, port: u16) -> bool {
         self.first <= port && port <= self.last
     }
 
-    pub const fn first(&self) -> u16 {
+    pub(crate) const fn first(&self) -> u16 {
         self.first
     }
 
-    pub const fn last(&self) -> u16 {
+    pub(crate) const fn last(&self) -> u16 {
         self.last
     }
 }
@@ -250,7 +250,7 @@ impl fmt::Display for Rule {
 }
 
 /// The protocols that have a name in rules.
-pub const PROTOCOLS: [(&str, u8); 4] = [
+pub(crate) const PROTOCOLS: [(&str, u8); 4] = [
     ("tcp", protocol::TCP),
     ("udp", protocol::UDP),
     ("icmp", protocol::ICMP),

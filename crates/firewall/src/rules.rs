@@ -16,7 +16,7 @@ use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 
-pub struct Rules {
+pub(crate) struct Rules {
     entries: Vec<RuleEntry>,
     /// One for each block of rules.
     searches: Vec<RuleIndex>,
@@ -47,7 +47,7 @@ pub struct Hits {
 }
 
 impl Hits {
-    pub fn add(&mut self, now: Instant, bytes: usize) {
+    pub(crate) fn add(&mut self, now: Instant, bytes: usize) {
         self.packets += 1;
         self.bytes += bytes as u64;
         self.last = Some(now);
@@ -71,7 +71,7 @@ struct Host {
 }
 
 impl Rules {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             entries: Vec::new(),
             searches: Vec::new(),
@@ -85,7 +85,7 @@ impl Rules {
     }
 
     /// The index of the first matching rule.
-    pub fn decide(&mut self, tuple: &Tuple) -> Option<usize> {
+    pub(crate) fn decide(&mut self, tuple: &Tuple) -> Option<usize> {
         if self.entries.is_empty() {
             self.paths.no_rules += 1;
             return None;
@@ -117,12 +117,16 @@ impl Rules {
     }
 
     /// Like `decide`, but bypasses the caches and counters.
-    pub fn find(&self, tuple: &Tuple) -> Option<usize> {
+    pub(crate) fn find(&self, tuple: &Tuple) -> Option<usize> {
         self.find_among(tuple, |_| true)
     }
 
     /// Like `decide`, but considers only rules that satisfy `applies`.
-    pub fn decide_among(&mut self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
+    pub(crate) fn decide_among(
+        &mut self,
+        tuple: &Tuple,
+        applies: fn(&Rule) -> bool,
+    ) -> Option<usize> {
         match self.entries.is_empty() {
             true => self.paths.no_rules += 1,
             false => self.paths.search += 1,
@@ -130,7 +134,7 @@ impl Rules {
         self.find_among(tuple, applies)
     }
 
-    pub fn find_among(&self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
+    pub(crate) fn find_among(&self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
         self.searches
             .iter()
             .enumerate()
@@ -144,7 +148,7 @@ impl Rules {
     }
 
     /// Inserts a rule at `index`, or at the end. Returns its index.
-    pub fn add(&mut self, rule: Rule, index: Option<usize>) -> Result<usize, Full> {
+    pub(crate) fn add(&mut self, rule: Rule, index: Option<usize>) -> Result<usize, Full> {
         if self.entries.len() == FIREWALL_RULES_MAX {
             return Err(Full);
         }
@@ -156,26 +160,26 @@ impl Rules {
         Ok(index)
     }
 
-    pub fn remove(&mut self, index: usize) -> Option<RuleEntry> {
+    pub(crate) fn remove(&mut self, index: usize) -> Option<RuleEntry> {
         let entry = (index < self.entries.len()).then(|| self.entries.remove(index))?;
         self.rebuild(index);
         Some(entry)
     }
 
-    pub fn entries(&self) -> &[RuleEntry] {
+    pub(crate) fn entries(&self) -> &[RuleEntry] {
         &self.entries
     }
 
-    pub fn record_hit(&mut self, index: usize, now: Instant, bytes: usize) {
+    pub(crate) fn record_hit(&mut self, index: usize, now: Instant, bytes: usize) {
         self.entries[index].hits.add(now, bytes);
     }
 
-    pub const fn paths(&self) -> RuleLookupCounts {
+    pub(crate) const fn paths(&self) -> RuleLookupCounts {
         self.paths
     }
 
     /// The numbers of hosts on the deny list and of tuples in the verdict cache.
-    pub const fn fast_path_used(&self) -> (usize, usize) {
+    pub(crate) const fn fast_path_used(&self) -> (usize, usize) {
         (self.denied_hosts.used(), self.verdicts.used())
     }
 

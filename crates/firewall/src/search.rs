@@ -13,7 +13,7 @@ use core::net::IpAddr;
 use rayos_socket::packet::Direction;
 
 /// Rules per `RuleIndex`. Its memory grows quadratically, so a long list is split into blocks.
-pub const BLOCK_RULES: usize = 256;
+pub(crate) const BLOCK_RULES: usize = 256;
 /// Interfaces are distinguished by the low bits of their index.
 const INTERFACES: usize = 16;
 /// Tenants are distinguished by the low bits of their index.
@@ -24,7 +24,7 @@ const PROTOCOLS: usize = 256;
 #[derive(Clone, Copy)]
 struct RuleSet([u64; BLOCK_RULES / 64]);
 
-pub struct RuleIndex {
+pub(crate) struct RuleIndex {
     directions: [RuleSet; 2],
     tenants: [RuleSet; TENANTS],
     interfaces: [RuleSet; INTERFACES],
@@ -44,7 +44,7 @@ struct Ranges<T> {
 }
 
 impl RuleIndex {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             directions: [RuleSet::EMPTY; 2],
             tenants: [RuleSet::EMPTY; TENANTS],
@@ -58,7 +58,7 @@ impl RuleIndex {
     }
 
     /// Rebuilds the index without allocating.
-    pub fn rebuild<'a>(&mut self, rules: impl Iterator<Item = &'a Rule> + Clone) {
+    pub(crate) fn rebuild<'a>(&mut self, rules: impl Iterator<Item = &'a Rule> + Clone) {
         let index = |direction| direction as usize;
         let directions = rules.clone().map(|rule| rule.direction.map(index));
         fill(&mut self.directions, directions);
@@ -86,7 +86,7 @@ impl RuleIndex {
     }
 
     /// Indexes of the rules that may match the packet, ascending; no other rule does.
-    pub fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
         let mut set = match tuple.direction {
             Direction::In => self.directions[Direction::In as usize],
             Direction::Out => self.directions[Direction::Out as usize],

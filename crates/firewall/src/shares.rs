@@ -16,12 +16,12 @@ use rayos_base::tenant::Tenant;
 use rayos_socket::address::network_of;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FlowOwner {
+pub(crate) enum FlowOwner {
     Tenant(Tenant),
     Remote(IpAddr),
 }
 
-pub struct Shares {
+pub(crate) struct Shares {
     /// First the tenants, then remote addresses.
     owners: Vec<Slot>,
     buckets: Buckets,
@@ -44,7 +44,7 @@ struct Slot {
 }
 
 impl Shares {
-    pub fn new(flows: usize, seed: SeededHash) -> Self {
+    pub(crate) fn new(flows: usize, seed: SeededHash) -> Self {
         let slots = TENANTS_MAX + flows;
         let empty = Slot {
             address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -67,7 +67,7 @@ impl Shares {
     }
 
     /// Charges a new flow to `owner`.
-    pub fn add(&mut self, flow: u16, owner: FlowOwner) {
+    pub(crate) fn add(&mut self, flow: u16, owner: FlowOwner) {
         let slot = match owner {
             FlowOwner::Tenant(tenant) => tenant.index() as u16,
             FlowOwner::Remote(address) => self.slot_for(network_of(address)),
@@ -77,12 +77,12 @@ impl Shares {
     }
 
     /// Marks a flow as recently used.
-    pub fn touch(&mut self, flow: u16) {
+    pub(crate) fn touch(&mut self, flow: u16) {
         let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.move_to_back(flows, flow));
     }
 
-    pub fn remove(&mut self, flow: u16) {
+    pub(crate) fn remove(&mut self, flow: u16) {
         let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.remove(flows, flow));
         let Slot { address, flows } = self.owners[usize::from(slot)];
@@ -92,21 +92,21 @@ impl Shares {
     }
 
     /// The least recently used flow of the remote address with the most flows.
-    pub fn heaviest(&self) -> Option<u16> {
+    pub(crate) fn heaviest(&self) -> Option<u16> {
         let heaviest = self.ranks[self.highest].head;
         let flows = self.owners.get(usize::from(heaviest))?.flows;
         (flows.head != NONE).then_some(flows.head)
     }
 
     /// The least recently used flow that a tenant started, and its number of flows.
-    pub fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
+    pub(crate) fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
         let flows = self.owners[tenant.index()].flows;
         let oldest = (flows.head != NONE).then_some(flows.head);
         (oldest, usize::from(flows.length))
     }
 
     /// Remote addresses and their flow counts, in descending order.
-    pub fn iter(&self) -> impl Iterator<Item = (IpAddr, usize)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (IpAddr, usize)> {
         let ranks = (1..=self.highest).rev();
         ranks.flat_map(move |rank| {
             let slots = self.order.iter(&self.ranks[rank]);

@@ -33,7 +33,7 @@ impl Tuple {
 }
 
 /// An address as 128 bits; the family is checked elsewhere.
-pub const fn bits(address: IpAddr) -> u128 {
+pub(crate) const fn bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits() as u128,
         IpAddr::V6(address) => address.to_bits(),
@@ -56,13 +56,13 @@ impl SeededHash {
         Self((product >> 64) as u64 ^ product as u64)
     }
 
-    pub const fn address(self, address: IpAddr) -> Self {
+    pub(crate) const fn address(self, address: IpAddr) -> Self {
         let bits = bits(address);
         self.word(bits as u64)
             .word((bits >> 64) as u64 ^ address.is_ipv6() as u64)
     }
 
-    pub const fn tuple(self, tuple: &Tuple) -> Self {
+    pub(crate) const fn tuple(self, tuple: &Tuple) -> Self {
         let ports = (tuple.source_port as u64) << 16 | tuple.destination_port as u64;
         let rest = (tuple.protocol as u64) << 32
             | (tuple.direction as u64) << 40

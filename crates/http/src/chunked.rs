@@ -71,11 +71,11 @@ impl ChunkedDecoder {
         }
     }
 
-    pub fn is_in_data(&self) -> bool {
+    pub(crate) fn is_in_data(&self) -> bool {
         self.state == ChunkState::Data
     }
 
-    pub fn is_in_trailers(&self) -> bool {
+    pub(crate) fn is_in_trailers(&self) -> bool {
         matches!(
             self.state,
             ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::Trailer

@@ -27,15 +27,15 @@ const fn malformed(message: &'static str) -> HttpError {
     http_error(StatusCode::BAD_REQUEST, message)
 }
 
-pub const LINE_TOO_LONG: HttpError = http_error(
+pub(crate) const LINE_TOO_LONG: HttpError = http_error(
     StatusCode::URI_TOO_LONG,
     "the request line is longer than 2048 bytes",
 );
-pub const HEAD_TOO_LONG: HttpError = http_error(
+pub(crate) const HEAD_TOO_LONG: HttpError = http_error(
     StatusCode::HEADERS_TOO_LARGE,
     "the headers are longer than 8192 bytes",
 );
-pub const BODY_TOO_LONG: HttpError = http_error(
+pub(crate) const BODY_TOO_LONG: HttpError = http_error(
     StatusCode::CONTENT_TOO_LARGE,
     "the body is longer than 2048 bytes",
 );
@@ -83,7 +83,7 @@ fn check_length(length: usize, bytes: &[u8]) -> Result<usize, HttpError> {
 }
 
 /// Parses a complete head, as delimited by `find_end`.
-pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let head = parse_head(bytes)?;
     // The service limits the size of uploads.
     let is_upload = head.method == Method::Put;
@@ -373,7 +373,7 @@ impl<'a> Fields<'a> {
 }
 
 /// RFC 9110, 5.6.2.
-pub fn is_token(word: &[u8]) -> bool {
+pub(crate) fn is_token(word: &[u8]) -> bool {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
     !word.is_empty() && word.iter().all(is_valid)
 }

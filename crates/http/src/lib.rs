@@ -4,6 +4,7 @@
 //! TCP applies backpressure to the peer.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -35,7 +36,8 @@ pub use client::{Fetch, FetchContext, FetchError, FetchSummary, Host, PostBody, 
 pub use connection::IDLE_TIME;
 pub use date::{DateLine, HttpDate};
 pub use escapes::unescape;
-pub use head::{BAD_CHUNK, HttpError, find_end, is_token, parse_head};
+pub(crate) use head::is_token;
+pub use head::{BAD_CHUNK, HttpError, find_end, parse_head};
 pub use request::{Framing, HttpRequest, Method, RequestHead};
 pub use response::{HttpResponse, JSON, NO_STORE_HEADERS, StaticBody};
 pub use server::HttpServer;

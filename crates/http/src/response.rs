@@ -45,18 +45,18 @@ impl HttpResponse {
         }
     }
 
-    pub const fn from_error(error: HttpError) -> Self {
+    pub(crate) const fn from_error(error: HttpError) -> Self {
         Self::error(error.status, error.message)
     }
 
-    pub fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         self.body.iter().map(|part| part.len()).sum()
     }
 }
 
 /// How the body of a response is delimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ResponseFraming {
+pub(crate) enum ResponseFraming {
     /// The status forbids a body.
     NoBody,
     Length(usize),
@@ -66,7 +66,7 @@ pub enum ResponseFraming {
 }
 
 /// The fields of a response header.
-pub struct ResponseHeader<'a> {
+pub(crate) struct ResponseHeader<'a> {
     pub status: StatusCode,
     pub content_type: &'static str,
     pub headers: &'static str,
@@ -81,17 +81,17 @@ pub struct ResponseHeader<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionLine {
+pub(crate) enum ConnectionLine {
     /// HTTP/1.1 connections are persistent by default.
     Omitted,
     KeepAlive,
     Close,
 }
 
-pub type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
+pub(crate) type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
 
 impl ResponseHeader<'_> {
-    pub fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
+    pub(crate) fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
         out.clear();
         add(out, self.status.line());
         if !self.content_type.is_empty() {

@@ -5,7 +5,7 @@
 pub struct StatusCode(u16);
 
 impl StatusCode {
-    pub const SWITCHING_PROTOCOLS: Self = Self(101);
+    pub(crate) const SWITCHING_PROTOCOLS: Self = Self(101);
     pub const OK: Self = Self(200);
     pub const NO_CONTENT: Self = Self(204);
     pub const NOT_MODIFIED: Self = Self(304);
@@ -18,28 +18,28 @@ impl StatusCode {
     pub const CONFLICT: Self = Self(409);
     pub const LENGTH_REQUIRED: Self = Self(411);
     pub const CONTENT_TOO_LARGE: Self = Self(413);
-    pub const URI_TOO_LONG: Self = Self(414);
-    pub const EXPECTATION_FAILED: Self = Self(417);
+    pub(crate) const URI_TOO_LONG: Self = Self(414);
+    pub(crate) const EXPECTATION_FAILED: Self = Self(417);
     pub const MISDIRECTED: Self = Self(421);
     pub const TOO_MANY_REQUESTS: Self = Self(429);
     pub const HEADERS_TOO_LARGE: Self = Self(431);
-    pub const NOT_IMPLEMENTED: Self = Self(501);
+    pub(crate) const NOT_IMPLEMENTED: Self = Self(501);
     pub const BAD_GATEWAY: Self = Self(502);
     pub const UNAVAILABLE: Self = Self(503);
     pub const GATEWAY_TIMEOUT: Self = Self(504);
-    pub const VERSION_NOT_SUPPORTED: Self = Self(505);
+    pub(crate) const VERSION_NOT_SUPPORTED: Self = Self(505);
 
     pub const fn code(self) -> u16 {
         self.0
     }
 
     /// The first digit: 2 for success, 4 for a client error, 5 for a server error.
-    pub const fn class(self) -> usize {
+    pub(crate) const fn class(self) -> usize {
         (self.0 / 100) as usize
     }
 
     /// Whether the status forbids a body, and hence a length.
-    pub const fn is_bodiless(self) -> bool {
+    pub(crate) const fn is_bodiless(self) -> bool {
         matches!(self.0, 204 | 304)
     }
 

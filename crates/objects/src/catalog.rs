@@ -171,7 +171,7 @@ impl CatalogEdit<'_> {
         self.depend_on(field).then_some(()).ok_or(missing)
     }
 
-    pub fn get<T: DeserializeOwned>(&mut self, field: &str) -> ObjectStoreResult<Option<T>> {
+    pub(crate) fn get<T: DeserializeOwned>(&mut self, field: &str) -> ObjectStoreResult<Option<T>> {
         self.depend_on(field);
         get(self.catalog, field)
     }
@@ -185,7 +185,7 @@ impl CatalogEdit<'_> {
     }
 
     /// `change` sees the next epoch, which is used up only if it changes something.
-    pub fn change_map(
+    pub(crate) fn change_map(
         &mut self,
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
     ) -> ObjectStoreResult<()> {
@@ -204,7 +204,7 @@ impl CatalogEdit<'_> {
     }
 
     /// When the arena is used up, the largest free range becomes the next one.
-    pub fn allocate(
+    pub(crate) fn allocate(
         &mut self,
         map: &mut PlacementMap,
         bytes: u64,
@@ -246,7 +246,7 @@ type Editor = dyn Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()>;
 
 impl ObjectNode {
     /// Reads this node's catalog, which has all changes that were made through this node.
-    pub async fn look_up<T: 'static>(
+    pub(crate) async fn look_up<T: 'static>(
         &self,
         read: impl FnOnce(&Catalog) -> ObjectStoreResult<T> + 'static,
     ) -> ObjectStoreResult<T> {
@@ -295,7 +295,7 @@ impl ObjectNode {
         Err(ObjectStoreError::NoCatalog)
     }
 
-    pub async fn edit_map(
+    pub(crate) async fn edit_map(
         &self,
         change: impl Fn(&mut PlacementMap) -> ObjectStoreResult<()> + 'static,
     ) -> ObjectStoreResult<()> {

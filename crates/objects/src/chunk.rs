@@ -11,7 +11,7 @@ use rayos_base::crc32c::crc32c;
 pub use rayos_base::disk::BLOCK_BYTES;
 use serde::{Deserialize, Serialize};
 
-pub const CHUNK_BLOCKS: usize = 16;
+pub(crate) const CHUNK_BLOCKS: usize = 16;
 pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
 pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 /// The address space: 8 TiB.
@@ -43,12 +43,12 @@ pub struct StampedBlocks {
     pub data: Vec<u8>,
 }
 
-pub const fn shard_of(chunk: u64) -> usize {
+pub(crate) const fn shard_of(chunk: u64) -> usize {
     (chunk / STRIPE_CHUNKS) as usize % DISTSTORE_SHARDS
 }
 
 /// The parts of these ranges of chunks that belong to a shard.
-pub fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Range<u64>> {
+pub(crate) fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Range<u64>> {
     const ROW: u64 = STRIPE_CHUNKS * DISTSTORE_SHARDS as u64;
     ranges.iter().flat_map(move |range| {
         let starts = (range.start / ROW * ROW + shard as u64 * STRIPE_CHUNKS..range.end)
@@ -59,19 +59,19 @@ pub fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Rang
     })
 }
 
-pub fn is_stripe(chunks: &Range<u64>) -> bool {
+pub(crate) fn is_stripe(chunks: &Range<u64>) -> bool {
     chunks.end <= CHUNKS && (1..=STRIPE_CHUNKS).contains(&chunks.end.saturating_sub(chunks.start))
 }
 
 /// The finalizer of SplitMix64.
-pub const fn mix(mut value: u64) -> u64 {
+pub(crate) const fn mix(mut value: u64) -> u64 {
     value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ value >> 31
 }
 
 impl ChunkSpan {
-    pub const fn whole(chunk: u64) -> Self {
+    pub(crate) const fn whole(chunk: u64) -> Self {
         Self {
             chunk,
             first: 0,
@@ -80,7 +80,7 @@ impl ChunkSpan {
     }
 
     /// Splits a range of blocks, counted from the start of a chunk.
-    pub fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
+    pub(crate) fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
         core::iter::from_fn(move || {
             let (chunk, first) = (
                 base + blocks.start / CHUNK_BLOCKS as u64,
@@ -96,14 +96,14 @@ impl ChunkSpan {
         })
     }
 
-    pub const fn is_valid(self) -> bool {
+    pub(crate) const fn is_valid(self) -> bool {
         self.chunk < CHUNKS && self.first.saturating_add(self.count) <= CHUNK_BLOCKS
     }
 }
 
 impl StampedBlocks {
     /// Pads the data to whole blocks.
-    pub fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
+    pub(crate) fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
         data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
         let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {
             epoch,
@@ -136,14 +136,14 @@ impl StampedBlocks {
     }
 
     /// Number of blocks up to and including the last written one.
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.stamps
             .iter()
             .rposition(|it| it.epoch > 0)
             .map_or(0, |last| last + 1)
     }
 
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.data.len() == self.stamps.len() * BLOCK_BYTES
     }
 
@@ -152,7 +152,7 @@ impl StampedBlocks {
         blocks.all(|(stamp, block)| stamp.epoch == 0 || stamp.checksum == crc32c(block))
     }
 
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         let words = self
             .stamps
             .iter()
@@ -160,7 +160,7 @@ impl StampedBlocks {
         words.fold(1, |digest, word| mix(digest ^ word))
     }
 
-    pub fn slice(self, span: ChunkSpan) -> Self {
+    pub(crate) fn slice(self, span: ChunkSpan) -> Self {
         let (first, end) = (span.first, span.first + span.count);
         if span.count == self.stamps.len() {
             return self;
@@ -173,7 +173,7 @@ impl StampedBlocks {
     }
 
     /// Copies the blocks that are newer in `other`; returns whether there were any.
-    pub fn merge(&mut self, first: usize, other: &Self) -> bool {
+    pub(crate) fn merge(&mut self, first: usize, other: &Self) -> bool {
         let mut has_changed = false;
         let own = self
             .stamps

@@ -5,6 +5,7 @@
 //! replicas (`quorum`), so a dead node requires neither an election nor a new map.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -25,7 +25,7 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
 const REMOVALS_MAX: usize = 256;
 
 impl ObjectNode {
-    pub async fn send_heartbeats(self) {
+    pub(crate) async fn send_heartbeats(self) {
         let mut scrub_at = self.now() + SCRUB_INTERVAL;
         loop {
             self.broadcast_heartbeat();
@@ -37,7 +37,7 @@ impl ObjectNode {
         }
     }
 
-    pub fn broadcast_heartbeat(&self) {
+    pub(crate) fn broadcast_heartbeat(&self) {
         let (map, now, state) = (self.map(), self.now(), &mut *self.state());
         state.own.damaged = ShardSet::default();
         state
@@ -79,7 +79,7 @@ impl ObjectNode {
         )
     }
 
-    pub async fn report_misses(self) {
+    pub(crate) async fn report_misses(self) {
         loop {
             self.sleep(HEARTBEAT_INTERVAL).await;
             for node in self.map().nodes.keys().filter(|it| **it != self.number) {
@@ -93,7 +93,7 @@ impl ObjectNode {
     }
 
     /// Registers this node and plans moves. Errors are ignored, since the next iteration retries.
-    pub async fn maintain_map(self) {
+    pub(crate) async fn maintain_map(self) {
         while self.refresh().await.is_err() {
             self.sleep(HEARTBEAT_INTERVAL).await;
         }
@@ -180,7 +180,7 @@ impl ObjectNode {
         .await
     }
 
-    pub async fn collect_garbage(self) {
+    pub(crate) async fn collect_garbage(self) {
         // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {

@@ -116,7 +116,7 @@ impl Consistency {
 }
 
 impl ChunkExtent {
-    pub const fn chunks(&self) -> Range<u64> {
+    pub(crate) const fn chunks(&self) -> Range<u64> {
         self.first..self.first + self.bytes.div_ceil(CHUNK_BYTES as u64)
     }
 }
@@ -124,7 +124,7 @@ impl ChunkExtent {
 impl ShardSet {
     pub const ALL: Self = Self([u128::MAX; _]);
 
-    pub const fn contains(&self, shard: usize) -> bool {
+    pub(crate) const fn contains(&self, shard: usize) -> bool {
         self.0[shard / 128] >> (shard % 128) & 1 == 1
     }
 
@@ -133,7 +133,7 @@ impl ShardSet {
         *word = *word & !(1 << (shard % 128)) | (is_in as u128) << (shard % 128);
     }
 
-    pub fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.0 = core::array::from_fn(|at| self.0[at] | other.0[at]);
     }
 
@@ -144,7 +144,7 @@ impl ShardSet {
 
 impl ShardPlacement {
     /// All replicas that receive writes: the members and the target of a move.
-    pub fn holders(&self) -> impl Iterator<Item = ShardMember> {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = ShardMember> {
         self.members
             .iter()
             .copied()
@@ -160,18 +160,18 @@ impl ShardPlacement {
             .filter(|it| self.moving.is_none_or(|moving| moving.from != Some(*it)))
     }
 
-    pub fn is_quorum(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         let vote = |member| if agrees(member) { 1 } else { -1 };
         self.members.iter().copied().map(vote).sum::<i32>() > 0
             && self.next_members().map(vote).sum::<i32>() > 0
     }
 
     /// Whether every majority includes a member that agrees.
-    pub fn intersects_quorums(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
+    pub(crate) fn intersects_quorums(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
     }
 
-    pub fn finish_move(&mut self) {
+    pub(crate) fn finish_move(&mut self) {
         *self = Self {
             members: self.next_members().collect(),
             moving: None,
@@ -196,12 +196,12 @@ impl PlacementMap {
         }
     }
 
-    pub fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
+    pub(crate) fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
         self.volumes.values().find(|it| it.id == id).copied()
     }
 
     /// Whether the node was marked out or its disk replaced.
-    pub fn is_lost(&self, member: ShardMember) -> bool {
+    pub(crate) fn is_lost(&self, member: ShardMember) -> bool {
         self.nodes
             .get(&member.node)
             .is_none_or(|it| it.is_out || it.disk != member.disk)

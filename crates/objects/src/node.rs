@@ -24,7 +24,7 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that was absent this long may hold writes that no other has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
@@ -56,7 +56,7 @@ impl Permits {
         Rc::strong_count(&self.0) - 1
     }
 
-    pub fn take(&self, max: usize) -> Option<Rc<()>> {
+    pub(crate) fn take(&self, max: usize) -> Option<Rc<()>> {
         (self.used() < max).then(|| self.0.clone())
     }
 }
@@ -104,23 +104,23 @@ pub struct ObjectNodeState {
 }
 
 impl ObjectNodeState {
-    pub const fn next_serial(&mut self) -> u64 {
+    pub(crate) const fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
     /// A number that other nodes and boots do not use.
-    pub const fn unique_id(&mut self) -> u64 {
+    pub(crate) const fn unique_id(&mut self) -> u64 {
         self.own.boot.wrapping_add(self.next_serial())
     }
 
-    pub fn peer(&mut self, node: u8) -> &mut ReplicaPeer {
+    pub(crate) fn peer(&mut self, node: u8) -> &mut ReplicaPeer {
         self.peers
             .entry(node)
             .or_insert_with(|| ReplicaPeer::new(self.now))
     }
 
-    pub fn send(&mut self, node: u8, message: ReplicaMessage) -> bool {
+    pub(crate) fn send(&mut self, node: u8, message: ReplicaMessage) -> bool {
         let number = self.unique_id() as u32;
         self.peer(node).send(number, message)
     }
@@ -150,7 +150,7 @@ impl ObjectNode {
         self.state().now
     }
 
-    pub fn member(&self) -> Option<ShardMember> {
+    pub(crate) fn member(&self) -> Option<ShardMember> {
         Some(ShardMember {
             node: self.number,
             disk: self.state().own.disk?.id,
@@ -170,7 +170,7 @@ impl ObjectNode {
         }
     }
 
-    pub fn is_up(&self, member: ShardMember) -> bool {
+    pub(crate) fn is_up(&self, member: ShardMember) -> bool {
         self.heartbeat_of(member.node)
             .and_then(|it| it.disk)
             .is_some_and(|it| it.id == member.disk)
@@ -186,7 +186,7 @@ impl ObjectNode {
     }
 
     /// Waits until `check` returns a value; `None` at the deadline.
-    pub async fn until<T>(
+    pub(crate) async fn until<T>(
         &self,
         deadline: Instant,
         mut check: impl FnMut() -> Option<T>,
@@ -208,18 +208,18 @@ impl ObjectNode {
         Poll::Pending
     }
 
-    pub async fn sleep(&self, time: Duration) {
+    pub(crate) async fn sleep(&self, time: Duration) {
         self.until(self.now() + time, || None::<()>).await;
     }
 
     /// Returns `None` if the sender was dropped.
-    pub async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
+    pub(crate) async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
         self.until(Instant::FAR_FUTURE, || receiver.try_recv())
             .await?
             .ok()
     }
 
-    pub async fn wait_result<T>(
+    pub(crate) async fn wait_result<T>(
         &self,
         receiver: Receiver<ObjectStoreResult<T>>,
     ) -> ObjectStoreResult<T> {

@@ -95,7 +95,7 @@ impl ObjectName {
         format!("o/{}/{}", self.bucket, self.key)
     }
 
-    pub fn bucket_field(&self) -> String {
+    pub(crate) fn bucket_field(&self) -> String {
         format!("b/{}", self.bucket)
     }
 
@@ -103,7 +103,7 @@ impl ObjectName {
         format!("t/{}", self.bucket)
     }
 
-    pub fn check_bucket(&self, catalog: &Catalog) -> ObjectStoreResult<()> {
+    pub(crate) fn check_bucket(&self, catalog: &Catalog) -> ObjectStoreResult<()> {
         catalog
             .contains(self.bucket_field().as_bytes())
             .then_some(())
@@ -115,7 +115,7 @@ impl ObjectName {
         catalog::get(catalog, &self.field())?.ok_or(ObjectStoreError::NoObject)
     }
 
-    pub fn put(
+    pub(crate) fn put(
         &self,
         node: &ObjectNode,
         edit: &mut CatalogEdit<'_>,
@@ -127,7 +127,7 @@ impl ObjectName {
         Ok(())
     }
 
-    pub fn create_bucket(
+    pub(crate) fn create_bucket(
         &self,
         edit: &mut CatalogEdit<'_>,
         wall_secs: u64,
@@ -139,7 +139,7 @@ impl ObjectName {
         Ok(())
     }
 
-    pub fn delete_bucket(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
+    pub(crate) fn delete_bucket(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
         edit.require(&self.bucket_field(), ObjectStoreError::NoBucket)?;
         // Retry the transaction if an object is added concurrently.
         edit.depend_on(&self.change_field());
@@ -192,7 +192,7 @@ impl ListingPage<'_> {
 }
 
 impl ObjectWriter {
-    pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
+    pub(crate) async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
         let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
         node.state().open_writers.push(Rc::downgrade(&field));
         // Serialise allocations: only one of several concurrent ones would succeed.
@@ -228,7 +228,7 @@ impl ObjectWriter {
     }
 
     /// Number of bytes that the next `write` expects; `None` at the end.
-    pub fn next_chunk_len(&self) -> Option<usize> {
+    pub(crate) fn next_chunk_len(&self) -> Option<usize> {
         Some(CHUNK_BYTES.min((self.extent.bytes - self.written) as usize)).filter(|it| *it > 0)
     }
 
@@ -269,12 +269,12 @@ impl ObjectWriter {
         Ok(())
     }
 
-    pub fn md5(&self) -> [u8; 16] {
+    pub(crate) fn md5(&self) -> [u8; 16] {
         self.md5.clone().finalize().into()
     }
 
     /// `name` puts the finished object into the catalog.
-    pub async fn publish(
+    pub(crate) async fn publish(
         mut self,
         headers: String,
         name: Rc<PublishFn>,
@@ -302,7 +302,7 @@ pub type PublishFn =
     dyn Fn(&ObjectNode, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
 impl ObjectReader {
-    pub fn new(node: &ObjectNode, object: &ObjectRecord, bytes: Range<u64>) -> Self {
+    pub(crate) fn new(node: &ObjectNode, object: &ObjectRecord, bytes: Range<u64>) -> Self {
         Self {
             node: node.clone(),
             extents: object.extents.clone().into(),
@@ -311,7 +311,7 @@ impl ObjectReader {
         }
     }
 
-    pub async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
+    pub(crate) async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
         while self.reads.len() < READ_AHEAD
             && !self.bytes.is_empty()
             && let Some(extent) = self.extents.front()

@@ -166,7 +166,7 @@ impl ReplicaPeer {
     }
 
     /// Queues a message; returns `false` if the queue is full.
-    pub fn send(&mut self, number: u32, mut message: ReplicaMessage) -> bool {
+    pub(crate) fn send(&mut self, number: u32, mut message: ReplicaMessage) -> bool {
         let mut bytes = encode(&message);
         bytes.extend_from_slice(message.data().map_or(&[], |it| it));
         let class = usize::from(bytes.len() > DATA_BYTES);
@@ -235,7 +235,7 @@ impl ReplicaPeer {
     }
 
     /// Cancels all calls and drops queued data, after the peer fell silent or restarted.
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.calls.clear();
         self.partial.clear();
         self.queues = Default::default();

@@ -19,11 +19,11 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 
 /// Later responses are ignored. Calls to a node that falls silent end sooner.
-pub const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// One round of requests to the replicas of a shard.
-pub struct QuorumRound {
+pub(crate) struct QuorumRound {
     node: ObjectNode,
     pub map: Rc<PlacementMap>,
     shard: usize,
@@ -43,7 +43,7 @@ pub enum ReadSource {
 }
 
 impl QuorumRound {
-    pub fn new(node: &ObjectNode, chunk: u64) -> Self {
+    pub(crate) fn new(node: &ObjectNode, chunk: u64) -> Self {
         Self {
             node: node.clone(),
             map: node.map(),
@@ -55,12 +55,12 @@ impl QuorumRound {
         }
     }
 
-    pub fn shard(&self) -> &ShardPlacement {
+    pub(crate) fn shard(&self) -> &ShardPlacement {
         &self.map.shards[self.shard]
     }
 
     /// The members that are up, this node first.
-    pub fn sources(&self) -> Vec<ShardMember> {
+    pub(crate) fn sources(&self) -> Vec<ShardMember> {
         let mut sources: Vec<_> = self
             .shard()
             .members
@@ -74,19 +74,19 @@ impl QuorumRound {
         sources
     }
 
-    pub fn send(&mut self, member: ShardMember, operation: ChunkOperation) {
+    pub(crate) fn send(&mut self, member: ShardMember, operation: ChunkOperation) {
         self.waiting
             .push((member, self.node.call(member, self.map.epoch, operation)));
     }
 
-    pub fn send_to_all(&mut self, operation: &dyn Fn(ShardMember) -> ChunkOperation) {
+    pub(crate) fn send_to_all(&mut self, operation: &dyn Fn(ShardMember) -> ChunkOperation) {
         for member in self.map.clone().shards[self.shard].holders() {
             self.send(member, operation(member));
         }
     }
 
     /// Collects responses until `is_enough` holds (`true`) or no more can arrive (`false`).
-    pub async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
+    pub(crate) async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
         let (node, deadline) = (self.node.clone(), self.deadline);
         while !is_enough(self) {
             let first_ready = || self.waiting.iter().position(|(_, it)| it.is_ready());
@@ -114,7 +114,7 @@ impl QuorumRound {
     }
 
     /// Waits for all replicas, and marks the shard if the comparison omits one.
-    pub async fn collect_comparison(&mut self) {
+    pub(crate) async fn collect_comparison(&mut self) {
         self.collect(&|_| false).await;
         let shard = self.shard();
         // A damaged replica has no data to contribute.
@@ -129,7 +129,7 @@ impl QuorumRound {
         }
     }
 
-    pub fn response_of(&self, member: ShardMember) -> Option<&ChunkContents> {
+    pub(crate) fn response_of(&self, member: ShardMember) -> Option<&ChunkContents> {
         self.responses
             .iter()
             .find(|(it, _)| *it == member)
@@ -140,18 +140,18 @@ impl QuorumRound {
         self.shard().is_quorum(&|it| self.response_of(it).is_some())
     }
 
-    pub fn is_unanimous(&self) -> bool {
+    pub(crate) fn is_unanimous(&self) -> bool {
         let mut holders = self.shard().holders();
         holders.all(|it| self.response_of(it).is_some())
     }
 
-    pub fn intersects_quorums(&self) -> bool {
+    pub(crate) fn intersects_quorums(&self) -> bool {
         self.shard()
             .intersects_quorums(&|it| self.response_of(it).is_some())
     }
 
     /// The newest version of each block, if the responses include its data.
-    pub fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
+    pub(crate) fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
         let responses = self.responses.iter_mut().map(|(_, it)| &mut it.blocks);
         let mut with_data = responses.filter(|it| it.stamps.len() == span.count && it.has_data());
         let first = with_data.next()?;
@@ -170,7 +170,7 @@ impl QuorumRound {
     }
 
     /// Waits for the remaining replicas of a write, so that they do not lag, and records those that missed it.
-    pub async fn finish(&mut self) {
+    pub(crate) async fn finish(&mut self) {
         let (node, now) = (self.node.clone(), self.node.now());
         let is_slow = |member: &ShardMember| {
             node.state()
@@ -240,7 +240,7 @@ impl ObjectNode {
         receiver
     }
 
-    pub async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<Rc<()>> {
+    pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<Rc<()>> {
         let slot = self.until(self.now() + REQUEST_TIMEOUT, || {
             let mut state = self.state();
             state.used_at = state.now;
@@ -256,7 +256,7 @@ impl ObjectNode {
 
     /// Writes until a majority has the blocks; the caller finishes the round. `permits` validates each round's map.
     /// `on_first` is called on the first acknowledgement, and returns whether to retry indefinitely from then on.
-    pub async fn replicate(
+    pub(crate) async fn replicate(
         &self,
         span: ChunkSpan,
         blocks: &StampedBlocks,
@@ -375,7 +375,7 @@ impl ObjectNode {
         }
     }
 
-    pub fn count_write(&self, is_done: bool, span: ChunkSpan) {
+    pub(crate) fn count_write(&self, is_done: bool, span: ChunkSpan) {
         let counters = &mut self.state().counters;
         match is_done {
             true => counters.written_bytes += (span.count * BLOCK_BYTES) as u64,

@@ -28,7 +28,7 @@ const TRIES: usize = 3;
 const BACKOFF_MAX: u32 = 4;
 
 impl ObjectNode {
-    pub async fn maintain_shards(self) {
+    pub(crate) async fn maintain_shards(self) {
         let (mut epoch, mut failures) = (0, 0);
         loop {
             self.sleep(Duration::from_millis(POLL_INTERVAL.as_millis() << failures))
@@ -298,7 +298,7 @@ impl ObjectNode {
         })
     }
 
-    pub async fn repair_damage(self) {
+    pub(crate) async fn repair_damage(self) {
         loop {
             let now = self.now();
             let due = self

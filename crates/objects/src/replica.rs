@@ -29,7 +29,7 @@ struct Lock {
 }
 
 impl ObjectNode {
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         ChunkRequest {
             epoch,
@@ -92,7 +92,7 @@ impl ObjectNode {
     }
 
     /// Frees chunks if `agrees` holds for the newest map; a node with a stale map must not decide.
-    pub async fn discard(
+    pub(crate) async fn discard(
         &self,
         chunks: Range<u64>,
         agrees: &dyn Fn(&PlacementMap) -> bool,

@@ -51,7 +51,7 @@ pub enum DiskContents {
 impl DiskContents {
     /// Classifies an I/O error. A disk with blocks larger than a sector reports valid sectors as out of range, and a
     /// retry would not help.
-    pub const fn from_error(error: IoError) -> Self {
+    pub(crate) const fn from_error(error: IoError) -> Self {
         match error {
             IoError::Disk(DiskError::OutOfRange { .. }) => Self::Unsupported,
             error => Self::Unreadable(error),
@@ -60,7 +60,7 @@ impl DiskContents {
 }
 
 impl DiskState {
-    pub const fn is_unreadable(&self) -> bool {
+    pub(crate) const fn is_unreadable(&self) -> bool {
         matches!(self, Self::Known(DiskContents::Unreadable(_)))
     }
 
@@ -88,7 +88,7 @@ impl DiskState {
 }
 
 /// The sectors of both GPT copies: the primary, then the backup.
-pub struct GptSectors<'a> {
+pub(crate) struct GptSectors<'a> {
     pub disk: usize,
     pub sectors: u64,
     pub bytes: &'a [u8],
@@ -97,7 +97,7 @@ pub struct GptSectors<'a> {
 
 /// Data found in the first sectors besides a partition table.
 #[derive(Clone, Copy, Default)]
-pub struct OtherData {
+pub(crate) struct OtherData {
     /// Whether there is data after the primary GPT's sectors.
     pub is_used: bool,
     /// The format of the first sectors, if recognised.
@@ -107,24 +107,24 @@ pub struct OtherData {
 }
 
 /// Where today's tools put the first partition: at 1 MiB.
-pub const PARTITION_AT: u64 = 2048;
+pub(crate) const PARTITION_AT: u64 = 2048;
 
 /// Identifies the contents of a current or former first partition. RayOS's own FAT volume is ignored: it is left over
 /// from a power cut during formatting.
-pub fn identify_partition(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn identify_partition(bytes: &[u8]) -> Option<&'static str> {
     identify(bytes).filter(|_| bytes.get(3..11) != Some(OEM_NAME))
 }
 
 const PRIMARY_BYTES: usize = PRIMARY_SECTORS as usize * SECTOR_BYTES;
 const BACKUP_BYTES: usize = BACKUP_SECTORS as usize * SECTOR_BYTES;
 /// The size of both GPT copies.
-pub const GPT_BYTES: usize = PRIMARY_BYTES + BACKUP_BYTES;
+pub(crate) const GPT_BYTES: usize = PRIMARY_BYTES + BACKUP_BYTES;
 /// Sectors probed at the start of a disk. Some whole-disk file systems are all zero up to their signature: ISO 9660 at
 /// 32 KiB, Btrfs and UFS at 64 KiB.
-pub const PROBE_SECTORS: u64 = 160;
+pub(crate) const PROBE_SECTORS: u64 = 160;
 
 /// Examines the first sectors, and moves the primary GPT aside before the backup is read.
-pub fn stash_primary(
+pub(crate) fn stash_primary(
     bytes: &mut [u8],
     sectors: u64,
     in_partition: Option<&'static str>,
@@ -140,13 +140,13 @@ pub fn stash_primary(
 }
 
 /// Arranges the buffer as `GptSectors` expects: the primary, then the backup.
-pub fn restore_primary(bytes: &mut [u8]) {
+pub(crate) fn restore_primary(bytes: &mut [u8]) {
     bytes.copy_within(..BACKUP_BYTES, PRIMARY_BYTES);
     bytes.copy_within(GPT_BYTES..GPT_BYTES + PRIMARY_BYTES, 0);
 }
 
 impl GptSectors<'_> {
-    pub fn content(&self) -> DiskContents {
+    pub(crate) fn content(&self) -> DiskContents {
         let (primary, backup) = (self.table(true), self.table(false));
         let damage = primary.as_ref().err().or(backup.as_ref().err()).copied();
         let backup = backup
@@ -179,7 +179,7 @@ impl GptSectors<'_> {
 
     /// The confirmation code for these contents of this disk. Typing it proves that the user has seen what would be
     /// lost.
-    pub fn code(&self) -> u32 {
+    pub(crate) fn code(&self) -> u32 {
         let disk = [self.disk as u64, self.sectors].map(u64::to_le_bytes);
         crc32c::extend(crc32c::crc32c(disk.as_flattened()), self.bytes)
     }

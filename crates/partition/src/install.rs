@@ -34,7 +34,7 @@ pub struct BootImage {
 }
 
 impl BootImage {
-    pub const WHAT: &str = "a RayOS boot image";
+    pub(crate) const WHAT: &str = "a RayOS boot image";
 
     /// `front` is the first sectors of a disk.
     pub fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
@@ -78,7 +78,7 @@ impl BootImage {
         })
     }
 
-    pub const fn firmware(&self) -> &'static str {
+    pub(crate) const fn firmware(&self) -> &'static str {
         if self.stage_sectors > 0 {
             "BIOS"
         } else {
@@ -87,7 +87,7 @@ impl BootImage {
     }
 
     /// Plans the usual partitions after the image and the update slots.
-    pub fn plan(&self, disk: usize, sectors: u64) -> Result<DiskLayout, DiskTooSmall> {
+    pub(crate) fn plan(&self, disk: usize, sectors: u64) -> Result<DiskLayout, DiskTooSmall> {
         let image = self.region.sectors.next_multiple_of(PARTITION_AT);
         let taken = image + 2 * UPDATE_SLOT_SECTORS;
         let layout = DiskLayout::plan(disk, sectors.saturating_sub(taken));
@@ -106,7 +106,7 @@ impl BootImage {
         Ok(layout)
     }
 
-    pub fn add_partitions(&self, table: &mut PartitionTable, id: &mut dyn FnMut() -> Guid) {
+    pub(crate) fn add_partitions(&self, table: &mut PartitionTable, id: &mut dyn FnMut() -> Guid) {
         let stage = self.stage_sectors;
         let parts = [
             (
@@ -132,7 +132,7 @@ impl BootImage {
     }
 
     /// Makes the protective record at the start of `front` bootable, if the image is for a BIOS.
-    pub fn add_loader(&self, front: &mut [u8]) {
+    pub(crate) fn add_loader(&self, front: &mut [u8]) {
         let [stage, boot, protective] = ENTRIES_AT;
         if self.stage_sectors > 0 {
             front.copy_within(stage..boot, protective);
@@ -149,7 +149,7 @@ impl BootImage {
 }
 
 /// The image to install. The loader does not report the boot disk, so there must be exactly one.
-pub fn only_source(
+pub(crate) fn only_source(
     images: &[Option<Box<BootImage>>],
     states: &[DiskState],
     target: usize,
@@ -170,7 +170,7 @@ pub fn only_source(
 
 /// Copies an image run by run: reads one, writes it, and reads it back.
 #[derive(Clone, Copy)]
-pub struct ImageCopy {
+pub(crate) struct ImageCopy {
     source: DiskRegion,
     copied: u64,
     stage: Stage,
@@ -184,7 +184,7 @@ enum Stage {
 }
 
 impl ImageCopy {
-    pub const fn of(image: &BootImage) -> Self {
+    pub(crate) const fn of(image: &BootImage) -> Self {
         Self {
             source: image.region,
             copied: 0,
@@ -196,16 +196,16 @@ impl ImageCopy {
         (self.source.sectors - self.copied).min((LAYOUT_BUFFER_BYTES / SECTOR_BYTES) as u64)
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.run_sectors() == 0
     }
 
     /// The disk of the next request, unless that is the target.
-    pub fn source(&self) -> Option<usize> {
+    pub(crate) fn source(&self) -> Option<usize> {
         matches!(self.stage, Stage::Read).then_some(self.source.disk)
     }
 
-    pub fn request(&self) -> (DiskOperation, u64, u64) {
+    pub(crate) fn request(&self) -> (DiskOperation, u64, u64) {
         let (operation, first) = match self.stage {
             Stage::Read => (DiskOperation::Read, self.source.first),
             Stage::Write => (DiskOperation::Write, PARTITION_AT),
@@ -215,7 +215,7 @@ impl ImageCopy {
     }
 
     /// Advances after a completed request; `None` if the data read back differs.
-    pub fn advance(mut self, buffer: &mut [u8]) -> Option<Self> {
+    pub(crate) fn advance(mut self, buffer: &mut [u8]) -> Option<Self> {
         let run = &mut buffer[..self.run_sectors() as usize * SECTOR_BYTES];
         self.stage = match self.stage {
             Stage::Read => Stage::Write,

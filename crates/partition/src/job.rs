@@ -10,7 +10,7 @@ use rayos_base::disk::DiskInfo;
 use rayos_base::oneshot::Sender;
 use rayos_block::image::FormatImages;
 
-pub struct LayoutJob {
+pub(crate) struct LayoutJob {
     pub disk: usize,
     pub facts: DiskInfo,
     pub step: LayoutStep,
@@ -23,13 +23,13 @@ pub struct LayoutJob {
     pub image: Option<Box<BootImage>>,
 }
 
-pub struct PendingFormat {
+pub(crate) struct PendingFormat {
     /// `None` if the caller has gone; formatting still runs to completion.
     pub reply: Option<Sender<FormatOutcome>>,
     pub code: Option<u32>,
 }
 
-pub enum LayoutStep {
+pub(crate) enum LayoutStep {
     /// Reads the usual start of the first partition.
     ReadPartition,
     ReadPrimary,
@@ -58,7 +58,7 @@ pub enum LayoutStep {
 
 impl LayoutJob {
     /// Creates a job that only probes the disk.
-    pub fn new(disk: usize, facts: DiskInfo) -> Self {
+    pub(crate) fn new(disk: usize, facts: DiskInfo) -> Self {
         Self {
             disk,
             facts,
@@ -71,7 +71,7 @@ impl LayoutJob {
     }
 
     /// The disk that the step's request goes to.
-    pub fn request_disk(&self) -> usize {
+    pub(crate) fn request_disk(&self) -> usize {
         match &self.step {
             LayoutStep::Copy(copy, _) => copy.source().unwrap_or(self.disk),
             _ => self.disk,
@@ -79,7 +79,7 @@ impl LayoutJob {
     }
 
     /// Restarts the probe.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.step = LayoutStep::ReadPartition;
         self.is_outdated = false;
     }

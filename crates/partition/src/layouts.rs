@@ -46,9 +46,9 @@ pub struct DiskLayouts {
 }
 
 impl DiskLayouts {
-    pub const BUSY: &str = "another disk is being formatted or identified; try again";
-    pub const GONE: &str = "the disk was unplugged; see disk list";
-    pub const NO_MEMORY: &str = "no memory for formatting disks; give the machine more";
+    pub(crate) const BUSY: &str = "another disk is being formatted or identified; try again";
+    pub(crate) const GONE: &str = "the disk was unplugged; see disk list";
+    pub(crate) const NO_MEMORY: &str = "no memory for formatting disks; give the machine more";
 
     pub fn new(seed: u64, make_images: MakeImages, memory: &mut dyn IoMemory) -> Self {
         Self {

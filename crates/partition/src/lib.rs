@@ -3,6 +3,7 @@
 //! Only `install` writes to another system's disk, and only after showing what it holds.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 

@@ -32,7 +32,7 @@ pub enum FormatOutcome {
 }
 
 /// Returns the layout if formatting may start, otherwise the outcome to report.
-pub fn authorize(
+pub(crate) fn authorize(
     job: &LayoutJob,
     content: DiskContents,
     code: u32,

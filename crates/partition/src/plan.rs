@@ -93,7 +93,7 @@ impl DiskLayout {
     }
 
     /// Builds the partition table. `id` generates the GUIDs of the disk and each partition.
-    pub fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
+    pub(crate) fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
         let parts = [
             (EXCHANGE, EXCHANGE_NAME, self.exchange),
             (LOG, "RayOS log", self.log),
@@ -135,7 +135,7 @@ impl DiskLayout {
     }
 
     /// The region of a log within the log partition.
-    pub fn log_area(&self, area: &LogArea) -> DiskRegion {
+    pub(crate) fn log_area(&self, area: &LogArea) -> DiskRegion {
         // Whole pages of 4 KiB.
         let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PARTS / 8) / 8 * 8;
         let first = at(area.first);

@@ -47,7 +47,7 @@ const SIGNATURES: [Signature; 22] = [
 ];
 
 /// Identifies the format from the first bytes of a disk, if it is known.
-pub fn identify(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn identify(bytes: &[u8]) -> Option<&'static str> {
     let is_there = |signature: &&Signature| {
         let rest = bytes.get(signature.at..).unwrap_or_default();
         rest.starts_with(signature.bytes)

@@ -21,7 +21,7 @@ pub struct LedgerRequest {
 }
 
 impl LedgerRequest {
-    pub fn new(author: Signer, number: u64, text: Arc<[u8]>, keys: &dyn MemberKeys) -> Self {
+    pub(crate) fn new(author: Signer, number: u64, text: Arc<[u8]>, keys: &dyn MemberKeys) -> Self {
         let signature = keys.sign(&statement(number, &text));
         Self {
             author,
@@ -31,17 +31,17 @@ impl LedgerRequest {
         }
     }
 
-    pub fn statement(&self) -> Statement {
+    pub(crate) fn statement(&self) -> Statement {
         statement(self.number, &self.text)
     }
 
     /// The digest that goes into the ledger's hash chain.
-    pub fn digest(&self) -> Digest {
+    pub(crate) fn digest(&self) -> Digest {
         entry_digest(self.author, self.number, &self.text)
     }
 
     /// Advances the author's counter in `numbers` if this is its next request; returns whether it was.
-    pub fn advance_number(&self, numbers: &mut [u64]) -> bool {
+    pub(crate) fn advance_number(&self, numbers: &mut [u64]) -> bool {
         let last = numbers.get_mut(self.author.index());
         let last = last.filter(|last| **last + 1 == self.number);
         last.map(|last| *last = self.number).is_some()
@@ -79,7 +79,7 @@ fn statement(number: u64, text: &[u8]) -> Statement {
     }
 }
 
-pub fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {
+pub(crate) fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {
     let text = sha256(&[text]);
     sha256(&[&[author.0], &number.to_le_bytes(), &text])
 }
@@ -92,7 +92,7 @@ pub struct RequestBatch {
 }
 
 impl RequestBatch {
-    pub fn new(requests: Vec<LedgerRequest>) -> Arc<Self> {
+    pub(crate) fn new(requests: Vec<LedgerRequest>) -> Arc<Self> {
         let mut hasher = Hasher::default();
         for request in &requests {
             hasher.update(&request.digest());
@@ -106,7 +106,7 @@ impl RequestBatch {
         &self.requests
     }
 
-    pub const fn digest(&self) -> Digest {
+    pub(crate) const fn digest(&self) -> Digest {
         self.digest
     }
 

@@ -65,7 +65,7 @@ pub struct ByzantineConfig {
     pub seed: u64,
 }
 
-pub struct ByzantineInjector {
+pub(crate) struct ByzantineInjector {
     me: Signer,
     sizes: QuorumSizes,
     /// Bitmap of the colluding members.
@@ -81,7 +81,7 @@ pub struct ByzantineInjector {
 }
 
 impl ByzantineInjector {
-    pub fn new(bft: &Bft, config: ByzantineConfig) -> Self {
+    pub(crate) fn new(bft: &Bft, config: ByzantineConfig) -> Self {
         let epoch = bft.epochs.current();
         let signers = config
             .colluders
@@ -102,7 +102,7 @@ impl ByzantineInjector {
     }
 
     /// Observes an incoming message.
-    pub fn observe(&mut self, bytes: &[u8]) {
+    pub(crate) fn observe(&mut self, bytes: &[u8]) {
         remember(&mut self.received, bytes.into());
         if let Ok(BftMessage::Proposal(_, batch)) = BftMessage::parse(bytes) {
             self.substitute(&batch);
@@ -110,7 +110,7 @@ impl ByzantineInjector {
     }
 
     /// Returns the messages to send to `to` instead of `bytes`.
-    pub fn rewrite(&mut self, to: Signer, bytes: Arc<[u8]>) -> Vec<Arc<[u8]>> {
+    pub(crate) fn rewrite(&mut self, to: Signer, bytes: Arc<[u8]>) -> Vec<Arc<[u8]>> {
         let mut messages = vec![bytes];
         for fault in self.config.faults.clone() {
             let before = core::mem::take(&mut messages);

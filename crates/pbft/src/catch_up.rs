@@ -23,7 +23,7 @@ use rayos_base::time::{Duration, Instant};
 /// Interval between status messages while idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before requesting more after making progress.
-pub const FOLLOW_UP_DELAY: Duration = Duration::from_millis(5);
+pub(crate) const FOLLOW_UP_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of batches or view changes per response.
 const LARGE_REPLIES_MAX: usize = 4;
 

@@ -65,14 +65,14 @@ impl fmt::Display for LedgerMemberChange {
 
 /// A human-readable entry that consents to a change. It supersedes its author's earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Consent {
+pub(crate) struct Consent {
     /// Keeps a late consent from counting in the next epoch.
     pub epoch: EpochNumber,
     pub change: Option<LedgerMemberChange>,
 }
 
 impl Consent {
-    pub fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let text = core::str::from_utf8(text.strip_prefix(b"members of era ")?).ok()?;
         let (epoch, rest) = text.split_once(": ")?;
         let change = match rest.split_once(" node ") {

@@ -120,7 +120,7 @@ impl EpochChain {
             })
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, 1);
         self.handovers.iter().for_each(|last| last.emit(&mut out));

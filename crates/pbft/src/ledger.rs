@@ -23,7 +23,7 @@ impl DecidedBatch {
     }
 }
 
-pub struct Ledger {
+pub(crate) struct Ledger {
     newest: Arc<LedgerCheckpoint>,
     /// In sequence order, with holes where this member skipped to a checkpoint.
     batches: VecDeque<Retained>,
@@ -40,7 +40,7 @@ struct Retained {
 }
 
 impl Ledger {
-    pub const fn new(newest: Arc<LedgerCheckpoint>, bytes_max: usize) -> Self {
+    pub(crate) const fn new(newest: Arc<LedgerCheckpoint>, bytes_max: usize) -> Self {
         Self {
             newest,
             batches: VecDeque::new(),
@@ -50,19 +50,19 @@ impl Ledger {
         }
     }
 
-    pub const fn newest(&self) -> &Arc<LedgerCheckpoint> {
+    pub(crate) const fn newest(&self) -> &Arc<LedgerCheckpoint> {
         &self.newest
     }
 
-    pub fn sequence(&self) -> Sequence {
+    pub(crate) fn sequence(&self) -> Sequence {
         self.newest.state.sequence
     }
 
-    pub fn batches(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
+    pub(crate) fn batches(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
         self.batches.iter().map(|retained| &retained.decided)
     }
 
-    pub fn add(&mut self, decided: Arc<DecidedBatch>, lsn: Option<Lsn>) {
+    pub(crate) fn add(&mut self, decided: Arc<DecidedBatch>, lsn: Option<Lsn>) {
         self.newest = decided.checkpoint.clone();
         self.bytes += decided.bytes();
         self.batches.push_back(Retained { decided, lsn });
@@ -76,7 +76,7 @@ impl Ledger {
     }
 
     /// Continues from `checkpoint`, without the batches in between.
-    pub fn skip_to(&mut self, checkpoint: Arc<LedgerCheckpoint>) {
+    pub(crate) fn skip_to(&mut self, checkpoint: Arc<LedgerCheckpoint>) {
         self.newest = checkpoint;
     }
 
@@ -86,12 +86,12 @@ impl Ledger {
         self.batches.binary_search_by_key(&sequence, of)
     }
 
-    pub fn get(&self, sequence: Sequence) -> Option<&Arc<DecidedBatch>> {
+    pub(crate) fn get(&self, sequence: Sequence) -> Option<&Arc<DecidedBatch>> {
         Some(&self.batches[self.index(sequence).ok()?].decided)
     }
 
     /// The next batch to deliver to the application.
-    pub fn next(&mut self) -> Option<Arc<DecidedBatch>> {
+    pub(crate) fn next(&mut self) -> Option<Arc<DecidedBatch>> {
         if self.delivered == self.sequence() {
             return None;
         }
@@ -101,14 +101,14 @@ impl Ledger {
         Some(next)
     }
 
-    pub fn on_written(&mut self, sequence: Sequence, lsn: Lsn) {
+    pub(crate) fn on_written(&mut self, sequence: Sequence, lsn: Lsn) {
         if let Ok(index) = self.index(sequence) {
             self.batches[index].lsn = Some(lsn);
         }
     }
 
     /// The oldest record still needed, if earlier ones may be discarded.
-    pub fn oldest_record(&self) -> Option<Lsn> {
+    pub(crate) fn oldest_record(&self) -> Option<Lsn> {
         // Votes for an open slot may precede the records of the last `BFT_WINDOW` batches.
         let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)

@@ -13,6 +13,7 @@
 //! the others bounded memory, and bounded work per invalid signature.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -126,7 +127,7 @@ impl QuorumSizes {
         }
     }
 
-    pub const fn leader(&self, view: ViewNumber) -> Signer {
+    pub(crate) const fn leader(&self, view: ViewNumber) -> Signer {
         Signer((view % self.members as u64) as u8)
     }
 }

@@ -21,7 +21,7 @@ pub struct PreparedCertificate {
 }
 
 impl PreparedCertificate {
-    pub const fn statement(&self) -> Statement {
+    pub(crate) const fn statement(&self) -> Statement {
         Statement {
             kind: StatementKind::Prepare,
             view: self.view,
@@ -57,7 +57,7 @@ pub struct ViewChange {
 }
 
 impl ViewChange {
-    pub fn new(
+    pub(crate) fn new(
         signer: Signer,
         view: ViewNumber,
         checkpoint: Arc<LedgerCheckpoint>,
@@ -77,7 +77,7 @@ impl ViewChange {
         change
     }
 
-    pub const fn digest(&self) -> Digest {
+    pub(crate) const fn digest(&self) -> Digest {
         self.digest
     }
 
@@ -97,7 +97,7 @@ impl ViewChange {
     }
 
     /// Verifies all signatures and proofs, for the epoch that began with `first`.
-    pub fn is_valid(
+    pub(crate) fn is_valid(
         &self,
         keys: &dyn StatementVerifier,
         sizes: &QuorumSizes,
@@ -157,7 +157,7 @@ pub struct NewView {
 }
 
 impl NewView {
-    pub fn new(
+    pub(crate) fn new(
         signer: Signer,
         view: ViewNumber,
         changes: &[Arc<ViewChange>],
@@ -188,7 +188,7 @@ impl NewView {
         }
     }
 
-    pub fn is_valid(&self, keys: &dyn StatementVerifier, sizes: &QuorumSizes) -> bool {
+    pub(crate) fn is_valid(&self, keys: &dyn StatementVerifier, sizes: &QuorumSizes) -> bool {
         self.signer == sizes.leader(self.view)
             && self.changes.len() == sizes.quorum
             && self.changes.is_sorted_by(|(a, _), (b, _)| a < b)

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use rayos_wal::{Durable, Lsn};
 
 #[derive(Default)]
-pub struct BftOutbox {
+pub(crate) struct BftOutbox {
     records: VecDeque<BftRecord>,
     /// Number of records queued since start-up, and how many of them are durable.
     queued: u64,
@@ -32,7 +32,7 @@ struct Waiting {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Recipients {
+pub(crate) enum Recipients {
     /// All members, including this one.
     All,
     One(Signer),
@@ -41,18 +41,18 @@ pub enum Recipients {
 }
 
 impl BftOutbox {
-    pub fn record(&mut self, record: BftRecord) {
+    pub(crate) fn record(&mut self, record: BftRecord) {
         self.records.push_back(record);
         self.queued += 1;
     }
 
     /// Whether all records are durable and all messages sent.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.durable == self.queued && self.waiting.is_empty() && self.ready.is_empty()
     }
 
     /// Sends a message once all records queued so far are durable.
-    pub fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
+    pub(crate) fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
         let records_needed = self.queued;
         self.waiting.push_back(Waiting {
             records_needed,
@@ -62,7 +62,7 @@ impl BftOutbox {
     }
 
     /// Sends a message that promises nothing new. It is dropped if the queue is full.
-    pub fn send_now(&mut self, to: Recipients, message: &BftMessage) {
+    pub(crate) fn send_now(&mut self, to: Recipients, message: &BftMessage) {
         match self.ready.len() < BFT_REPLIES_MAX {
             true => self.ready.push_back((to, message.bytes())),
             false => self.replies_dropped += 1,
@@ -70,7 +70,7 @@ impl BftOutbox {
     }
 
     /// Passes pending records to `append` until it returns `None`.
-    pub fn persist(
+    pub(crate) fn persist(
         &mut self,
         append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
         on_written: &mut dyn FnMut(&BftRecord, Lsn),
@@ -87,7 +87,7 @@ impl BftOutbox {
         }
     }
 
-    pub fn on_durable(&mut self, durable: Durable) {
+    pub(crate) fn on_durable(&mut self, durable: Durable) {
         while let Some((number, lsn)) = self.written.front()
             && durable.covers(*lsn)
         {
@@ -97,7 +97,7 @@ impl BftOutbox {
     }
 
     /// Releases messages whose records are durable. Returns the next broadcast, for local delivery.
-    pub fn release(&mut self) -> Option<BftMessage> {
+    pub(crate) fn release(&mut self) -> Option<BftMessage> {
         while let Some(first) = self.waiting.front()
             && first.records_needed <= self.durable
         {
@@ -111,7 +111,7 @@ impl BftOutbox {
         None
     }
 
-    pub fn next(&mut self, me: Signer, members: usize) -> Option<(Signer, Arc<[u8]>)> {
+    pub(crate) fn next(&mut self, me: Signer, members: usize) -> Option<(Signer, Arc<[u8]>)> {
         const _: () = assert!(BFT_MEMBERS_MAX < u8::MAX as usize);
         loop {
             let (to, bytes) = self.ready.pop_front()?;

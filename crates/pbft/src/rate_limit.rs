@@ -5,7 +5,7 @@ use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PeerCost {
+pub(crate) enum PeerCost {
     /// A request for missing data.
     Query,
     Read,
@@ -27,7 +27,7 @@ const _: () = {
     assert!(quorum * (1 + BFT_WINDOW) < SIGNATURES.1 as usize);
 };
 
-pub struct PeerBudget {
+pub(crate) struct PeerBudget {
     queries: TokenBucket,
     reads: TokenBucket,
     view_changes: TokenBucket,
@@ -48,12 +48,12 @@ impl Default for PeerBudget {
 
 impl PeerBudget {
     /// Deducts `charge`; returns `false` if the budget is exhausted.
-    pub fn try_charge(&mut self, now: Instant, charge: PeerCost) -> bool {
+    pub(crate) fn try_charge(&mut self, now: Instant, charge: PeerCost) -> bool {
         let (bucket, amount) = self.bucket(charge);
         bucket.take(now, amount).is_ok()
     }
 
-    pub fn refund(&mut self, charge: PeerCost) {
+    pub(crate) fn refund(&mut self, charge: PeerCost) {
         let (bucket, amount) = self.bucket(charge);
         bucket.refund(amount);
     }

@@ -15,16 +15,16 @@ use rayos_base::time::Instant;
 
 /// Responses from other members, by read ID.
 #[derive(Default)]
-pub struct QuorumReads(BTreeMap<u64, BTreeMap<Signer, Sequence>>);
+pub(crate) struct QuorumReads(BTreeMap<u64, BTreeMap<Signer, Sequence>>);
 
 impl QuorumReads {
     /// Discards all responses, because the membership has changed.
-    pub fn restarted(mut self) -> Self {
+    pub(crate) fn restarted(mut self) -> Self {
         self.0.values_mut().for_each(BTreeMap::clear);
         self
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }

@@ -28,7 +28,7 @@ pub struct BftRecovery {
     handovers: BTreeMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
 }
 
-pub struct RecoveredReplica {
+pub(crate) struct RecoveredReplica {
     pub view: ViewNumber,
     pub is_entered: bool,
     pub view_start: ViewStart,
@@ -42,7 +42,7 @@ pub struct RecoveredReplica {
 
 impl RecoveredReplica {
     /// The state of a member that has sent nothing in the current epoch.
-    pub fn new(epochs: EpochChain, ledger: Ledger) -> Self {
+    pub(crate) fn new(epochs: EpochChain, ledger: Ledger) -> Self {
         let members = epochs.current().members.list().len();
         Self {
             view: 0,

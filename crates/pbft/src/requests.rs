@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
-pub struct RequestPool {
+pub(crate) struct RequestPool {
     /// Indexed by author, then by request number.
     waiting: Vec<BTreeMap<u64, Waiting>>,
 }
@@ -23,14 +23,14 @@ struct Waiting {
 }
 
 impl RequestPool {
-    pub fn new(members: usize) -> Self {
+    pub(crate) fn new(members: usize) -> Self {
         Self {
             waiting: (0..members).map(|_| BTreeMap::new()).collect(),
         }
     }
 
     /// Whether the request is new and within its author's window. `numbers` holds each author's last executed number.
-    pub fn can_accept(&self, request: &LedgerRequest, numbers: &[u64]) -> bool {
+    pub(crate) fn can_accept(&self, request: &LedgerRequest, numbers: &[u64]) -> bool {
         let author = request.author.index();
         let (Some(last), Some(own)) = (numbers.get(author), self.waiting.get(author)) else {
             return false;
@@ -39,7 +39,7 @@ impl RequestPool {
         next.contains(&request.number) && !own.contains_key(&request.number)
     }
 
-    pub fn add(&mut self, request: LedgerRequest, since: Instant, broadcast_at: Instant) {
+    pub(crate) fn add(&mut self, request: LedgerRequest, since: Instant, broadcast_at: Instant) {
         if let Some(own) = self.waiting.get_mut(request.author.index()) {
             let waiting = Waiting {
                 since,
@@ -52,28 +52,28 @@ impl RequestPool {
     }
 
     /// Whether an identical request is pending, and thus already verified.
-    pub fn contains(&self, request: &LedgerRequest) -> bool {
+    pub(crate) fn contains(&self, request: &LedgerRequest) -> bool {
         let own = self.waiting.get(request.author.index());
         let known = own.and_then(|own| own.get(&request.number));
         known.is_some_and(|known| known.request == *request)
     }
 
-    pub fn last_number(&self, author: Signer) -> Option<u64> {
+    pub(crate) fn last_number(&self, author: Signer) -> Option<u64> {
         let own = self.waiting.get(author.index())?;
         own.last_key_value().map(|(number, _)| *number)
     }
 
-    pub fn of(&self, author: Signer) -> impl Iterator<Item = &LedgerRequest> {
+    pub(crate) fn of(&self, author: Signer) -> impl Iterator<Item = &LedgerRequest> {
         let own = self.waiting.get(author.index()).into_iter().flatten();
         own.map(|(_, waiting)| &waiting.request)
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
     /// Removes the requests up to each author's number in `numbers`.
-    pub fn remove_executed(&mut self, numbers: &[u64]) {
+    pub(crate) fn remove_executed(&mut self, numbers: &[u64]) {
         for (own, last) in self.waiting.iter_mut().zip(numbers) {
             while let Some(first) = own.first_entry()
                 && first.key() <= last
@@ -84,20 +84,25 @@ impl RequestPool {
     }
 
     /// Restarts the timers, so that the new leader gets a full timeout.
-    pub fn begin_view(&mut self, now: Instant) {
+    pub(crate) fn begin_view(&mut self, now: Instant) {
         let all = self.waiting.iter_mut().flat_map(BTreeMap::values_mut);
         all.for_each(|waiting| waiting.since = now);
     }
 
     /// Since when the oldest executable request has been waiting.
-    pub fn waiting_since(&self, numbers: &[u64]) -> Option<Instant> {
+    pub(crate) fn waiting_since(&self, numbers: &[u64]) -> Option<Instant> {
         let next = self.waiting.iter().zip(numbers);
         let next = next.filter_map(|(own, last)| own.get(&(last + 1)));
         next.map(|waiting| waiting.since).min()
     }
 
     /// Local requests that are due for broadcast, in case the leader censors them.
-    pub fn overdue(&mut self, me: Signer, now: Instant, interval: Duration) -> Vec<LedgerRequest> {
+    pub(crate) fn overdue(
+        &mut self,
+        me: Signer,
+        now: Instant,
+        interval: Duration,
+    ) -> Vec<LedgerRequest> {
         let own = self.waiting.get_mut(me.index());
         let own = own.into_iter().flat_map(BTreeMap::values_mut);
         let overdue = own.filter(|waiting| waiting.broadcast_at <= now);
@@ -109,13 +114,13 @@ impl RequestPool {
             .collect()
     }
 
-    pub fn next_broadcast(&self, me: Signer) -> Option<Instant> {
+    pub(crate) fn next_broadcast(&self, me: Signer) -> Option<Instant> {
         let own = self.waiting.get(me.index())?;
         own.values().map(|waiting| waiting.broadcast_at).min()
     }
 
     /// Fills a batch with executable requests, round-robin across authors.
-    pub fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<LedgerRequest> {
+    pub(crate) fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<LedgerRequest> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         loop {
             let before = batch.len();
@@ -135,7 +140,7 @@ impl RequestPool {
         }
     }
 
-    pub fn on_written(&mut self, request: &LedgerRequest, lsn: Lsn) {
+    pub(crate) fn on_written(&mut self, request: &LedgerRequest, lsn: Lsn) {
         let own = self.waiting.get_mut(request.author.index());
         if let Some(waiting) = own.and_then(|own| own.get_mut(&request.number)) {
             waiting.lsn = Some(lsn);
@@ -143,7 +148,7 @@ impl RequestPool {
     }
 
     /// The oldest record of a local request that a restart would need.
-    pub fn oldest_record(&self, me: Signer) -> Option<Lsn> {
+    pub(crate) fn oldest_record(&self, me: Signer) -> Option<Lsn> {
         let own = self.waiting.get(me.index())?;
         own.values().filter_map(|waiting| waiting.lsn).min()
     }

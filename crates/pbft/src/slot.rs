@@ -12,24 +12,24 @@ use rayos_base::digest::Digest;
 use rayos_base::time::Instant;
 
 /// The first vote of each member; a different later vote proves equivocation.
-pub struct Votes(Vec<Option<(Digest, Signature)>>);
+pub(crate) struct Votes(Vec<Option<(Digest, Signature)>>);
 
 impl Votes {
     fn new(members: usize) -> Self {
         Self(vec![None; members])
     }
 
-    pub fn of(&self, signer: Signer) -> Option<&(Digest, Signature)> {
+    pub(crate) fn of(&self, signer: Signer) -> Option<&(Digest, Signature)> {
         self.0.get(signer.index())?.as_ref()
     }
 
-    pub fn add(&mut self, vote: &SignedStatement) {
+    pub(crate) fn add(&mut self, vote: &SignedStatement) {
         if let Some(entry) = self.0.get_mut(vote.signer.index()) {
             entry.get_or_insert((vote.statement.digest, vote.signature));
         }
     }
 
-    pub fn count(&self, digest: &Digest) -> usize {
+    pub(crate) fn count(&self, digest: &Digest) -> usize {
         self.0
             .iter()
             .flatten()
@@ -37,12 +37,12 @@ impl Votes {
             .count()
     }
 
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.0.iter().any(Option::is_some)
     }
 
     /// The digest that a quorum has voted for, if any.
-    pub fn agreed(&self, quorum: usize) -> Option<Digest> {
+    pub(crate) fn agreed(&self, quorum: usize) -> Option<Digest> {
         let votes = self.0.iter().flatten();
         // Any quorum includes one of the first `candidates` votes.
         let candidates = (votes.clone().count() + 1).saturating_sub(quorum);
@@ -51,7 +51,7 @@ impl Votes {
     }
 
     /// The signatures of a quorum, once there are enough.
-    pub fn proof(&self, digest: &Digest, quorum: usize) -> Option<QuorumCertificate> {
+    pub(crate) fn proof(&self, digest: &Digest, quorum: usize) -> Option<QuorumCertificate> {
         if self.count(digest) < quorum {
             return None;
         }
@@ -68,7 +68,7 @@ impl Votes {
     }
 }
 
-pub struct SequenceSlot {
+pub(crate) struct SequenceSlot {
     /// Batches that this member voted for in any view; a new leader may have to propose them again.
     batches: Vec<Arc<RequestBatch>>,
     /// Digest of the batch assigned in the current view.
@@ -84,7 +84,7 @@ pub struct SequenceSlot {
     pub executions: Votes,
 }
 
-pub struct ExecutedBatch {
+pub(crate) struct ExecutedBatch {
     pub before: LedgerState,
     pub batch: Arc<RequestBatch>,
     pub state: LedgerState,
@@ -92,7 +92,7 @@ pub struct ExecutedBatch {
 }
 
 impl SequenceSlot {
-    pub fn new(members: usize) -> Self {
+    pub(crate) fn new(members: usize) -> Self {
         Self {
             batches: Vec::new(),
             chosen: None,
@@ -106,7 +106,7 @@ impl SequenceSlot {
         }
     }
 
-    pub fn votes(&mut self, kind: StatementKind) -> Option<&mut Votes> {
+    pub(crate) fn votes(&mut self, kind: StatementKind) -> Option<&mut Votes> {
         match kind {
             StatementKind::Prepare => Some(&mut self.prepares),
             StatementKind::Commit => Some(&mut self.commits),
@@ -115,16 +115,16 @@ impl SequenceSlot {
         }
     }
 
-    pub fn find_batch(&self, digest: &Digest) -> Option<&Arc<RequestBatch>> {
+    pub(crate) fn find_batch(&self, digest: &Digest) -> Option<&Arc<RequestBatch>> {
         self.batches.iter().find(|it| it.digest() == *digest)
     }
 
     /// The chosen batch, if it has been received.
-    pub fn batch(&self) -> Option<&Arc<RequestBatch>> {
+    pub(crate) fn batch(&self) -> Option<&Arc<RequestBatch>> {
         self.find_batch(self.chosen.as_ref()?)
     }
 
-    pub fn store(&mut self, batch: Arc<RequestBatch>) {
+    pub(crate) fn store(&mut self, batch: Arc<RequestBatch>) {
         if self.find_batch(&batch.digest()).is_none() {
             if self.batches.len() == BFT_CONTENTS_MAX {
                 self.batches.remove(0);
@@ -133,12 +133,12 @@ impl SequenceSlot {
         }
     }
 
-    pub fn is_prepared_in(&self, view: ViewNumber) -> bool {
+    pub(crate) fn is_prepared_in(&self, view: ViewNumber) -> bool {
         self.prepared.as_ref().is_some_and(|it| it.view == view)
     }
 
     /// Discards the old view's votes; the prepared and executed state remains.
-    pub fn begin_view(&mut self) {
+    pub(crate) fn begin_view(&mut self) {
         self.chosen = None;
         self.is_accepted = false;
         self.prepares.clear();
@@ -146,7 +146,7 @@ impl SequenceSlot {
     }
 
     /// Whether the slot has a proposal or any vote.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.chosen.is_some() || self.prepares.any() || self.commits.any() || self.executions.any()
     }
 }

@@ -31,7 +31,7 @@ pub struct LedgerState {
 }
 
 impl LedgerState {
-    pub fn new(members: usize) -> Self {
+    pub(crate) fn new(members: usize) -> Self {
         Self {
             sequence: 0,
             entries: 0,
@@ -79,7 +79,7 @@ impl LedgerState {
         }
     }
 
-    pub fn statement(&self) -> Statement {
+    pub(crate) fn statement(&self) -> Statement {
         let mut bytes = Vec::new();
         self.emit(&mut WireWriter::new(&mut bytes, 1));
         Statement {
@@ -143,7 +143,7 @@ impl LedgerState {
 }
 
 /// The head of the hash chain after appending `entry`.
-pub fn chain(head: &Digest, entry: &Digest) -> Digest {
+pub(crate) fn chain(head: &Digest, entry: &Digest) -> Digest {
     sha256(&[head, entry])
 }
 
@@ -155,7 +155,7 @@ pub struct LedgerCheckpoint {
 }
 
 impl LedgerCheckpoint {
-    pub fn first(members: usize) -> Self {
+    pub(crate) fn first(members: usize) -> Self {
         Self {
             state: LedgerState::new(members),
             proof: QuorumCertificate::default(),

@@ -92,7 +92,7 @@ pub struct SignedStatement {
 }
 
 impl SignedStatement {
-    pub fn new(signer: Signer, statement: Statement, keys: &dyn MemberKeys) -> Self {
+    pub(crate) fn new(signer: Signer, statement: Statement, keys: &dyn MemberKeys) -> Self {
         let signature = match statement.kind {
             StatementKind::Commit => [0; 64],
             _ => keys.sign(&statement),
@@ -140,7 +140,7 @@ impl SignedStatement {
 pub struct QuorumCertificate(pub Vec<(Signer, Signature)>);
 
 impl QuorumCertificate {
-    pub fn is_valid(
+    pub(crate) fn is_valid(
         &self,
         statement: &Statement,
         keys: &dyn StatementVerifier,

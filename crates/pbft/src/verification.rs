@@ -19,7 +19,7 @@ use rayos_base::time::Instant;
 const SIGNATURES_PER_JOB: usize = 16;
 
 #[derive(Default)]
-pub struct VerifyQueue {
+pub(crate) struct VerifyQueue {
     waiting: VecDeque<Unverified>,
     /// Signatures of the message being handled.
     verified: Vec<SignedStatement>,
@@ -61,7 +61,7 @@ impl VerifyJob {
     }
 }
 
-pub fn are_valid(claims: &[SignedStatement], keys: &dyn StatementVerifier) -> bool {
+pub(crate) fn are_valid(claims: &[SignedStatement], keys: &dyn StatementVerifier) -> bool {
     let is_valid = |it: &SignedStatement| keys.is_valid(it.signer, &it.statement, &it.signature);
     claims.iter().all(is_valid)
 }

@@ -20,7 +20,7 @@ use rayos_base::time::{Duration, Instant};
 /// The timeout doubles with each failed view, up to 16 times its initial value.
 const DOUBLINGS_MAX: u32 = 4;
 
-pub enum ViewPhase {
+pub(crate) enum ViewPhase {
     Normal,
     Changing {
         /// Since when a quorum has requested this view or a later one.
@@ -29,13 +29,13 @@ pub enum ViewPhase {
 }
 
 /// An installed view, with the messages that prove it to others.
-pub struct InstalledView {
+pub(crate) struct InstalledView {
     pub new: Arc<NewView>,
     pub changes: Vec<Arc<ViewChange>>,
 }
 
 /// An announced view for which some view-change messages are still missing.
-pub struct PendingView {
+pub(crate) struct PendingView {
     pub new: Arc<NewView>,
     pub found: Vec<Option<Arc<ViewChange>>>,
 }

@@ -15,7 +15,7 @@ const JOIN_LIFETIME: Duration = Duration::from_secs(30);
 
 pub type JoinId = u64;
 
-pub struct PendingJoin {
+pub(crate) struct PendingJoin {
     id: JoinId,
     node: u8,
     at: Endpoint,

@@ -14,19 +14,19 @@ use sha2::Sha256;
 
 pub const VERSION: u8 = 2;
 /// Fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
-pub const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// Header length of a sealed datagram.
-pub const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
+pub(crate) const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 
 const MAGIC: [u8; 2] = *b"RN";
 const HEADER_BYTES: usize = 6;
 const MAC_BYTES: usize = 16;
 /// The longest datagram that is not sealed.
-pub const CONTROL_BYTES_MAX: usize =
+pub(crate) const CONTROL_BYTES_MAX: usize =
     HEADER_BYTES + size_of::<Cookies>() + noise::MESSAGE_BYTES_MAX + MAC_BYTES;
 
 /// Destination for all nodes, or for a node whose ID is unknown.
-pub const ANY_NODE: u8 = 0;
+pub(crate) const ANY_NODE: u8 = 0;
 
 /// A freshness token: a datagram that echoes it was created after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -211,7 +211,7 @@ impl Cookies {
 }
 
 /// Checks the MAC, in constant time. The datagram may still be a replay.
-pub fn is_authentic(datagram: &[u8], key: &Key) -> bool {
+pub(crate) fn is_authentic(datagram: &[u8], key: &Key) -> bool {
     let parts = datagram.split_last_chunk::<MAC_BYTES>();
     datagram.len() <= CONTROL_BYTES_MAX
         && parts.is_some_and(|(signed, tag)| mac(key, signed).verify_truncated_left(tag).is_ok())

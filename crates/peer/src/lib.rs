@@ -8,6 +8,7 @@
 //! costs the others nothing; an unauthenticated datagram changes only counters and the log.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -13,16 +13,16 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 const PROTOCOL: &[u8] = b"Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const PUBLIC_BYTES: usize = 32;
 /// Large enough for a cluster key.
-pub const PAYLOAD_BYTES_MAX: usize = 32;
-pub const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 32;
+pub(crate) const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
 
 /// One of the two messages: a public key and a sealed payload.
-pub type NoiseMessage = Vec<u8, MESSAGE_BYTES_MAX>;
-pub type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
+pub(crate) type NoiseMessage = Vec<u8, MESSAGE_BYTES_MAX>;
+pub(crate) type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
 
 /// The result of a handshake.
 #[derive(Clone, Debug)]
-pub struct NoiseKeys {
+pub(crate) struct NoiseKeys {
     pub sending: Key,
     pub receiving: Key,
     /// The session ID: public, and the same on both sides.
@@ -30,21 +30,26 @@ pub struct NoiseKeys {
 }
 
 /// The initiator's state while it waits for the response.
-pub struct Initiator {
+pub(crate) struct Initiator {
     state: SymmetricState,
     secret: Key,
 }
 
 impl Initiator {
     /// `prologue` must be the same on both sides; `secret` must be random.
-    pub fn new(psk: &Key, prologue: &[u8], secret: Key, payload: &[u8]) -> (Self, NoiseMessage) {
+    pub(crate) fn new(
+        psk: &Key,
+        prologue: &[u8],
+        secret: Key,
+        payload: &[u8],
+    ) -> (Self, NoiseMessage) {
         let mut state = SymmetricState::new(psk, prologue);
         let message = state.write(&secret, None, payload);
         (Self { state, secret }, message)
     }
 
     /// Returns `None` for an unrelated or modified response; the right one may still follow.
-    pub fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
+    pub(crate) fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
         let mut state = self.state.clone();
         let (_, payload) = state.read(response, Some(&self.secret))?;
         let (sending, receiving, id) = state.split();
@@ -58,13 +63,13 @@ impl Initiator {
 }
 
 /// The responder's session keys and its reply.
-pub struct NoiseResponse {
+pub(crate) struct NoiseResponse {
     pub keys: NoiseKeys,
     pub message: NoiseMessage,
 }
 
 /// Returns `None` if the sender has another cluster key or the message was modified.
-pub fn respond(
+pub(crate) fn respond(
     psk: &Key,
     prologue: &[u8],
     secret: &Key,

@@ -30,13 +30,13 @@ pub enum PeerEvent {
 
 /// Events waiting to be logged, and recently logged rejections.
 #[derive(Default)]
-pub struct PeerNotices {
+pub(crate) struct PeerNotices {
     pending: Queue<PeerNotice, { 2 * CLUSTER_PEERS_MAX }>,
     logged: Ring<(Instant, u8, PeerRejection), REJECTIONS_MAX>,
 }
 
 impl PeerNotices {
-    pub fn add(&mut self, now: Instant, notice: PeerNotice) {
+    pub(crate) fn add(&mut self, now: Instant, notice: PeerNotice) {
         if let PeerEvent::Rejected(reason) = notice.event {
             let recent = || {
                 self.logged
@@ -54,7 +54,7 @@ impl PeerNotices {
         let _ = self.pending.push(notice);
     }
 
-    pub fn take(&mut self) -> Option<PeerNotice> {
+    pub(crate) fn take(&mut self) -> Option<PeerNotice> {
         self.pending.pop()
     }
 }

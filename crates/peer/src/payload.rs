@@ -47,12 +47,12 @@ pub struct MessageFragment<'a> {
 }
 
 /// Number of fragments of a message; an empty message has one.
-pub fn fragment_count(message_bytes: usize) -> usize {
+pub(crate) fn fragment_count(message_bytes: usize) -> usize {
     message_bytes.div_ceil(FRAGMENT_BYTES).max(1)
 }
 
 /// Byte range of a fragment within its message.
-pub fn fragment_range(message_bytes: usize, index: u8) -> core::ops::Range<usize> {
+pub(crate) fn fragment_range(message_bytes: usize, index: u8) -> core::ops::Range<usize> {
     let start = (usize::from(index) * FRAGMENT_BYTES).min(message_bytes);
     start..message_bytes.min(start + FRAGMENT_BYTES)
 }

@@ -15,7 +15,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeouts for silent peers. They grow with the cluster, or idle nodes would never sleep.
 #[derive(Clone, Copy)]
-pub struct PeerKeepalive {
+pub(crate) struct PeerKeepalive {
     /// Silence after which a peer is pinged.
     ping_after: Duration,
     /// Silence after which a peer is considered gone.
@@ -23,7 +23,7 @@ pub struct PeerKeepalive {
 }
 
 impl PeerKeepalive {
-    pub fn for_peers(peers: usize) -> Self {
+    pub(crate) fn for_peers(peers: usize) -> Self {
         let factor = (peers as u64 / 8).max(1);
         Self {
             ping_after: Duration::from_secs(factor),
@@ -32,7 +32,7 @@ impl PeerKeepalive {
     }
 }
 
-pub struct TransportPeer {
+pub(crate) struct TransportPeer {
     pub node: u8,
     /// The peer's last known address.
     pub address: Endpoint,
@@ -60,7 +60,7 @@ pub struct TransportPeer {
     pub counters: PeerCounters,
 }
 
-pub struct InitiatedHandshake {
+pub(crate) struct InitiatedHandshake {
     pub initiator: noise::Initiator,
     pub message: noise::NoiseMessage,
     pub tries: u32,
@@ -68,7 +68,7 @@ pub struct InitiatedHandshake {
     pub due: Instant,
 }
 
-pub struct AcceptedHandshake {
+pub(crate) struct AcceptedHandshake {
     /// Retained so that a repeated initiation gets the same response.
     pub initiation: noise::NoiseMessage,
     pub response: noise::NoiseMessage,
@@ -93,7 +93,7 @@ counters! {
 }
 
 impl TransportPeer {
-    pub fn new(now: Instant, node: u8, address: Endpoint, boot_id: u64) -> Self {
+    pub(crate) fn new(now: Instant, node: u8, address: Endpoint, boot_id: u64) -> Self {
         Self {
             node,
             address,
@@ -116,13 +116,13 @@ impl TransportPeer {
     }
 
     /// Whether the peer is reachable through a session with that boot.
-    pub fn is_joined_as(&self, boot_id: u64) -> bool {
+    pub(crate) fn is_joined_as(&self, boot_id: u64) -> bool {
         let session = self.session.as_ref();
         self.has_joined && session.is_some_and(|session| session.boot_id == boot_id)
     }
 
     /// When a new session is due; a past time means immediately.
-    pub fn renew_at(&self) -> Instant {
+    pub(crate) fn renew_at(&self) -> Instant {
         match &self.session {
             Some(session) if session.boot_id == self.boot_id => {
                 session.rekey_at().min(self.last_seen + REKEY_AFTER_SILENCE)
@@ -132,7 +132,7 @@ impl TransportPeer {
     }
 
     /// Schedules a ping if the peer has been silent for a while.
-    pub fn maybe_ping(&mut self, now: Instant, keepalive: PeerKeepalive) {
+    pub(crate) fn maybe_ping(&mut self, now: Instant, keepalive: PeerKeepalive) {
         if self.ping_at(keepalive).is_some_and(|at| at <= now) {
             self.must_ping = true;
             self.pinged_at = now;
@@ -149,13 +149,17 @@ impl TransportPeer {
     }
 
     /// When the peer is considered gone, if it stays silent.
-    pub fn gone_at(&self, keepalive: PeerKeepalive) -> Option<Instant> {
+    pub(crate) fn gone_at(&self, keepalive: PeerKeepalive) -> Option<Instant> {
         self.has_joined
             .then(|| self.last_seen + keepalive.gone_after)
     }
 
     /// `is_initiator` says whether this node starts the handshakes with this peer.
-    pub fn next_deadline(&self, is_initiator: bool, keepalive: PeerKeepalive) -> Option<Instant> {
+    pub(crate) fn next_deadline(
+        &self,
+        is_initiator: bool,
+        keepalive: PeerKeepalive,
+    ) -> Option<Instant> {
         let initiated = self.initiated.as_ref().map(|initiated| initiated.due);
         let renewal = (is_initiator && self.initiated.is_none()).then(|| self.renew_at());
         let silence = [self.gone_at(keepalive), self.ping_at(keepalive)];

@@ -15,7 +15,7 @@ use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
 /// Longer than the sender's message lifetime.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct MessageReassembler {
+pub(crate) struct MessageReassembler {
     memory: PacketPools,
     /// Only long messages stay here, so one slot is always free for a short one.
     partial: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
@@ -42,7 +42,7 @@ struct Received {
 
 /// Result of receiving a fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FragmentOutcome {
+pub(crate) enum FragmentOutcome {
     Buffered,
     /// The fragment completed its message.
     Completed,
@@ -50,7 +50,7 @@ pub enum FragmentOutcome {
 }
 
 impl MessageReassembler {
-    pub fn new(memory: PacketPools) -> Self {
+    pub(crate) fn new(memory: PacketPools) -> Self {
         Self {
             memory,
             partial: Table::default(),
@@ -61,7 +61,7 @@ impl MessageReassembler {
     }
 
     /// Handles a new fragment of an incomplete message.
-    pub fn on_fragment(
+    pub(crate) fn on_fragment(
         &mut self,
         now: Instant,
         from: u8,
@@ -116,7 +116,7 @@ impl MessageReassembler {
     }
 
     /// The oldest message of a channel; its buffer is freed by the next call.
-    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+    pub(crate) fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         if let Some(taken) = self.taken.take() {
             self.memory.release(taken);
         }
@@ -126,12 +126,12 @@ impl MessageReassembler {
     }
 
     /// Drops the partial messages of a node that has restarted.
-    pub fn forget(&mut self, from: u8) {
+    pub(crate) fn forget(&mut self, from: u8) {
         self.drop_partial(|part| part.from == from);
     }
 
     /// Drops partial messages that have timed out.
-    pub fn step(&mut self, now: Instant) {
+    pub(crate) fn step(&mut self, now: Instant) {
         self.drop_partial(|part| part.since + REASSEMBLY_TIMEOUT <= now);
     }
 
@@ -143,7 +143,7 @@ impl MessageReassembler {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let ends = self
             .partial
             .iter()
@@ -151,7 +151,7 @@ impl MessageReassembler {
         ends.min()
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.memory.short.usage("CLUSTER_SHORT_MESSAGES"));
         visit(&self.memory.long.usage("CLUSTER_LONG_MESSAGES_MAX"));
         for inbox in &self.inboxes {

@@ -27,7 +27,7 @@ const REORDERED_MAX: u64 = 3;
 const INITIAL_WINDOW: usize = 16;
 const WINDOW_MIN: usize = 4;
 
-pub struct PeerSendQueue {
+pub(crate) struct PeerSendQueue {
     queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
     next_message: u64,
     /// Sorted by datagram number.
@@ -66,7 +66,7 @@ struct SentDatagram {
 }
 
 #[derive(Clone, Copy)]
-pub struct FragmentId {
+pub(crate) struct FragmentId {
     pub message: u64,
     pub index: u8,
 }
@@ -86,23 +86,23 @@ impl Outgoing {
 }
 
 impl PeerSendQueue {
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.queue.len()
     }
 
-    pub fn long_backlog(&self) -> usize {
+    pub(crate) fn long_backlog(&self) -> usize {
         let messages = self.queue.iter().filter_map(|it| it.message.as_ref());
         messages
             .filter(|it| fragment_count(it.bytes().len()) > 1)
             .count()
     }
 
-    pub fn has_space(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.queue.space() > 0
     }
 
     /// Queues a message; the queue must not be full.
-    pub fn push(&mut self, now: Instant, channel: ClusterChannel, message: PacketBuffer) {
+    pub(crate) fn push(&mut self, now: Instant, channel: ClusterChannel, message: PacketBuffer) {
         let all = u64::MAX >> (64 - fragment_count(message.bytes().len()));
         let pushed = self.queue.push(Outgoing {
             number: self.next_message,
@@ -117,7 +117,7 @@ impl PeerSendQueue {
     }
 
     /// The next fragment to send, if the congestion window allows.
-    pub fn next_fragment(&self) -> Option<MessageFragment<'_>> {
+    pub(crate) fn next_fragment(&self) -> Option<MessageFragment<'_>> {
         if self.in_flight.len() >= self.congestion_window {
             return None;
         }
@@ -134,7 +134,7 @@ impl PeerSendQueue {
     }
 
     /// Records that datagram `number` was sent, with a fragment or as a ping.
-    pub fn on_sent(&mut self, now: Instant, number: u64, fragment: Option<FragmentId>) {
+    pub(crate) fn on_sent(&mut self, now: Instant, number: u64, fragment: Option<FragmentId>) {
         if let Some(fragment) = fragment
             && let Some(outgoing) = find(&mut self.queue, fragment.message)
         {
@@ -150,7 +150,12 @@ impl PeerSendQueue {
     }
 
     /// Processes the peer's acknowledgements.
-    pub fn on_ack(&mut self, now: Instant, received: &ReplayWindow, memory: &mut PacketPools) {
+    pub(crate) fn on_ack(
+        &mut self,
+        now: Instant,
+        received: &ReplayWindow,
+        memory: &mut PacketPools,
+    ) {
         let (mut acked, mut newest, mut lost) = (0, None, None);
         let (queue, resent) = (&mut self.queue, &mut self.resent);
         self.in_flight.retain(|sent| {
@@ -206,7 +211,7 @@ impl PeerSendQueue {
     }
 
     /// Expires old messages and handles the retransmission timeout.
-    pub fn step(&mut self, now: Instant, memory: &mut PacketPools) {
+    pub(crate) fn step(&mut self, now: Instant, memory: &mut PacketPools) {
         for outgoing in self.queue.iter_mut() {
             if outgoing.expires_at <= now && outgoing.unacked != 0 {
                 outgoing.end();
@@ -225,7 +230,7 @@ impl PeerSendQueue {
     }
 
     /// Treats all datagrams in flight as lost.
-    pub fn resend_all(&mut self) {
+    pub(crate) fn resend_all(&mut self) {
         for sent in &self.in_flight {
             if let Some(fragment) = sent.fragment
                 && let Some(outgoing) = find(&mut self.queue, fragment.message)
@@ -238,7 +243,7 @@ impl PeerSendQueue {
     }
 
     /// Drops all messages, because their recipient is gone.
-    pub fn clear(&mut self, memory: &mut PacketPools) {
+    pub(crate) fn clear(&mut self, memory: &mut PacketPools) {
         self.queue.iter_mut().for_each(Outgoing::end);
         self.in_flight.clear();
         self.release(memory);
@@ -271,12 +276,12 @@ impl PeerSendQueue {
         Some(first.at + Duration::from_nanos(wait))
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let expires_at = self.queue.front().map(|first| first.expires_at);
         expires_at.into_iter().chain(self.resend_at()).min()
     }
 
-    pub fn level(&self) -> Usage {
+    pub(crate) fn level(&self) -> Usage {
         self.queue.occupancy("CLUSTER_PEER_MESSAGES_MAX")
     }
 }

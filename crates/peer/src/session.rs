@@ -13,9 +13,9 @@ use rayos_socket::packet::Endpoint;
 const REKEY_AFTER: Duration = Duration::from_secs(15 * 60);
 const DATAGRAMS_MAX: u64 = 1 << 24;
 
-pub type DatagramBytes = Vec<u8, DATAGRAM_BYTES_MAX>;
+pub(crate) type DatagramBytes = Vec<u8, DATAGRAM_BYTES_MAX>;
 
-pub struct PeerSession {
+pub(crate) struct PeerSession {
     keys: NoiseKeys,
     /// The peer's boot ID.
     pub boot_id: u64,
@@ -27,7 +27,7 @@ pub struct PeerSession {
 }
 
 impl PeerSession {
-    pub fn new(now: Instant, keys: NoiseKeys, boot_id: u64, address: Endpoint) -> Self {
+    pub(crate) fn new(now: Instant, keys: NoiseKeys, boot_id: u64, address: Endpoint) -> Self {
         Self {
             keys,
             boot_id,
@@ -38,12 +38,17 @@ impl PeerSession {
         }
     }
 
-    pub const fn id(&self) -> u32 {
+    pub(crate) const fn id(&self) -> u32 {
         self.keys.id
     }
 
     /// Builds the next datagram, including acknowledgements, and returns it with its number.
-    pub fn seal(&mut self, from: u8, to: u8, frame: SessionFrame<'_>) -> (u64, DatagramBytes) {
+    pub(crate) fn seal(
+        &mut self,
+        from: u8,
+        to: u8,
+        frame: SessionFrame<'_>,
+    ) -> (u64, DatagramBytes) {
         let number = self.next;
         self.next += 1;
         let mut datagram = DatagramBytes::new();
@@ -63,13 +68,13 @@ impl PeerSession {
     }
 
     /// Decrypts a whole datagram in place; `None` if authentication fails.
-    pub fn open<'b>(&self, number: u64, datagram: &'b mut [u8]) -> Option<&'b [u8]> {
+    pub(crate) fn open<'b>(&self, number: u64, datagram: &'b mut [u8]) -> Option<&'b [u8]> {
         let (header, sealed) = datagram.split_at_mut_checked(SEALED_HEADER_BYTES)?;
         cipher::open(&self.keys.receiving, number, header, sealed)
     }
 
     /// When new keys are due; a past time means immediately.
-    pub fn rekey_at(&self) -> Instant {
+    pub(crate) fn rekey_at(&self) -> Instant {
         match self.next.max(self.received.end) < DATAGRAMS_MAX {
             true => self.since + REKEY_AFTER,
             false => Instant::ZERO,

@@ -1,7 +1,7 @@
 //! Sliding window for replay protection and acknowledgements.
 
 /// How many of the most recent numbers are tracked.
-pub const WINDOW_SPAN: u64 = u128::BITS as u64;
+pub(crate) const WINDOW_SPAN: u64 = u128::BITS as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplayWindow {

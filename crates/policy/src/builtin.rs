@@ -13,15 +13,15 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
 /// In the order of the table; the contexts of the tenants follow.
-pub const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
+pub(crate) const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
 const KERNEL: ContextId = ContextId::at(0);
 const OPERATOR: ContextId = ContextId::at(1);
 const API: ContextId = ContextId::at(2);
 const VISITOR: ContextId = ContextId::at(3);
-pub const LOAD: ContextId = ContextId::at(4);
+pub(crate) const LOAD: ContextId = ContextId::at(4);
 const TENANT_1: usize = CONTEXT_NAMES.len();
 /// The number of built-in contexts; they cannot be removed.
-pub const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD - 1;
+pub(crate) const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD - 1;
 
 /// The object that is executed when a load starts.
 pub const LOAD_PROGRAM: &str = "load";
@@ -30,7 +30,7 @@ pub const LOAD_PROGRAM: &str = "load";
 const DEVICES: CapabilitySet =
     CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
 
-pub const RULES: [&str; 7] = [
+pub(crate) const RULES: [&str; 7] = [
     "allow kernel * *",
     "allow operator * *",
     "allow api * *",
@@ -41,7 +41,7 @@ pub const RULES: [&str; 7] = [
 ];
 
 /// The context of a subject that has not entered another one.
-pub const fn default_context(subject: Subject) -> ContextId {
+pub(crate) const fn default_context(subject: Subject) -> ContextId {
     match subject {
         Subject::Tenant(tenant) => match tenant.index() {
             0 => KERNEL,
@@ -55,7 +55,7 @@ pub const fn default_context(subject: Subject) -> ContextId {
 }
 
 /// In the order of `CONTEXT_NAMES`.
-pub fn contexts() -> impl Iterator<Item = SecurityContext> {
+pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
     let of = |name, level, id, capabilities, is_trusted| SecurityContext {
         name: Name::truncated(name),
         level,
@@ -97,12 +97,12 @@ fn tenant(number: usize) -> SecurityContext {
 }
 
 /// The context of a tenant that is not in the table, derived from the tenant's number.
-pub fn implicit_context(id: ContextId) -> Option<SecurityContext> {
+pub(crate) fn implicit_context(id: ContextId) -> Option<SecurityContext> {
     id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
 
 /// Labels the load program so that any subject that a rule allows may execute it.
-pub fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
+pub(crate) fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
     let label = Label {
         level: SensitivityLevel::Internal,
         owner: Owner::KERNEL,
@@ -116,7 +116,7 @@ pub fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
 /// The transitions from tenant contexts to `LOAD`.
 ///
 /// The kernel's own loads stay in the kernel's context, because the kernel does other work meanwhile.
-pub fn transitions() -> impl Iterator<Item = (ContextId, ObjectName)> {
+pub(crate) fn transitions() -> impl Iterator<Item = (ContextId, ObjectName)> {
     let from = (TENANT_1..CONTEXTS).map(ContextId::at);
     from.filter_map(|from| Some((from, load_program()?)))
 }

@@ -38,7 +38,7 @@ impl CapabilityBits {
         CapabilitySet::from_bits(self.0 as u16)
     }
 
-    pub const fn contains_all(self, others: Self) -> bool {
+    pub(crate) const fn contains_all(self, others: Self) -> bool {
         self.0 & others.0 == others.0
     }
 }
@@ -51,7 +51,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    pub const KERNEL: Self = Self { uid: 0, gid: 0 };
+    pub(crate) const KERNEL: Self = Self { uid: 0, gid: 0 };
 
     /// Parses `UID:GID`.
     pub fn parse(word: &str) -> Option<Self> {
@@ -70,7 +70,7 @@ impl core::fmt::Display for Owner {
 }
 
 /// Parses a decimal number without a sign.
-pub fn parse_id(word: &str) -> Option<u32> {
+pub(crate) fn parse_id(word: &str) -> Option<u32> {
     let is_plain = word.bytes().all(|byte| byte.is_ascii_digit());
     is_plain.then(|| word.parse().ok())?
 }

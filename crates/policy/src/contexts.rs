@@ -5,44 +5,44 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Full;
 use rayos_base::limits::POLICY_CONTEXTS_MAX;
 
-pub struct Contexts {
+pub(crate) struct Contexts {
     /// Freed slots are `None` until they are reused.
     slots: Vec<Option<SecurityContext>>,
     used: usize,
 }
 
 impl Contexts {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             slots: Vec::with_capacity(POLICY_CONTEXTS_MAX),
             used: 0,
         }
     }
 
-    pub const fn used(&self) -> usize {
+    pub(crate) const fn used(&self) -> usize {
         self.used
     }
 
-    pub fn slots(&self) -> &[Option<SecurityContext>] {
+    pub(crate) fn slots(&self) -> &[Option<SecurityContext>] {
         &self.slots
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ContextId, &SecurityContext)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ContextId, &SecurityContext)> {
         let slots = self.slots.iter().enumerate();
         slots.filter_map(|(index, context)| Some((ContextId::at(index), context.as_ref()?)))
     }
 
-    pub fn get(&self, id: ContextId) -> Option<&SecurityContext> {
+    pub(crate) fn get(&self, id: ContextId) -> Option<&SecurityContext> {
         self.slots.get(id.index())?.as_ref()
     }
 
-    pub fn find(&self, name: &str) -> Option<ContextId> {
+    pub(crate) fn find(&self, name: &str) -> Option<ContextId> {
         let mut all = self.iter();
         all.find(|(_, context)| context.name == *name)
             .map(|(id, _)| id)
     }
 
-    pub fn add(&mut self, context: SecurityContext) -> Result<ContextId, Full> {
+    pub(crate) fn add(&mut self, context: SecurityContext) -> Result<ContextId, Full> {
         let free = self.slots.iter().position(Option::is_none);
         let index = free.unwrap_or(self.slots.len());
         if index == POLICY_CONTEXTS_MAX {
@@ -56,7 +56,7 @@ impl Contexts {
         Ok(ContextId::at(index))
     }
 
-    pub fn remove(&mut self, id: ContextId) -> Option<SecurityContext> {
+    pub(crate) fn remove(&mut self, id: ContextId) -> Option<SecurityContext> {
         let context = self.slots.get_mut(id.index())?.take()?;
         self.used -= 1;
         Some(context)

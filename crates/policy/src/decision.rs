@@ -49,7 +49,7 @@ pub enum DecisionReason {
 }
 
 impl DecisionReason {
-    pub const fn stage(self) -> PolicyStage {
+    pub(crate) const fn stage(self) -> PolicyStage {
         match self {
             Self::ReadUp | Self::WriteDown | Self::Isolated => PolicyStage::Levels,
             Self::Rule(_) | Self::Default => PolicyStage::Rules,

@@ -17,7 +17,7 @@ const FORMAT: &str = "rayos policy 1";
 
 struct Encoder(Sha256);
 
-pub fn of(policy: &Policy) -> Digest {
+pub(crate) fn of(policy: &Policy) -> Digest {
     let mut encoder = Encoder(Sha256::new());
     encoder.text(FORMAT);
     encoder.count(policy.rules.len());

@@ -64,11 +64,11 @@ impl Party {
 impl PermissionMode {
     const LETTERS: [u8; 9] = *b"rwxrwxrwx";
 
-    pub const fn bits(self) -> u16 {
+    pub(crate) const fn bits(self) -> u16 {
         self.0
     }
 
-    pub const fn from_bits(bits: u16) -> Self {
+    pub(crate) const fn from_bits(bits: u16) -> Self {
         Self(bits & 0o777)
     }
 
@@ -100,7 +100,7 @@ impl PermissionMode {
     }
 
     /// Whether the mode allows the verb for this party.
-    pub const fn allows(self, party: Party, verb: Verb) -> bool {
+    pub(crate) const fn allows(self, party: Party, verb: Verb) -> bool {
         let bit = match Self::letter(verb) {
             'r' => 0o4,
             'w' => 0o2,
@@ -127,7 +127,7 @@ impl fmt::Display for PermissionMode {
 
 impl Owner {
     /// Whether `other` is the owner, in the group, or neither.
-    pub const fn party_of(self, other: Self) -> Party {
+    pub(crate) const fn party_of(self, other: Self) -> Party {
         if self.uid == other.uid {
             Party::Owner
         } else if self.gid == other.gid {
@@ -139,33 +139,33 @@ impl Owner {
 }
 
 /// Objects with a label of their own, sorted by name.
-pub struct Labels {
+pub(crate) struct Labels {
     entries: Vec<(ObjectName, Label)>,
 }
 
 impl Labels {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             entries: Vec::with_capacity(POLICY_LABELS_MAX),
         }
     }
 
-    pub fn entries(&self) -> &[(ObjectName, Label)] {
+    pub(crate) fn entries(&self) -> &[(ObjectName, Label)] {
         &self.entries
     }
 
-    pub fn get(&self, object: &Object<'_>) -> Option<Label> {
+    pub(crate) fn get(&self, object: &Object<'_>) -> Option<Label> {
         let index = self.find(object).ok()?;
         Some(self.entries[index].1)
     }
 
     /// The object's own label, or the default of its class.
-    pub fn of(&self, object: &Object<'_>) -> Label {
+    pub(crate) fn of(&self, object: &Object<'_>) -> Label {
         self.get(object).unwrap_or(Label::of_class(object.class))
     }
 
     /// Returns the previous label.
-    pub fn set(&mut self, object: &ObjectName, label: Label) -> Result<Option<Label>, Full> {
+    pub(crate) fn set(&mut self, object: &ObjectName, label: Label) -> Result<Option<Label>, Full> {
         match self.find(&object.as_object()) {
             Ok(index) => Ok(Some(core::mem::replace(&mut self.entries[index].1, label))),
             Err(_) if self.entries.len() == POLICY_LABELS_MAX => Err(Full),
@@ -176,7 +176,7 @@ impl Labels {
         }
     }
 
-    pub fn remove(&mut self, object: &Object<'_>) -> Option<Label> {
+    pub(crate) fn remove(&mut self, object: &Object<'_>) -> Option<Label> {
         let index = self.find(object).ok()?;
         Some(self.entries.remove(index).1)
     }

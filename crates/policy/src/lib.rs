@@ -10,6 +10,7 @@
 //! console can still administer the policy; equal policies have equal digests.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -191,7 +192,7 @@ impl Policy {
     }
 
     /// Like `check`, for a context.
-    pub fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
+    pub(crate) fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
         let Some(context) = &self.resolve(id) else {
             return Decision::deny(DecisionReason::Default, None);
         };

@@ -34,7 +34,7 @@ impl ObjectClass {
     ];
 
     /// Patterns that match a whole class, for completion.
-    pub const WILDCARDS: [&'static str; Self::ALL.len()] = [
+    pub(crate) const WILDCARDS: [&'static str; Self::ALL.len()] = [
         "command:*",
         "file:*",
         "volume:*",
@@ -87,7 +87,7 @@ impl<'n> Object<'n> {
         Self::new(ObjectClass::Command, name)
     }
 
-    pub const fn device(name: &'n str) -> Self {
+    pub(crate) const fn device(name: &'n str) -> Self {
         Self::new(ObjectClass::Device, name)
     }
 }
@@ -107,7 +107,7 @@ pub struct ObjectName {
 
 impl ObjectName {
     /// `None` if the name is empty, too long, or has invalid characters.
-    pub fn new(class: ObjectClass, name: &str) -> Option<Self> {
+    pub(crate) fn new(class: ObjectClass, name: &str) -> Option<Self> {
         let is_valid_length = !name.is_empty() && name.len() <= POLICY_NAME_MAX;
         (is_valid_length && name.bytes().all(is_name_byte)).then(|| Self {
             class,
@@ -143,6 +143,6 @@ pub fn command_name(command: &str) -> Name {
 }
 
 /// Whether `byte` may occur in a name: printable ASCII except stars (patterns) and blanks (shell separators).
-pub const fn is_name_byte(byte: u8) -> bool {
+pub(crate) const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && byte != b'*'
 }

@@ -49,7 +49,7 @@ pub struct NamePattern {
 }
 
 impl NamePattern {
-    pub fn matches(&self, name: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str) -> bool {
         match self.is_prefix {
             true => name.starts_with(self.name.as_str()),
             false => name == self.name.as_str(),
@@ -74,7 +74,7 @@ pub enum SubjectPattern {
 }
 
 impl SubjectPattern {
-    pub fn matches(&self, context: &SecurityContext) -> bool {
+    pub(crate) fn matches(&self, context: &SecurityContext) -> bool {
         match self {
             Self::Context(pattern) => pattern.matches(&context.name),
             Self::LevelAtLeast(level) => context.level >= *level,
@@ -101,7 +101,7 @@ pub enum ObjectPattern {
 }
 
 impl ObjectPattern {
-    pub fn matches(&self, object: &Object<'_>) -> bool {
+    pub(crate) fn matches(&self, object: &Object<'_>) -> bool {
         match self {
             Self::Any => true,
             Self::Of(class, pattern) => *class == object.class && pattern.matches(object.name),

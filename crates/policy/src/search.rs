@@ -24,7 +24,7 @@ const _: () = assert!(POLICY_NAME_MAX < u64::BITS as usize);
 type RuleSet = [u64; WORDS];
 const NONE: RuleSet = [0; WORDS];
 
-pub struct RuleIndex {
+pub(crate) struct RuleIndex {
     by_context: Vec<RuleSet>,
     by_operation: [[RuleSet; ObjectClass::ALL.len()]; Verb::ALL.len()],
     by_name: Vec<Slot>,
@@ -47,7 +47,7 @@ impl Slot {
 }
 
 impl RuleIndex {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut by_name = Vec::with_capacity(SLOTS);
         by_name.resize(SLOTS, Slot::FREE);
         Self {
@@ -58,7 +58,7 @@ impl RuleIndex {
         }
     }
 
-    pub fn rebuild<'r>(
+    pub(crate) fn rebuild<'r>(
         &mut self,
         rules: impl Iterator<Item = &'r Rule> + Clone,
         contexts: &[Option<SecurityContext>],
@@ -105,7 +105,7 @@ impl RuleIndex {
     }
 
     /// The indexes of the candidates in order; the caller compares each.
-    pub fn candidates(
+    pub(crate) fn candidates(
         &self,
         context: ContextId,
         verb: Verb,

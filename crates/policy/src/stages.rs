@@ -9,7 +9,7 @@ use crate::verb::Verb;
 use rayos_base::capability::Capability;
 
 /// Mandatory: no read up, no write down, and isolated objects only for their owner.
-pub fn check_levels(
+pub(crate) fn check_levels(
     context: &SecurityContext,
     verb: Verb,
     label: &Label,
@@ -35,7 +35,7 @@ pub fn check_levels(
 }
 
 /// Discretionary: the object's mode, and the capabilities that the context may hold.
-pub fn check_discretionary(
+pub(crate) fn check_discretionary(
     context: &SecurityContext,
     verb: Verb,
     object: &Object<'_>,
@@ -53,12 +53,12 @@ pub fn check_discretionary(
     }
 }
 
-pub const fn party(context: &SecurityContext, label: &Label) -> Party {
+pub(crate) const fn party(context: &SecurityContext, label: &Label) -> Party {
     label.owner.party_of(context.owner)
 }
 
 /// The capability that the access requires, if any.
-pub fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Capability> {
+pub(crate) fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Capability> {
     let changes = !verb.observes();
     match object.class {
         _ if verb == Verb::Administer => Some(Capability::Administer),
@@ -82,7 +82,7 @@ pub fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Capability
 }
 
 /// The accesses that a device capability covers; the policy must allow all of them.
-pub const fn accesses_of(capability: Capability) -> (&'static [Verb], Object<'static>) {
+pub(crate) const fn accesses_of(capability: Capability) -> (&'static [Verb], Object<'static>) {
     match capability {
         Capability::Net => (&[Verb::Read, Verb::Write], Object::device("network")),
         Capability::DiskRead => (&[Verb::Read], Object::device("disk")),

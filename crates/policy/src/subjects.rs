@@ -22,7 +22,7 @@ impl Policy {
     }
 
     /// The context that executing the object leads to, if that is permitted.
-    pub fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+    pub(crate) fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transitions.find(from, object)?;
         let decision = self.check_in(from, Verb::Execute, object);
         decision.is_allowed().then_some(to)

@@ -16,28 +16,28 @@ pub struct Transition {
     pub to: ContextId,
 }
 
-pub struct Transitions {
+pub(crate) struct Transitions {
     entries: Vec<Transition>,
 }
 
 impl Transitions {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             entries: Vec::with_capacity(POLICY_TRANSITIONS_MAX),
         }
     }
 
-    pub fn entries(&self) -> &[Transition] {
+    pub(crate) fn entries(&self) -> &[Transition] {
         &self.entries
     }
 
-    pub fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+    pub(crate) fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
         let index = self.index_of(from, object)?;
         Some(self.entries[index].to)
     }
 
     /// Adds a transition; the caller has checked that it is not a duplicate.
-    pub fn add(&mut self, transition: Transition) -> Result<(), Full> {
+    pub(crate) fn add(&mut self, transition: Transition) -> Result<(), Full> {
         if self.entries.len() == POLICY_TRANSITIONS_MAX {
             return Err(Full);
         }
@@ -45,12 +45,12 @@ impl Transitions {
         Ok(())
     }
 
-    pub fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
+    pub(crate) fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
         let index = self.index_of(from, object)?;
         Some(self.entries.remove(index))
     }
 
-    pub fn references(&self, context: ContextId) -> bool {
+    pub(crate) fn references(&self, context: ContextId) -> bool {
         let mut all = self.entries.iter();
         all.any(|transition| transition.from == context || transition.to == context)
     }
@@ -67,7 +67,10 @@ impl Transitions {
 /// An untrusted context must keep its level: a higher one could read more, a lower one
 /// could write to more. A trusted context may write everywhere anyway, so it only must not
 /// rise.
-pub fn check_escalation(from: &SecurityContext, to: &SecurityContext) -> Result<(), PolicyError> {
+pub(crate) fn check_escalation(
+    from: &SecurityContext,
+    to: &SecurityContext,
+) -> Result<(), PolicyError> {
     if to.is_trusted && !from.is_trusted {
         return Err(PolicyError::TransitionGainsTrust);
     }

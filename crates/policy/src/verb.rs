@@ -52,7 +52,7 @@ impl Verb {
     }
 
     /// Whether information flows from the object to the subject, rather than to the object.
-    pub const fn observes(self) -> bool {
+    pub(crate) const fn observes(self) -> bool {
         matches!(
             self,
             Self::Look | Self::Read | Self::Execute | Self::Connect
@@ -71,18 +71,18 @@ impl fmt::Display for Verb {
 pub struct VerbSet(u8);
 
 impl VerbSet {
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
     pub const ALL: Self = Self(u8::MAX);
 
     pub const fn of(verb: Verb) -> Self {
         Self(1 << verb.index())
     }
 
-    pub const fn with(self, verb: Verb) -> Self {
+    pub(crate) const fn with(self, verb: Verb) -> Self {
         Self(self.0 | 1 << verb.index())
     }
 
-    pub const fn contains(self, verb: Verb) -> bool {
+    pub(crate) const fn contains(self, verb: Verb) -> bool {
         self.0 & 1 << verb.index() != 0
     }
 
@@ -91,12 +91,8 @@ impl VerbSet {
     }
 
     /// One bit per verb, the first in the lowest bit.
-    pub const fn bits(self) -> u8 {
+    pub(crate) const fn bits(self) -> u8 {
         self.0
-    }
-
-    pub const fn from_bits(bits: u8) -> Self {
-        Self(bits)
     }
 
     pub fn iter(self) -> impl Iterator<Item = Verb> {

@@ -8,17 +8,17 @@ use alloc::collections::BTreeMap;
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Default)]
-pub struct Affinity {
+pub(crate) struct Affinity {
     clients: BTreeMap<u64, (BackendId, Instant)>,
 }
 
 impl Affinity {
-    pub fn find(&self, now: Instant, client: u64, ttl: Duration) -> Option<BackendId> {
+    pub(crate) fn find(&self, now: Instant, client: u64, ttl: Duration) -> Option<BackendId> {
         let (backend, seen) = self.clients.get(&client)?;
         (now.since(*seen) < ttl).then_some(*backend)
     }
 
-    pub fn record(&mut self, now: Instant, client: u64, backend: BackendId) {
+    pub(crate) fn record(&mut self, now: Instant, client: u64, backend: BackendId) {
         if self.clients.len() >= STICKY_CLIENTS_MAX && !self.clients.contains_key(&client) {
             let clients = self.clients.iter();
             let oldest = clients.min_by_key(|(_, (_, seen))| *seen);

@@ -36,7 +36,7 @@ impl BalanceAlgorithm {
 
 /// Returns the index of the back end for this client. `share` gives a back end's effective weight, or 0 if it is
 /// ineligible.
-pub fn choose(
+pub(crate) fn choose(
     algorithm: BalanceAlgorithm,
     backends: &mut [Backend],
     share: &dyn Fn(&Backend) -> u64,
@@ -62,7 +62,7 @@ pub fn choose(
 }
 
 /// Picks a random index with a probability proportional to its share.
-pub fn weighted_random(
+pub(crate) fn weighted_random(
     shares: impl Iterator<Item = u64> + Clone,
     prng: &mut Prng,
 ) -> Option<usize> {
@@ -118,7 +118,7 @@ fn rendezvous(backends: &[Backend], share: &dyn Fn(&Backend) -> u64, client: u64
 }
 
 /// A well-mixed hash that is the same on every node.
-pub fn digest(bytes: &[u8]) -> u64 {
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
     let start = 0xcbf2_9ce4_8422_2325;
     let hash = bytes.iter().fold(start, |hash: u64, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

@@ -15,7 +15,7 @@ use rayos_base::membership::Region;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-pub const WEIGHT_MAX: u8 = 100;
+pub(crate) const WEIGHT_MAX: u8 = 100;
 
 /// Identifies a back end within its group; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,7 +105,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    pub fn new(address: Endpoint, weight: u8) -> Self {
+    pub(crate) fn new(address: Endpoint, weight: u8) -> Self {
         let name = Text::<64>::format(format_args!("{address}"));
         Self {
             id: BackendId(0),
@@ -142,17 +142,17 @@ impl Backend {
     }
 
     /// Only the back ends with the lowest rank get traffic: healthy before degraded, then near before remote.
-    pub const fn rank(&self) -> (bool, bool) {
+    pub(crate) const fn rank(&self) -> (bool, bool) {
         (self.health.has_failed, self.is_remote)
     }
 
     /// Whether the back end may be used when no other is available. Ignores the circuit breaker.
-    pub fn is_last_resort(&self) -> bool {
+    pub(crate) fn is_last_resort(&self) -> bool {
         self.admin_state == AdminState::Active && self.health.is_healthy
     }
 
     /// Effective weight: 0 while ineligible, and reduced during slow start.
-    pub fn share(&self, now: Instant, slow_start: Duration) -> u64 {
+    pub(crate) fn share(&self, now: Instant, slow_start: Duration) -> u64 {
         let is_open = self.breaker.state(now) == breaker::BreakerState::Open;
         if self.admin_state != AdminState::Active || !self.health.is_healthy || is_open {
             return 0;
@@ -169,7 +169,7 @@ impl Backend {
     }
 
     /// Records a change of health, found by checks or by real traffic.
-    pub fn on_health_change(&mut self, now: Instant, problem: Option<&str>) {
+    pub(crate) fn on_health_change(&mut self, now: Instant, problem: Option<&str>) {
         self.has_changed = true;
         self.problem.set_truncated(problem.unwrap_or_default());
         self.recovered_at = problem.is_none().then_some(now);

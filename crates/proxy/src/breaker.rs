@@ -47,7 +47,7 @@ impl Breaker {
     }
 
     /// Records an attempt. A half-open breaker reopens while the result is pending.
-    pub fn on_attempt(&mut self, now: Instant) {
+    pub(crate) fn on_attempt(&mut self, now: Instant) {
         if self.state(now) == BreakerState::HalfOpen {
             self.until = Some(now + self.backoff);
             self.is_trying = true;
@@ -55,14 +55,14 @@ impl Breaker {
     }
 
     /// Returns whether this closed the breaker.
-    pub fn on_success(&mut self) -> bool {
+    pub(crate) fn on_success(&mut self) -> bool {
         let was_closed = self.until.is_none();
         *self = Self::default();
         !was_closed
     }
 
     /// Returns whether this opened the breaker.
-    pub fn on_failure(&mut self, now: Instant) -> bool {
+    pub(crate) fn on_failure(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);
         let was_closed = self.until.is_none();
         // Ignore attempts that began before the breaker opened.

@@ -58,9 +58,9 @@ pub struct BackendGroup {
     pub refused: u64,
 }
 
-pub const FULL: &str = "too many servers: 32 are possible; remove one";
-pub const DUPLICATE: &str = "the server was already added; see lb show";
-pub const UNKNOWN: &str = "there is no such server; see lb show";
+pub(crate) const FULL: &str = "too many servers: 32 are possible; remove one";
+pub(crate) const DUPLICATE: &str = "the server was already added; see lb show";
+pub(crate) const UNKNOWN: &str = "there is no such server; see lb show";
 const BUSY: &str = "it still has connections; drain it and wait, or disable it to close them";
 
 impl BackendGroup {
@@ -115,7 +115,7 @@ impl BackendGroup {
     }
 
     /// Sets the back ends and their weights. All others are drained and then removed.
-    pub fn sync(&mut self, wanted: &[(Endpoint, u8)]) {
+    pub(crate) fn sync(&mut self, wanted: &[(Endpoint, u8)]) {
         for backend in &mut self.backends {
             let weight = wanted
                 .iter()
@@ -136,7 +136,7 @@ impl BackendGroup {
         }
     }
 
-    pub fn at(&mut self, address: Endpoint) -> Result<&mut Backend, &'static str> {
+    pub(crate) fn at(&mut self, address: Endpoint) -> Result<&mut Backend, &'static str> {
         let mut backends = self.backends.iter_mut();
         backends.find(|it| it.address == address).ok_or(UNKNOWN)
     }
@@ -175,7 +175,7 @@ impl BackendGroup {
     }
 
     /// Returns a function that gives each back end's share, excluding those in `tried`.
-    pub fn shares<'a>(
+    pub(crate) fn shares<'a>(
         &self,
         now: Instant,
         tried: &'a [BackendId],
@@ -217,7 +217,7 @@ impl BackendGroup {
     }
 
     /// Whether a back end outside `tried` is available.
-    pub fn has_others(&self, now: Instant, tried: &[BackendId]) -> bool {
+    pub(crate) fn has_others(&self, now: Instant, tried: &[BackendId]) -> bool {
         self.best_rank(now, tried).is_some()
     }
 

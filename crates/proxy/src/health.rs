@@ -19,7 +19,7 @@ pub struct BackendHealth {
 
 impl BackendHealth {
     /// Starts healthy, but a failure of the very first check is enough to change that.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             is_healthy: true,
             has_failed: false,
@@ -28,7 +28,11 @@ impl BackendHealth {
     }
 
     /// Records a check result. Returns whether the state changed.
-    pub const fn on_check(&mut self, has_passed: bool, thresholds: HealthThresholds) -> bool {
+    pub(crate) const fn on_check(
+        &mut self,
+        has_passed: bool,
+        thresholds: HealthThresholds,
+    ) -> bool {
         self.has_failed = !has_passed;
         if has_passed == self.is_healthy {
             self.streak = 0;

@@ -1,6 +1,7 @@
 //! A reverse proxy: routing, load balancing and health checks.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

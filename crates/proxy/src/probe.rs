@@ -37,7 +37,7 @@ pub struct HealthProbe {
 
 impl HealthProbe {
     /// Returns `None` if this node has no free connection, which says nothing about the back end.
-    pub fn begin(
+    pub(crate) fn begin(
         now: Instant,
         (to, tls_mode): (Endpoint, &Protection),
         protocol: UpstreamProtocol,
@@ -64,12 +64,12 @@ impl HealthProbe {
         })
     }
 
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.begun + TIMEOUT
     }
 
     /// Returns `None` while the check is running.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         now: Instant,
         check: &HealthCheck,
@@ -100,7 +100,7 @@ impl HealthProbe {
     }
 
     /// Cancels the check.
-    pub fn abort(self, streams: &mut dyn Streams) {
+    pub(crate) fn abort(self, streams: &mut dyn Streams) {
         if let Some(stream) = self.stream {
             streams.abort(stream);
             streams.release(stream);

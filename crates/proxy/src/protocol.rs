@@ -13,7 +13,7 @@ pub enum UpstreamProtocol {
 
 impl UpstreamProtocol {
     /// Either way, the caller writes and reads HTTP/1.1.
-    pub fn connect(
+    pub(crate) fn connect(
         self,
         to: Endpoint,
         tls_mode: &Protection,

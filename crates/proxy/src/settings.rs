@@ -13,7 +13,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use rayos_socket::stream::{Alpn, Protection};
 
-pub const NAME_BYTES_MAX: usize = 32;
+pub(crate) const NAME_BYTES_MAX: usize = 32;
 
 pub type Name = Text<NAME_BYTES_MAX>;
 

@@ -45,7 +45,7 @@ impl RaftConfig {
     }
 
     /// Duration of the read lease; shorter than any voter's timeout, whatever it has measured.
-    pub fn lease(&self) -> Duration {
+    pub(crate) fn lease(&self) -> Duration {
         Duration::from_nanos(self.election_timeout.as_nanos() / 10 * 9)
     }
 }

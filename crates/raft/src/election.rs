@@ -11,7 +11,7 @@ use crate::{LogPosition, Member, Term, quorum};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 
-pub struct Candidate {
+pub(crate) struct Candidate {
     kind: CampaignKind,
     unsent: Vec<Member>,
     granted: Vec<Member>,

@@ -23,7 +23,7 @@ pub enum EntryPayload {
 
 impl RaftEntry {
     /// Encoded length in a message or record.
-    pub fn encoded_bytes(&self) -> usize {
+    pub(crate) fn encoded_bytes(&self) -> usize {
         9 + match &self.payload {
             EntryPayload::Noop => 0,
             EntryPayload::Data(data) => 4 + data.len(),

@@ -6,7 +6,7 @@ use crate::{Index, LogPosition, Member};
 use core::iter::once;
 
 #[derive(Default)]
-pub struct Follower {
+pub(crate) struct Follower {
     pub leader: Option<Member>,
     /// A vote is to be sent as soon as it is durable.
     pub has_unsent_vote: bool,
@@ -27,7 +27,7 @@ struct PendingResponse {
 }
 
 impl Follower {
-    pub fn of(leader: Member) -> Self {
+    pub(crate) fn of(leader: Member) -> Self {
         let leader = Some(leader);
         Self {
             leader,

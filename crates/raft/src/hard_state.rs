@@ -12,28 +12,28 @@ pub struct Vote {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HardState {
+pub(crate) struct HardState {
     vote: Vote,
     /// LSN of the vote's record, once written.
     pub lsn: Option<Lsn>,
 }
 
 impl HardState {
-    pub const fn recovered(vote: Vote, lsn: Lsn) -> Self {
+    pub(crate) const fn recovered(vote: Vote, lsn: Lsn) -> Self {
         let lsn = Some(lsn);
         Self { vote, lsn }
     }
 
-    pub const fn vote(&self) -> Vote {
+    pub(crate) const fn vote(&self) -> Vote {
         self.vote
     }
 
-    pub const fn term(&self) -> Term {
+    pub(crate) const fn term(&self) -> Term {
         self.vote.term
     }
 
     /// Moves to `term` and clears the vote, if that term is later.
-    pub fn enter_term(&mut self, term: Term) {
+    pub(crate) fn enter_term(&mut self, term: Term) {
         if term > self.vote.term {
             let candidate = None;
             self.vote = Vote { term, candidate };
@@ -42,7 +42,7 @@ impl HardState {
     }
 
     /// Votes in the current term; only one candidate per term is allowed.
-    pub fn vote_for(&mut self, candidate: Member) {
+    pub(crate) fn vote_for(&mut self, candidate: Member) {
         let before = self.vote.candidate.replace(candidate);
         invariant!(
             before.is_none_or(|before| before == candidate),
@@ -54,7 +54,7 @@ impl HardState {
     }
 
     /// Proof that the vote is durable, required to send it.
-    pub fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
+    pub(crate) fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
         Persisted::prove((), self.lsn?, durable)
     }
 }

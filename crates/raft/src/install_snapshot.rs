@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 
 /// A partly received snapshot. It resumes after a lost message, but restarts with a new leader, whose snapshot may have
 /// different bytes.
-pub struct IncomingSnapshot {
+pub(crate) struct IncomingSnapshot {
     term: Term,
     started_at: Instant,
     snapshot: RaftSnapshot,
@@ -19,7 +19,7 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    pub const fn snapshot(&self) -> &RaftSnapshot {
+    pub(crate) const fn snapshot(&self) -> &RaftSnapshot {
         &self.snapshot
     }
 }

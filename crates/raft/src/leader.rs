@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
 
-pub struct Leader {
+pub(crate) struct Leader {
     /// Index of the term's first entry. Once it is committed, so are all earlier ones, and the leader's commit index is
     /// current.
     pub term_start: Index,
@@ -37,14 +37,14 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let transfer = self.transfer.as_ref().map(|transfer| transfer.deadline);
         self.next_heartbeat
             .min(transfer.unwrap_or(self.next_heartbeat))
     }
 
     /// `acked` is the time of the latest heartbeat acknowledged by a majority.
-    pub fn on_pause(&mut self, pause: Pause, acked: Instant) {
+    pub(crate) fn on_pause(&mut self, pause: Pause, acked: Instant) {
         self.quorum_seen_at = self.quorum_seen_at.max(acked);
         pause.exclude(&mut self.quorum_seen_at);
         if let Some(transfer) = &mut self.transfer {
@@ -52,7 +52,7 @@ impl Leader {
         }
     }
 
-    pub fn peer(&self, member: Member) -> Option<&PeerProgress> {
+    pub(crate) fn peer(&self, member: Member) -> Option<&PeerProgress> {
         self.peers.iter().find(|peer| peer.member == member)
     }
 
@@ -63,13 +63,13 @@ impl Leader {
     }
 
     /// Whether the peer has had time to respond and has not.
-    pub fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
+    pub(crate) fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
         let since = self.active_since(pace);
         self.elected_at.as_nanos() < since && !peer.is_active(since)
     }
 
     /// Whether the member is active and lacks at most the newest entries.
-    pub fn has_caught_up(&self, member: Member, pace: RaftTiming) -> bool {
+    pub(crate) fn has_caught_up(&self, member: Member, pace: RaftTiming) -> bool {
         let is_close = |peer: &PeerProgress| {
             matches!(peer.state, ProgressState::Replicate)
                 && peer.is_active(self.active_since(pace))

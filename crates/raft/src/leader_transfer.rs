@@ -7,7 +7,7 @@ use crate::{Member, NodeId, RaftError};
 use rayos_base::time::Instant;
 
 /// A transfer in progress. Proposals are rejected so that the successor can catch up.
-pub struct LeaderTransfer {
+pub(crate) struct LeaderTransfer {
     to: Member,
     pub deadline: Instant,
     /// Heartbeat stamp at which `TimeoutNow` was last sent.

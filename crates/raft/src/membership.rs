@@ -47,7 +47,7 @@ pub enum MembershipError {
 
 impl Membership {
     /// Returns `None` if there are no voters or too many.
-    pub fn of_voters(voters: &[Member]) -> Option<Self> {
+    pub(crate) fn of_voters(voters: &[Member]) -> Option<Self> {
         let mut configs = Vec::new();
         for member in voters.iter().copied() {
             let (role, old_role) = (MemberRole::Voter, MemberRole::Voter);
@@ -122,7 +122,7 @@ impl Membership {
     }
 
     /// The configuration after the change completes.
-    pub fn leave_joint(&self) -> Self {
+    pub(crate) fn leave_joint(&self) -> Self {
         let mut configs = self.configs.clone();
         configs.retain(|config| config.role != MemberRole::Absent);
         configs

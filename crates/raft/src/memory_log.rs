@@ -24,7 +24,7 @@ struct Slot {
 }
 
 #[derive(Default)]
-pub struct RaftLog {
+pub(crate) struct RaftLog {
     /// Position of the entry before the first slot.
     base: LogPosition,
     base_lsn: Option<Lsn>,
@@ -36,11 +36,11 @@ pub struct RaftLog {
 }
 
 impl RaftLog {
-    pub const fn base(&self) -> LogPosition {
+    pub(crate) const fn base(&self) -> LogPosition {
         self.base
     }
 
-    pub fn last(&self) -> LogPosition {
+    pub(crate) fn last(&self) -> LogPosition {
         let index = self.base.index + self.slots.len() as u64;
         let slot = self.slots.back();
         let term = slot.map_or(self.base.term, |slot| slot.entry.term);
@@ -48,12 +48,12 @@ impl RaftLog {
     }
 
     /// The membership in effect, and the index of its entry.
-    pub const fn members(&self) -> (Index, &Arc<Membership>) {
+    pub(crate) const fn members(&self) -> (Index, &Arc<Membership>) {
         (self.members.0, &self.members.1)
     }
 
     /// The membership in effect at `index`, and the index of its entry.
-    pub fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
+    pub(crate) fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
         let through = index.saturating_sub(self.base.index) as usize;
         let slots = self.slots.iter().enumerate().take(through).rev();
         let mut found = slots.filter_map(|(at, slot)| match &slot.entry.payload {
@@ -71,25 +71,25 @@ impl RaftLog {
         self.slots.get(at as usize)
     }
 
-    pub fn entry(&self, index: Index) -> Option<&RaftEntry> {
+    pub(crate) fn entry(&self, index: Index) -> Option<&RaftEntry> {
         Some(&self.slot(index)?.entry)
     }
 
-    pub fn term_at(&self, index: Index) -> Option<Term> {
+    pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         match index == self.base.index {
             true => Some(self.base.term),
             false => Some(self.slot(index)?.entry.term),
         }
     }
 
-    pub fn position_at(&self, index: Index) -> Option<LogPosition> {
+    pub(crate) fn position_at(&self, index: Index) -> Option<LogPosition> {
         let term = self.term_at(index)?;
         Some(LogPosition { term, index })
     }
 
     /// The last index at or before `limit` whose term is not later, i.e. where a log containing `limit` may match this
     /// one. Below the base if no entry can match.
-    pub fn last_possible_match(&self, limit: LogPosition) -> Index {
+    pub(crate) fn last_possible_match(&self, limit: LogPosition) -> Index {
         let Some(inside) = limit.index.checked_sub(self.base.index) else {
             return limit.index;
         };
@@ -107,20 +107,25 @@ impl RaftLog {
     }
 
     /// Memory used by the entries in `after + 1..=through`.
-    pub fn bytes_between(&self, after: Index, through: Index) -> u64 {
+    pub(crate) fn bytes_between(&self, after: Index, through: Index) -> u64 {
         self.end_at(through).saturating_sub(self.end_at(after))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.end_at(self.last().index) - self.base_end
     }
 
     /// Frees space for `entry` by dropping entries up to `compactable`; returns whether it fits.
-    pub fn reserve(&mut self, entry: &RaftEntry, bytes_max: usize, compactable: Index) -> bool {
+    pub(crate) fn reserve(
+        &mut self,
+        entry: &RaftEntry,
+        bytes_max: usize,
+        compactable: Index,
+    ) -> bool {
         let bytes = (SLOT_BYTES + entry.encoded_bytes()) as u64;
         loop {
             if self.len() < RAFT_ENTRIES_MAX && self.bytes() + bytes <= bytes_max as u64 {
@@ -148,7 +153,7 @@ impl RaftLog {
         true
     }
 
-    pub fn push(&mut self, entry: RaftEntry, lsn: Option<Lsn>) -> LogPosition {
+    pub(crate) fn push(&mut self, entry: RaftEntry, lsn: Option<Lsn>) -> LogPosition {
         let end = self.end_at(self.last().index) + (SLOT_BYTES + entry.encoded_bytes()) as u64;
         if let EntryPayload::Members(members) = &entry.payload {
             self.members = (self.last().index + 1, members.clone());
@@ -158,7 +163,7 @@ impl RaftLog {
     }
 
     /// Drops all entries from `index` on, reverting any membership changes among them.
-    pub fn truncate_from(&mut self, index: Index) {
+    pub(crate) fn truncate_from(&mut self, index: Index) {
         let retained = index.saturating_sub(self.base.index + 1);
         self.slots.truncate(retained as usize);
         if self.members.0 >= index {
@@ -167,7 +172,7 @@ impl RaftLog {
     }
 
     /// Drops the entries up to `base`, which a durable snapshot covers. Later entries stay only if `keeps_tail`.
-    pub fn rebase(
+    pub(crate) fn rebase(
         &mut self,
         base: LogPosition,
         members: &Arc<Membership>,
@@ -185,7 +190,7 @@ impl RaftLog {
     }
 
     /// Entries starting at `from`, as many as fit in one message or record.
-    pub fn batch_from(&self, from: Index) -> Vec<RaftEntry> {
+    pub(crate) fn batch_from(&self, from: Index) -> Vec<RaftEntry> {
         let skipped = from.saturating_sub(self.base.index + 1) as usize;
         let mut remaining = RAFT_BATCH_BYTES;
         let entries = self.slots.iter().skip(skipped).map(|slot| &slot.entry);
@@ -199,7 +204,7 @@ impl RaftLog {
     }
 
     /// Index of the first entry not yet written to the WAL.
-    pub fn first_unwritten(&self) -> Option<Index> {
+    pub(crate) fn first_unwritten(&self) -> Option<Index> {
         let written = self.prefix_len(|slot| slot.lsn.is_some());
         (written < self.slots.len()).then_some(self.base.index + 1 + written as u64)
     }
@@ -212,19 +217,19 @@ impl RaftLog {
         }
     }
 
-    pub fn on_written(&mut self, first: Index, count: usize, lsn: Lsn) {
+    pub(crate) fn on_written(&mut self, first: Index, count: usize, lsn: Lsn) {
         let skipped = first.saturating_sub(self.base.index + 1) as usize;
         for slot in self.slots.iter_mut().skip(skipped).take(count) {
             slot.lsn = Some(lsn);
         }
     }
 
-    pub fn lsn_of(&self, index: Index) -> Option<Lsn> {
+    pub(crate) fn lsn_of(&self, index: Index) -> Option<Lsn> {
         self.slot(index)?.lsn
     }
 
     /// Last index of the durable prefix.
-    pub fn stored(&self, durable: Durable) -> Option<Persisted<Index>> {
+    pub(crate) fn stored(&self, durable: Durable) -> Option<Persisted<Index>> {
         let is_stored = |slot: &Slot| slot.lsn.is_some_and(|lsn| durable.covers(lsn));
         let stored = self.prefix_len(is_stored);
         let index = self.base.index + stored as u64;

@@ -26,7 +26,7 @@ impl<T: Copy> Persisted<T> {
 
 impl Persisted<Index> {
     /// Lowers the index: any prefix of a durable log is durable.
-    pub fn at_most(self, index: Index) -> Self {
+    pub(crate) fn at_most(self, index: Index) -> Self {
         Self(self.0.min(index))
     }
 }

@@ -11,7 +11,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
 #[derive(Default)]
-pub struct RaftSnapshots {
+pub(crate) struct RaftSnapshots {
     /// The newest complete and durable snapshot.
     pub latest: Option<Arc<RaftSnapshot>>,
     /// Completion time and duration of `latest`; `None` if an earlier boot wrote it.
@@ -22,7 +22,7 @@ pub struct RaftSnapshots {
     pub needed_from: Option<Lsn>,
 }
 
-pub struct SnapshotSave {
+pub(crate) struct SnapshotSave {
     pub snapshot: Arc<RaftSnapshot>,
     /// The snapshot came from the leader. No entries are accepted until it is saved, since they may not follow on from
     /// it.
@@ -35,7 +35,11 @@ pub struct SnapshotSave {
 }
 
 impl SnapshotSave {
-    pub const fn new(started_at: Instant, snapshot: Arc<RaftSnapshot>, replaces_log: bool) -> Self {
+    pub(crate) const fn new(
+        started_at: Instant,
+        snapshot: Arc<RaftSnapshot>,
+        replaces_log: bool,
+    ) -> Self {
         Self {
             snapshot,
             replaces_log,

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Queue;
 use rayos_base::time::{Duration, Instant};
 
-pub struct PeerProgress {
+pub(crate) struct PeerProgress {
     pub member: Member,
     /// Highest index known to be durable on the peer.
     pub matched: Index,
@@ -30,7 +30,7 @@ pub struct PeerProgress {
 }
 
 /// How a peer is sent entries. Unanswered messages to an active peer are resent with the next heartbeat.
-pub enum ProgressState {
+pub(crate) enum ProgressState {
     /// One message at a time, until the point where the logs match is found.
     Probe { is_waiting: bool },
     /// Pipelined, without waiting for responses.
@@ -39,14 +39,14 @@ pub enum ProgressState {
     Snapshot(SnapshotTransfer),
 }
 
-pub struct SnapshotTransfer {
+pub(crate) struct SnapshotTransfer {
     pub snapshot: Arc<RaftSnapshot>,
     pub next: u32,
     is_waiting: bool,
 }
 
 /// The leader state needed to build a message for any peer.
-pub struct LeaderContext<'a> {
+pub(crate) struct LeaderContext<'a> {
     pub log: &'a RaftLog,
     pub commit: Index,
     /// Stamp of the latest heartbeat.
@@ -57,7 +57,7 @@ pub struct LeaderContext<'a> {
 }
 
 impl PeerProgress {
-    pub const fn new(member: Member, next: Index) -> Self {
+    pub(crate) const fn new(member: Member, next: Index) -> Self {
         Self {
             member,
             matched: 0,
@@ -73,12 +73,12 @@ impl PeerProgress {
         }
     }
 
-    pub fn messages_in_flight(&self) -> usize {
+    pub(crate) fn messages_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
     /// Allows for the round trip, since a distant peer's acknowledgements are always old.
-    pub fn is_active(&self, since: u64) -> bool {
+    pub(crate) fn is_active(&self, since: u64) -> bool {
         self.acked_stamp + self.round_trip_nanos() >= since
     }
 
@@ -92,7 +92,7 @@ impl PeerProgress {
         is_late && self.is_active(context.active_since)
     }
 
-    pub fn next_body(&mut self, context: &LeaderContext<'_>) -> Option<RaftMessageBody> {
+    pub(crate) fn next_body(&mut self, context: &LeaderContext<'_>) -> Option<RaftMessageBody> {
         let &LeaderContext { log, snapshot, .. } = context;
         let is_heartbeat = self.sent_stamp < context.stamp;
         if is_heartbeat {
@@ -169,7 +169,7 @@ impl PeerProgress {
         }
     }
 
-    pub fn on_heartbeat_ack(&mut self, now: Instant, stamp: u64) {
+    pub(crate) fn on_heartbeat_ack(&mut self, now: Instant, stamp: u64) {
         // Ignore stamps that were never sent.
         if self.acked_stamp < stamp && stamp <= self.sent_stamp {
             self.acked_stamp = stamp;
@@ -177,7 +177,7 @@ impl PeerProgress {
         }
     }
 
-    pub fn on_append_response(&mut self, response: &AppendResponse, log: &RaftLog) {
+    pub(crate) fn on_append_response(&mut self, response: &AppendResponse, log: &RaftLog) {
         let (verified, stored) = (response.verified, response.stored.get());
         if verified.max(stored) > log.last().index {
             return;
@@ -230,7 +230,7 @@ impl PeerProgress {
         self.in_flight.clear();
     }
 
-    pub fn on_chunk_ack(&mut self, index: Index, next: u32) {
+    pub(crate) fn on_chunk_ack(&mut self, index: Index, next: u32) {
         if let ProgressState::Snapshot(transfer) = &mut self.state
             && transfer.snapshot.at.index == index
         {
@@ -271,7 +271,7 @@ impl SnapshotTransfer {
         }
     }
 
-    pub fn chunks(&self) -> u32 {
+    pub(crate) fn chunks(&self) -> u32 {
         self.snapshot.chunks.len() as u32
     }
 

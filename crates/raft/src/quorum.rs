@@ -5,7 +5,7 @@ use crate::{Member, RAFT_MEMBERS_MAX};
 use rayos_base::fixed::Vec;
 
 /// The highest value reached by majorities of both the old and the new voters; 0 without voters.
-pub fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
+pub(crate) fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     let majority = |role: fn(&MemberConfig) -> MemberRole| {
         let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();
         for config in members.configs() {
@@ -27,6 +27,6 @@ pub fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     }
 }
 
-pub fn has_majority(members: &Membership, agrees: impl Fn(Member) -> bool) -> bool {
+pub(crate) fn has_majority(members: &Membership, agrees: impl Fn(Member) -> bool) -> bool {
     agreed(members, |member| agrees(member).into()) == 1
 }

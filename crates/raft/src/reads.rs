@@ -25,7 +25,7 @@ pub enum ReadState {
 }
 
 #[derive(Default)]
-pub struct ReadIndexState {
+pub(crate) struct ReadIndexState {
     /// Number of reads requested in this term.
     requested: u64,
     round: Option<Round>,

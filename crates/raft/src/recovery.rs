@@ -86,7 +86,7 @@ impl RaftRecovery {
     }
 
     /// The disk's identity, unless the disk is empty.
-    pub fn identity(&self) -> Option<u64> {
+    pub(crate) fn identity(&self) -> Option<u64> {
         Some(self.vote?.0)
     }
 

@@ -113,18 +113,18 @@ pub enum ElectionReason {
 }
 
 #[derive(Default)]
-pub struct ElectionHistory {
+pub(crate) struct ElectionHistory {
     ongoing: Option<(Instant, ElectionReason)>,
     pub ended: Ring<Election, RAFT_ELECTIONS_SHOWN>,
 }
 
 impl ElectionHistory {
-    pub fn begin(&mut self, now: Instant, reason: ElectionReason) {
+    pub(crate) fn begin(&mut self, now: Instant, reason: ElectionReason) {
         self.ongoing.get_or_insert((now, reason));
     }
 
     /// Notes contact with a leader, and records the election if the term is new.
-    pub fn end(&mut self, now: Instant, term: Term, leader: NodeId) {
+    pub(crate) fn end(&mut self, now: Instant, term: Term, leader: NodeId) {
         let (started_at, reason) = self
             .ongoing
             .take()

@@ -15,7 +15,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: u64 = 6;
 
 #[derive(Clone, Copy, Debug)]
-pub struct RaftTiming {
+pub(crate) struct RaftTiming {
     /// Lower bound of every node's timeout.
     timeout_min: Duration,
     /// This node's current timeout.
@@ -23,7 +23,7 @@ pub struct RaftTiming {
 }
 
 impl RaftTiming {
-    pub const fn of(settings: &RaftConfig) -> Self {
+    pub(crate) const fn of(settings: &RaftConfig) -> Self {
         let timeout_min = settings.election_timeout;
         Self {
             timeout_min,
@@ -32,30 +32,30 @@ impl RaftTiming {
     }
 
     /// The heartbeat interval; short enough that two heartbeats may be lost.
-    pub const fn heartbeat_interval(&self) -> Duration {
+    pub(crate) const fn heartbeat_interval(&self) -> Duration {
         Duration::from_nanos(self.timeout_min.as_nanos() / 3)
     }
 
     /// How long a voter rejects other candidates after contact with the leader.
-    pub const fn timeout(&self) -> Duration {
+    pub(crate) const fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// A randomised election timeout, so that one node usually times out first.
-    pub fn random_timeout(&self, prng: &mut Prng) -> Duration {
+    pub(crate) fn random_timeout(&self, prng: &mut Prng) -> Duration {
         let timeout = self.timeout.as_nanos();
         Duration::from_nanos(timeout + prng.below(timeout))
     }
 
     /// Delay before a pre-vote is retried; short, as it takes one round trip and no write. A node that grants a
     /// pre-vote defers its own campaign by as much.
-    pub fn retry_delay(&self, prng: &mut Prng) -> Duration {
+    pub(crate) fn retry_delay(&self, prng: &mut Prng) -> Duration {
         let min = self.timeout.as_nanos() / ROUND_TRIPS;
         Duration::from_nanos(min + prng.below(min))
     }
 
     /// A leader steps down after this long without a response from a majority.
-    pub const fn quorum_timeout(&self) -> Duration {
+    pub(crate) const fn quorum_timeout(&self) -> Duration {
         self.timeout.plus(self.timeout)
     }
 }

@@ -11,7 +11,7 @@ const LAXITY_STEP: Nanos = 500_000;
 const REFILLS_MAX: usize = 8;
 
 #[derive(Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     pub left: Nanos,
     /// For a sporadic server: when the budget spent now is replenished.
     deadline: Nanos,
@@ -26,7 +26,7 @@ pub struct Budget {
 
 impl Budget {
     /// Empty until `start`.
-    pub fn new(spec: &RealTimeSpec, start: Nanos) -> Self {
+    pub(crate) fn new(spec: &RealTimeSpec, start: Nanos) -> Self {
         let mut budget = Self {
             deadline: start,
             spent: spec.budget,
@@ -37,7 +37,7 @@ impl Budget {
     }
 
     #[inline]
-    pub fn charge(&mut self, ran: Nanos) {
+    pub(crate) fn charge(&mut self, ran: Nanos) {
         let paid = ran.min(self.left);
         self.left -= paid;
         self.spent += paid;
@@ -46,13 +46,13 @@ impl Budget {
 
     /// Starts a new period.
     #[inline]
-    pub fn renew(&mut self, spec: &RealTimeSpec, at: Nanos) {
+    pub(crate) fn renew(&mut self, spec: &RealTimeSpec, at: Nanos) {
         (self.left, self.deadline) = (spec.budget, at + spec.deadline);
     }
 
     /// The missed deadline of an active constant-bandwidth server that did not get its budget in time.
     #[inline]
-    pub fn missed(&self, spec: &RealTimeSpec, now: Nanos) -> Option<Nanos> {
+    pub(crate) fn missed(&self, spec: &RealTimeSpec, now: Nanos) -> Option<Nanos> {
         let is_owed = spec.algorithm == SchedulingAlgorithm::ConstantBandwidth
             && self.is_active
             && self.left > 0;
@@ -61,7 +61,7 @@ impl Budget {
 
     /// Called when the task has no work.
     #[inline]
-    pub fn deactivate(&mut self, spec: &RealTimeSpec) {
+    pub(crate) fn deactivate(&mut self, spec: &RealTimeSpec) {
         if core::mem::take(&mut self.is_active)
             && spec.algorithm == SchedulingAlgorithm::SporadicServer
         {
@@ -71,7 +71,7 @@ impl Budget {
 
     /// Called while the task has work; `since` is when it became active. Returns when to call again.
     #[inline]
-    pub fn serve(&mut self, spec: &RealTimeSpec, since: Nanos, now: Nanos) -> Nanos {
+    pub(crate) fn serve(&mut self, spec: &RealTimeSpec, since: Nanos, now: Nanos) -> Nanos {
         let woke = (!core::mem::replace(&mut self.is_active, true)).then_some(since);
         match spec.algorithm {
             SchedulingAlgorithm::ConstantBandwidth => self.serve_bandwidth(spec, woke, now),
@@ -136,7 +136,7 @@ impl Budget {
 
     /// Time that the task can run until its rank changes. Requires `left > 0`.
     #[inline]
-    pub fn step(&self, spec: &RealTimeSpec) -> Nanos {
+    pub(crate) fn step(&self, spec: &RealTimeSpec) -> Nanos {
         match spec.algorithm {
             SchedulingAlgorithm::LeastLaxity => (self.left - 1) % LAXITY_STEP + 1,
             _ => self.left,
@@ -146,7 +146,7 @@ impl Budget {
     /// Least laxity is EDF on the latest time at which the next step may end, so the two can be mixed and share one
     /// test.
     #[inline]
-    pub fn rank(&self, spec: &RealTimeSpec) -> Rank {
+    pub(crate) fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {
             Band::Deadline => Rank::new(
                 Band::Deadline,

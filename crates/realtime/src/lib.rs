@@ -3,6 +3,7 @@
 //! Scheduling is partitioned: a task stays on one core, and each core has its own `Schedule`.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

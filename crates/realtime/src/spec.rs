@@ -5,13 +5,13 @@ pub type Nanos = u64;
 
 pub const NEVER: Nanos = Nanos::MAX;
 /// Shorter budgets would be consumed by interrupts and switches.
-pub const BUDGET_MIN: Nanos = 20_000;
+pub(crate) const BUDGET_MIN: Nanos = 20_000;
 pub const PERIOD_MIN: Nanos = 100_000;
 /// The product of two such times fits 64 bits.
 pub const PERIOD_MAX: Nanos = 1_000_000_000;
 pub const PRIORITY_MAX: u8 = 99;
 /// The default weight, and that of all ordinary workers of a core together.
-pub const WEIGHT_DEFAULT: u64 = 100;
+pub(crate) const WEIGHT_DEFAULT: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SchedulingAlgorithm {
@@ -49,14 +49,14 @@ impl SchedulingAlgorithm {
     }
 
     /// Whether the algorithm bounds the demand of a thread that sleeps and wakes at any time.
-    pub const fn is_server(self) -> bool {
+    pub(crate) const fn is_server(self) -> bool {
         matches!(
             self,
             Self::ConstantBandwidth | Self::SporadicServer | Self::ProportionalShare
         )
     }
 
-    pub const fn band(self) -> Band {
+    pub(crate) const fn band(self) -> Band {
         match self {
             Self::EarliestDeadline | Self::LeastLaxity | Self::ConstantBandwidth => Band::Deadline,
             Self::ProportionalShare => Band::Share,
@@ -84,16 +84,16 @@ pub struct Rank(u64);
 
 impl Rank {
     /// The rank of a task that cannot run.
-    pub const NONE: Self = Self(u64::MAX);
+    pub(crate) const NONE: Self = Self(u64::MAX);
 
     /// Keys have 61 bits, which is 73 years.
     #[inline]
-    pub const fn new(band: Band, key: u64) -> Self {
+    pub(crate) const fn new(band: Band, key: u64) -> Self {
         Self((band as u64) << 61 | key)
     }
 
     #[inline]
-    pub const fn is_in(self, band: Band) -> bool {
+    pub(crate) const fn is_in(self, band: Band) -> bool {
         self.0 >> 61 == band as u64
     }
 }
@@ -183,7 +183,7 @@ impl RealTimeSpec {
 
     /// The static part of the task's rank. Explicit priorities come before those derived from times.
     #[inline]
-    pub fn fixed_rank(&self) -> Rank {
+    pub(crate) fn fixed_rank(&self) -> Rank {
         let key = match self.algorithm {
             SchedulingAlgorithm::FixedPriority | SchedulingAlgorithm::SporadicServer => {
                 (PRIORITY_MAX - self.priority).into()

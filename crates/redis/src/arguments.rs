@@ -42,7 +42,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// The arguments after the first `count`.
-    pub fn after(mut self, count: usize) -> Self {
+    pub(crate) fn after(mut self, count: usize) -> Self {
         for _ in 0..count {
             self.next();
         }
@@ -50,7 +50,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// The first `count` arguments.
-    pub fn first(mut self, count: usize) -> Self {
+    pub(crate) fn first(mut self, count: usize) -> Self {
         self.count = self.count.min(count);
         self
     }

@@ -14,14 +14,14 @@ use core::cell::Cell;
 
 /// The first entry version that was written under these limits. Older entries may have been acknowledged, so they are
 /// replayed without limits. One that crashes the node is left to the `CrashGuard`.
-pub const BOUNDED_VERSION: u8 = 5;
+pub(crate) const BOUNDED_VERSION: u8 = 5;
 
 /// Work for a byte of a request or a reply.
-pub const BYTE_WORK: usize = 8;
+pub(crate) const BYTE_WORK: usize = 8;
 /// Work to step over an element.
-pub const VISIT_WORK: usize = 8;
+pub(crate) const VISIT_WORK: usize = 8;
 /// Work to look up or insert members in a tree, for each byte that they count against the quota.
-pub const TREE_WORK: usize = 4;
+pub(crate) const TREE_WORK: usize = 4;
 /// Any argument may be a key or a member to look up.
 const ARGUMENT_WORK: usize = 256;
 
@@ -37,7 +37,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    pub const fn new(limit: usize) -> Self {
+    pub(crate) const fn new(limit: usize) -> Self {
         Self {
             limit,
             spent: Cell::new(0),
@@ -45,7 +45,7 @@ impl Budget {
     }
 
     /// Allows four passes over all data, so that linear commands work on large values.
-    pub fn for_entry(version: u8, data_bytes: u64) -> Self {
+    pub(crate) fn for_entry(version: u8, data_bytes: u64) -> Self {
         Self::new(match version {
             BOUNDED_VERSION.. => {
                 STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize)
@@ -54,12 +54,12 @@ impl Budget {
         })
     }
 
-    pub const fn spent(&self) -> usize {
+    pub(crate) const fn spent(&self) -> usize {
         self.spent.get()
     }
 
     /// Whether the rest of a pipeline has to wait for another entry, so that other clients are not starved.
-    pub const fn ends_pipeline(&self, version: u8) -> bool {
+    pub(crate) const fn ends_pipeline(&self, version: u8) -> bool {
         version >= BOUNDED_VERSION && self.spent() > STORE_WORK_SLICE
     }
 
@@ -72,36 +72,36 @@ impl Budget {
     }
 
     /// Charges for work before it is done.
-    pub fn charge(&self, work: usize) -> Result<(), RedisError> {
+    pub(crate) fn charge(&self, work: usize) -> Result<(), RedisError> {
         self.check(work).map(|()| self.record(work))
     }
 
     /// Charges for work that is already done, which can fail only later commands.
-    pub fn record(&self, work: usize) {
+    pub(crate) fn record(&self, work: usize) {
         self.spent
             .set(self.limit.min(self.spent().saturating_add(work)));
     }
 
     /// Charges for a finished command. `elements` is only the estimate of `RedisCommand::work`, so it costs at most one
     /// slice.
-    pub fn record_command(&self, elements: usize, reply_bytes: usize) {
+    pub(crate) fn record_command(&self, elements: usize, reply_bytes: usize) {
         self.record(STORE_WORK_SLICE.min(VISIT_WORK * elements) + BYTE_WORK * reply_bytes);
     }
 }
 
-pub fn request_work(args: Arguments<'_>) -> usize {
+pub(crate) fn request_work(args: Arguments<'_>) -> usize {
     ARGUMENT_WORK * args.len() + BYTE_WORK * args.size()
 }
 
 /// Estimates the bytes that the arguments take once they are stored. Short ones take far more than their length.
-pub fn stored_bytes(args: Arguments<'_>) -> u64 {
+pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
     /// Half of a key's overhead, since a key comes with a value. Elements have less.
     const ARGUMENT_BYTES: usize = 96;
     (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }
 
 /// The size that the data may reach with the write that crosses the quota.
-pub const fn hard_quota(version: u8, quota: u64) -> u64 {
+pub(crate) const fn hard_quota(version: u8, quota: u64) -> u64 {
     match version {
         BOUNDED_VERSION.. => quota.saturating_add(quota / 8),
         _ => u64::MAX,

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::offenders::Offenders;
 
 /// Bytes of command and of reply that each client may always hold, however many clients there are.
-pub const GUARANTEED_BYTES: usize = 1024;
+pub(crate) const GUARANTEED_BYTES: usize = 1024;
 
 /// Identifies a connection. Assigned by the server and never reused.
 pub type ClientId = u64;
@@ -118,7 +118,7 @@ impl RedisClients {
 
     /// Limit on the replies to an entry. A write cannot be repeated, so its replies may use a reserve above
     /// `memory_max`.
-    pub fn write_reply_bytes_max(&self) -> usize {
+    pub(crate) fn write_reply_bytes_max(&self) -> usize {
         let limit = self.memory_max + self.memory_max / 4;
         limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
     }
@@ -180,7 +180,7 @@ impl RedisClients {
     ///
     /// Subscriptions differ between nodes, so they must not fail the command. Instead, all patterns get an equal share
     /// of work for each entry, and the subscribers of a pattern that exceeds it are disconnected.
-    pub fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
+    pub(crate) fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
         let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
         let work_max = *self.pattern_work_max.get_or_insert(share);
         let mut receivers = self.channels.count(channel);
@@ -206,11 +206,11 @@ impl RedisClients {
         receivers
     }
 
-    pub fn has_blocked(&self) -> bool {
+    pub(crate) fn has_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }
 
-    pub fn blocked(&self) -> usize {
+    pub(crate) fn blocked(&self) -> usize {
         self.blocked.values().map(VecDeque::len).sum()
     }
 
@@ -219,7 +219,7 @@ impl RedisClients {
         blocked.push_back(client);
     }
 
-    pub fn unblock(&mut self, client: ClientId, database: u8, key: &[u8]) {
+    pub(crate) fn unblock(&mut self, client: ClientId, database: u8, key: &[u8]) {
         let wait_key = wait_key(database, key);
         if let Some(blocked) = self.blocked.get_mut(&wait_key) {
             blocked.retain(|other| *other != client);
@@ -230,7 +230,7 @@ impl RedisClients {
     }
 
     /// Wakes up to `elements` clients that are blocked on `key`, oldest first.
-    pub fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
+    pub(crate) fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
         let wait_key = wait_key(database, key);
         if let Some(blocked) = self.blocked.get_mut(&wait_key) {
             self.ready
@@ -258,7 +258,7 @@ struct Topic {
 }
 
 impl Subscribers {
-    pub fn add(&mut self, name: &[u8], client: ClientId) {
+    pub(crate) fn add(&mut self, name: &[u8], client: ClientId) {
         self.0
             .entry(name.into())
             .or_default()
@@ -266,7 +266,7 @@ impl Subscribers {
             .insert(client);
     }
 
-    pub fn remove(&mut self, name: &[u8], client: ClientId) {
+    pub(crate) fn remove(&mut self, name: &[u8], client: ClientId) {
         if let Some(Topic { clients, .. }) = self.0.get_mut(name) {
             clients.remove(&client);
             if clients.is_empty() {

@@ -8,7 +8,7 @@ const FRACTION_DIGITS: usize = 17;
 const WHOLE_DIGITS: usize = 20;
 
 /// The sum of two numbers; `None` if one has an exponent or too many digits.
-pub fn sum(one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn sum(one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
     let sum = parse(one)? + parse(other)?;
     let scale = 10_i128.pow(FRACTION_DIGITS as u32);
     let (whole, fraction) = (sum.abs() / scale, sum.abs() % scale);

@@ -152,7 +152,7 @@ pub struct StoreEntry<'a> {
 
 impl<'a> StoreEntry<'a> {
     /// The watched keys and those of the commands.
-    pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.watched
             .step_by(2)
             .chain(self.commands.flat_map(keys_of))
@@ -164,7 +164,7 @@ impl<'a> StoreEntry<'a> {
     }
 
     /// Whether any command operates on all keys.
-    pub fn is_global(&self) -> bool {
+    pub(crate) fn is_global(&self) -> bool {
         self.commands.into_iter().any(is_global)
     }
 
@@ -218,7 +218,7 @@ impl<'a> Iterator for Commands<'a> {
 }
 
 /// Decodes the database and version that follow a watched key.
-pub fn watched_version(arg: &[u8]) -> Option<(u8, u64)> {
+pub(crate) fn watched_version(arg: &[u8]) -> Option<(u8, u64)> {
     let (&database, version) = arg.split_first()?;
     Some((database, u64::from_le_bytes(version.try_into().ok()?)))
 }
@@ -295,7 +295,7 @@ impl EntryBuilder {
     }
 
     /// Goes back to the first part.
-    pub const fn rewind(&mut self) {
+    pub(crate) const fn rewind(&mut self) {
         self.sent = 0;
     }
 
@@ -323,7 +323,7 @@ impl EntryBuilder {
         &self.bytes
     }
 
-    pub const fn allocated_bytes(&self) -> usize {
+    pub(crate) const fn allocated_bytes(&self) -> usize {
         self.bytes.capacity() + self.part.capacity()
     }
 
@@ -335,12 +335,12 @@ impl EntryBuilder {
         self.commands == 0
     }
 
-    pub fn commands(&self) -> Commands<'_> {
+    pub(crate) fn commands(&self) -> Commands<'_> {
         Commands(self.bytes.get(self.start..).unwrap_or_default())
     }
 
     /// Removes the first `count` commands, which were executed.
-    pub fn remove_first(&mut self, count: usize) {
+    pub(crate) fn remove_first(&mut self, count: usize) {
         let done: usize = self.commands().take(count).map(Arguments::size).sum();
         self.bytes.drain(self.start..self.start + done);
         self.commands -= count.min(self.commands);

@@ -7,7 +7,7 @@ use crate::error::RedisError;
 use alloc::vec::Vec;
 
 /// Maximum length of a pattern or a channel name; longer ones would let a client keep a node busy.
-pub const PATTERN_BYTES_MAX: usize = 256;
+pub(crate) const PATTERN_BYTES_MAX: usize = 256;
 
 pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
     if pattern.len() > PATTERN_BYTES_MAX {
@@ -66,7 +66,7 @@ fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8
 }
 
 /// Returns the names that match.
-pub fn filter<'a>(
+pub(crate) fn filter<'a>(
     pattern: &[u8],
     names: impl Iterator<Item = &'a [u8]>,
     budget: &Budget,

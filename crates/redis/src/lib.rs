@@ -5,6 +5,7 @@
 //! clients. `commands` is the command table. None of them does I/O.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

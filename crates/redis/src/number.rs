@@ -4,7 +4,7 @@ use crate::error::RedisError;
 use core::fmt;
 
 /// Parses an integer in canonical form: no plus, no leading zeros, no spaces.
-pub fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
+pub(crate) fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
         [b'0'] => digits.len() == bytes.len(),
@@ -19,7 +19,7 @@ pub fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
         .ok_or(RedisError::NotInteger)
 }
 
-pub fn float(bytes: &[u8]) -> Result<f64, RedisError> {
+pub(crate) fn float(bytes: &[u8]) -> Result<f64, RedisError> {
     core::str::from_utf8(bytes)
         .ok()
         .and_then(|text| text.parse().ok())
@@ -28,7 +28,7 @@ pub fn float(bytes: &[u8]) -> Result<f64, RedisError> {
 }
 
 /// Formats a float as the shortest text that round-trips.
-pub struct ShortestFloat(pub f64);
+pub(crate) struct ShortestFloat(pub f64);
 
 impl fmt::Display for ShortestFloat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,7 +51,7 @@ impl fmt::Display for ShortestFloat {
 }
 
 /// Converts inclusive indexes into a range within `length`. Negative indexes count from the end.
-pub fn span(first: i64, last: i64, length: usize) -> core::ops::Range<usize> {
+pub(crate) fn span(first: i64, last: i64, length: usize) -> core::ops::Range<usize> {
     let resolve = |index: i64| match index {
         0.. => index,
         _ => index.saturating_add(length as i64),

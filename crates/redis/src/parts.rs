@@ -10,10 +10,10 @@ const PART_HEADER_BYTES: usize = 16;
 const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
 
 /// The node and client that sent a long entry. A client sends one at a time.
-pub type PartOwner = (u32, u64);
+pub(crate) type PartOwner = (u32, u64);
 
 #[derive(Clone, Copy)]
-pub struct EntryPart<'a> {
+pub(crate) struct EntryPart<'a> {
     pub owner: PartOwner,
     offset: usize,
     pub is_last: bool,
@@ -22,7 +22,7 @@ pub struct EntryPart<'a> {
 
 impl<'a> EntryPart<'a> {
     /// The part of an entry at `offset`.
-    pub fn of(entry: &'a [u8], offset: usize, owner: PartOwner) -> Self {
+    pub(crate) fn of(entry: &'a [u8], offset: usize, owner: PartOwner) -> Self {
         let rest = entry.get(offset..).unwrap_or_default();
         Self {
             owner,
@@ -32,16 +32,16 @@ impl<'a> EntryPart<'a> {
         }
     }
 
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.bytes.len()
     }
 
     /// Whether the parts before this one exceed the limit of `PartialEntries`, even without other clients.
-    pub fn exceeds(&self, quota: u64) -> bool {
+    pub(crate) fn exceeds(&self, quota: u64) -> bool {
         self.offset > bytes_max(quota)
     }
 
-    pub fn write_to(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&header(PART | if self.is_last { PART_END } else { 0 }, 0));
         out.extend_from_slice(&self.owner.0.to_le_bytes());
         out.extend_from_slice(&self.owner.1.to_le_bytes());
@@ -50,7 +50,7 @@ impl<'a> EntryPart<'a> {
     }
 
     /// Parses the bytes after the entry header.
-    pub fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
+    pub(crate) fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
         let (node, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
         let (client, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
         let (offset, bytes) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
@@ -65,19 +65,19 @@ impl<'a> EntryPart<'a> {
 
 /// Long entries whose last part has not arrived. They belong to the replicated state.
 #[derive(Default)]
-pub struct PartialEntries {
+pub(crate) struct PartialEntries {
     /// Oldest first.
     pub incomplete: Vec<(PartOwner, Vec<u8>)>,
 }
 
 impl PartialEntries {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
     }
 
     /// Adds a part. Returns the whole entry after its last part, unless earlier parts are missing. All parts together
     /// may use a quarter of `quota`.
-    pub fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
+    pub(crate) fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
         let index = self
             .incomplete
             .iter()

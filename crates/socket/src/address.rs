@@ -131,7 +131,7 @@ pub const fn is_host_address(address: Ipv4Addr) -> bool {
     first != 0 && first != 127 && first < 224
 }
 
-/// One host can have all addresses of an IPv6 network, so these count together.
+/// Maps an IPv6 address to its /64, since one host can use all of it. IPv4 is unchanged.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

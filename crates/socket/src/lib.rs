@@ -1,6 +1,7 @@
 //! Addresses, packet buffers, socket traits and congestion control.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -25,7 +25,7 @@ enum Phase {
 }
 
 #[derive(Clone, Debug)]
-pub struct SlowStart {
+pub(crate) struct SlowStart {
     phase: Phase,
     previous_min_rtt: u64,
     min_rtt: u64,
@@ -44,7 +44,7 @@ impl Default for SlowStart {
 }
 
 impl SlowStart {
-    pub fn begin_round(&mut self) {
+    pub(crate) fn begin_round(&mut self) {
         self.previous_min_rtt = self.min_rtt;
         self.min_rtt = u64::MAX;
         self.samples = 0;
@@ -59,12 +59,12 @@ impl SlowStart {
         }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.phase == Phase::Done
     }
 
     /// Window growth for `bytes` acknowledged.
-    pub fn growth(&mut self, bytes: usize, sample: Option<Duration>) -> usize {
+    pub(crate) fn growth(&mut self, bytes: usize, sample: Option<Duration>) -> usize {
         if let Some(sample) = sample {
             self.samples += 1;
             self.min_rtt = self.min_rtt.min(sample.as_nanos());

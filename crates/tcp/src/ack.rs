@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// The negotiated connection parameters that ACK processing needs.
 #[derive(Clone, Copy)]
-pub struct NegotiatedOptions {
+pub(crate) struct NegotiatedOptions {
     pub has_sack: bool,
     pub mss: usize,
     pub clock_offset: u32,
@@ -28,7 +28,7 @@ struct AckOutcome {
 impl Sender {
     /// `header` must not acknowledge unsent data. `is_duplicate_ack` means that it carries neither data nor a window
     /// update.
-    pub fn on_acknowledgement(
+    pub(crate) fn on_acknowledgement(
         &mut self,
         context: &mut TcpContext<'_>,
         header: &Header,
@@ -64,7 +64,7 @@ impl Sender {
     }
 
     /// Runs RACK loss detection, on an ACK or the reordering timer. Returns whether it found a loss.
-    pub fn detect_losses(
+    pub(crate) fn detect_losses(
         &mut self,
         context: &mut TcpContext<'_>,
         negotiated: NegotiatedOptions,
@@ -90,7 +90,11 @@ impl Sender {
     }
 
     /// Handles a retransmission timeout (RFC 6298, section 5).
-    pub fn on_timeout(&mut self, context: &mut TcpContext<'_>, negotiated: NegotiatedOptions) {
+    pub(crate) fn on_timeout(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        negotiated: NegotiatedOptions,
+    ) {
         context.counters.timeouts += 1;
         if self.phase == Phase::Open {
             self.save_undo(context.now, negotiated.clock_offset);

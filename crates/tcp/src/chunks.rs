@@ -21,7 +21,7 @@ use rayos_base::limits::{
 use rayos_base::metric::Usage;
 
 /// Index of a chunk or of a small buffer.
-pub type Chunk = u16;
+pub(crate) type Chunk = u16;
 
 /// One connection per this many chunks can have spilled lists at a time.
 const CHUNKS_PER_SPILL: usize = 16;
@@ -33,7 +33,7 @@ struct ChunkState {
     pins: u16,
 }
 
-pub struct ChunkPool {
+pub(crate) struct ChunkPool {
     /// Grows by one chunk when the free list is empty, so memory is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
@@ -55,7 +55,7 @@ pub struct ChunkPool {
 }
 
 impl ChunkPool {
-    pub fn new(bytes: usize) -> Self {
+    pub(crate) fn new(bytes: usize) -> Self {
         let count = (bytes / TCP_CHUNK_BYTES).min(TCP_CHUNKS_MAX);
         let spills = count.div_ceil(CHUNKS_PER_SPILL);
         Self {
@@ -78,7 +78,7 @@ impl ChunkPool {
     }
 
     /// Allocates a chunk for a ring that already has `owned` chunks.
-    pub fn take(&mut self, group: u16, owned: usize) -> Option<Chunk> {
+    pub(crate) fn take(&mut self, group: u16, owned: usize) -> Option<Chunk> {
         if self.available(group, owned) == 0 {
             self.record_failure();
             return None;
@@ -97,29 +97,29 @@ impl ChunkPool {
     }
 
     /// Allocates a small buffer if `bytes` fit in one.
-    pub fn take_small(&mut self, bytes: usize) -> Option<Chunk> {
+    pub(crate) fn take_small(&mut self, bytes: usize) -> Option<Chunk> {
         self.small_buffers.take(bytes)
     }
 
     /// Copies a small buffer into a full chunk.
-    pub fn copy(&mut self, small: Chunk, whole: Chunk) {
+    pub(crate) fn copy(&mut self, small: Chunk, whole: Chunk) {
         let start = usize::from(whole) * TCP_CHUNK_BYTES;
         let bytes = self.small_buffers.get(small).unwrap_or_default();
         self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
     }
 
     /// Bytes that an empty ring can get from a small buffer.
-    pub const fn small_bytes(&self) -> usize {
+    pub(crate) const fn small_bytes(&self) -> usize {
         self.small_buffers.available_bytes()
     }
 
     /// Records a failed allocation, so that the writer is woken when memory is freed.
-    pub const fn record_failure(&mut self) {
+    pub(crate) const fn record_failure(&mut self) {
         self.refused += 1;
         self.has_waiters = true;
     }
 
-    pub fn release(&mut self, group: u16, chunk: Chunk) {
+    pub(crate) fn release(&mut self, group: u16, chunk: Chunk) {
         if !self.small_buffers.release(chunk) {
             invariant!(self.used > 0, "a piece of a buffer was given back twice");
             self.held[usize::from(group)] -= 1;
@@ -142,7 +142,7 @@ impl ChunkPool {
     }
 
     /// Pins the chunk at `address` while a NIC reads it. Its ring may have just released it.
-    pub fn pin(&mut self, address: usize) {
+    pub(crate) fn pin(&mut self, address: usize) {
         let index = self.index_of(address);
         if let ChunkState {
             is_in_ring: false,
@@ -155,7 +155,7 @@ impl ChunkPool {
         self.states[index].pins += 1;
     }
 
-    pub fn unpin(&mut self, address: usize) {
+    pub(crate) fn unpin(&mut self, address: usize) {
         let index = self.index_of(address);
         self.states[index].pins -= 1;
         self.free_if_unused(index);
@@ -167,16 +167,16 @@ impl ChunkPool {
     }
 
     /// Returns true once if memory was freed after a failed allocation.
-    pub const fn take_wakeup(&mut self) -> bool {
+    pub(crate) const fn take_wakeup(&mut self) -> bool {
         core::mem::replace(&mut self.should_wake, false)
     }
 
-    pub const fn refused(&self) -> u64 {
+    pub(crate) const fn refused(&self) -> u64 {
         self.refused
     }
 
     /// The contents of a chunk or small buffer.
-    pub fn get(&self, chunk: Chunk) -> &[u8] {
+    pub(crate) fn get(&self, chunk: Chunk) -> &[u8] {
         if let Some(small) = self.small_buffers.get(chunk) {
             return small;
         }
@@ -184,7 +184,7 @@ impl ChunkPool {
         &self.bytes[start..start + TCP_CHUNK_BYTES]
     }
 
-    pub fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
+    pub(crate) fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
         if SmallBuffers::is_small(chunk) {
             return self.small_buffers.get_mut(chunk);
         }
@@ -199,7 +199,7 @@ impl ChunkPool {
 
     /// Number of chunks that a ring with `owned` chunks could allocate now. An eighth of the memory is reserved for
     /// empty rings.
-    pub fn available(&self, group: u16, owned: usize) -> usize {
+    pub(crate) fn available(&self, group: u16, owned: usize) -> usize {
         let held = usize::from(self.held[usize::from(group)]);
         let free = self.count - self.used;
         // Each allocation adds one to `held` and takes one from `free`.
@@ -212,16 +212,16 @@ impl ChunkPool {
 
     /// Bytes by which a buffer may grow. This is only a fraction of the spare memory, so that buffers growing at the
     /// same time do not exhaust it.
-    pub fn growth_bytes(&self, group: u16) -> usize {
+    pub(crate) fn growth_bytes(&self, group: u16) -> usize {
         self.available(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
     }
 
     #[cfg(test)]
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.used + self.small_buffers.used()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         Usage::of("TCP_CHUNKS_MAX", self.count)
             .used(self.used as u64)
             .high_water(self.high_water as u64)

@@ -17,8 +17,8 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::SocketOwner;
 
 /// The MSS assumed if the peer sends no MSS option (RFC 9293, section 3.7.1).
-pub const DEFAULT_MSS_V4: usize = 536;
-pub const DEFAULT_MSS_V6: usize = 1220;
+pub(crate) const DEFAULT_MSS_V4: usize = 536;
+pub(crate) const DEFAULT_MSS_V6: usize = 1220;
 /// A reduced path MTU expires, as it may have grown again (RFC 1191, section 6.3).
 const PATH_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// Minimum interval between ACKs for unacceptable segments (RFC 5961, section 7).
@@ -26,7 +26,7 @@ const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The connection state, with the data specific to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub(crate) enum State {
     /// Our SYN has been sent or is due.
     SynSent {
         is_due: bool,
@@ -49,7 +49,7 @@ pub enum State {
 }
 
 impl State {
-    pub const fn name(self) -> TcpState {
+    pub(crate) const fn name(self) -> TcpState {
         match self {
             Self::SynSent { .. } => TcpState::SynSent,
             Self::SynReceived { .. } => TcpState::SynReceived,
@@ -65,18 +65,18 @@ impl State {
     }
 
     /// Whether the connection has ended and receives no more segments.
-    pub const fn is_closed(self) -> bool {
+    pub(crate) const fn is_closed(self) -> bool {
         matches!(self, Self::TimeWait | Self::Closed(_))
     }
 
-    pub const fn is_opening(self) -> bool {
+    pub(crate) const fn is_opening(self) -> bool {
         matches!(self, Self::SynSent { .. } | Self::SynReceived { .. })
     }
 }
 
 /// Decides whether a connection can be evicted from a full table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionKind {
+pub(crate) enum ConnectionKind {
     /// Opened locally; never evicted.
     Outbound,
     /// Opened by the peer; in use or waiting to be accepted.
@@ -85,7 +85,7 @@ pub enum ConnectionKind {
     Orphan,
 }
 
-pub struct Connection {
+pub(crate) struct Connection {
     pub flow: Flow,
     pub hash: u32,
     pub state: State,
@@ -131,7 +131,7 @@ pub struct Connection {
 
 impl Connection {
     /// Creates a connection for an active open.
-    pub fn active_open(
+    pub(crate) fn active_open(
         now: Instant,
         flow: Flow,
         hash: u32,
@@ -188,7 +188,7 @@ impl Connection {
     }
 
     /// Creates a connection from a completed passive open.
-    pub fn passive_open(now: Instant, hash: u32, half_open: &HalfOpen, group: u16) -> Self {
+    pub(crate) fn passive_open(now: Instant, hash: u32, half_open: &HalfOpen, group: u16) -> Self {
         let mut connection = Self::active_open(
             now,
             half_open.flow,
@@ -211,7 +211,7 @@ impl Connection {
     }
 
     /// Applies the sequence number, window and options of the peer's SYN.
-    pub fn apply_syn(&mut self, now: Instant, syn: &Header) {
+    pub(crate) fn apply_syn(&mut self, now: Instant, syn: &Header) {
         let mss = default_mss(self.flow.remote.address);
         self.peer_mss = syn.mss.map_or(mss, |bytes| {
             // A smaller MSS indicates an attack rather than a real network.
@@ -243,7 +243,7 @@ impl Connection {
     }
 
     /// Maximum payload of a segment with `options_bytes` of options.
-    pub fn mss_with(&self, options_bytes: usize) -> usize {
+    pub(crate) fn mss_with(&self, options_bytes: usize) -> usize {
         let mtu = self
             .path_mtu
             .map_or(self.mtu, |(path, _)| path.min(self.mtu));
@@ -256,7 +256,7 @@ impl Connection {
     }
 
     /// Maximum payload of a segment without SACK blocks.
-    pub fn mss(&self) -> usize {
+    pub(crate) fn mss(&self) -> usize {
         self.mss_with(match self.has_timestamps {
             true => TIMESTAMPS_BYTES,
             false => 0,
@@ -264,13 +264,13 @@ impl Connection {
     }
 
     /// Payload bytes of the largest segment that the peer sends on the wire.
-    pub fn receive_mss(&self) -> usize {
+    pub(crate) fn receive_mss(&self) -> usize {
         self.mtu
             .saturating_sub(ip_and_tcp_bytes(self.flow.remote.address))
             .max(88)
     }
 
-    pub fn negotiated(&self) -> NegotiatedOptions {
+    pub(crate) fn negotiated(&self) -> NegotiatedOptions {
         NegotiatedOptions {
             has_sack: self.has_sack,
             mss: self.mss(),
@@ -278,14 +278,14 @@ impl Connection {
         }
     }
 
-    pub fn timestamps(&self, now: Instant) -> Option<Timestamps> {
+    pub(crate) fn timestamps(&self, now: Instant) -> Option<Timestamps> {
         self.has_timestamps.then(|| Timestamps {
             value: clock_at(now, self.clock_offset),
             echo: self.receiver.timestamp_echo(),
         })
     }
 
-    pub fn set_route_mtu(&mut self, now: Instant, mtu: usize) {
+    pub(crate) fn set_route_mtu(&mut self, now: Instant, mtu: usize) {
         if self
             .path_mtu
             .is_some_and(|(_, at)| now.since(at) > PATH_MTU_LIFETIME)
@@ -298,7 +298,7 @@ impl Connection {
     }
 
     /// Lowers the path MTU after an ICMP report.
-    pub fn reduce_path_mtu(&mut self, now: Instant, mtu: usize) {
+    pub(crate) fn reduce_path_mtu(&mut self, now: Instant, mtu: usize) {
         let min = match self.flow.remote.address {
             IpAddr::V4(_) => 552,
             IpAddr::V6(_) => 1280,
@@ -319,25 +319,25 @@ impl Connection {
     }
 
     /// Returns all buffers to the pool.
-    pub fn release_buffers(&mut self, pool: &mut ChunkPool) {
+    pub(crate) fn release_buffers(&mut self, pool: &mut ChunkPool) {
         self.sender.release(pool);
         self.receiver.ring.clear(pool);
         self.receiver.reassembly.release(&mut pool.reassembly);
     }
 
     /// Whether `idle_timeout` has passed without progress.
-    pub fn is_idle_expired(&self, now: Instant) -> bool {
+    pub(crate) fn is_idle_expired(&self, now: Instant) -> bool {
         let end = self
             .idle_timeout
             .map(|idle_timeout| self.progress_at + idle_timeout);
         end.is_some_and(|end| end <= now)
     }
 
-    pub fn notify(&mut self, event: TcpEvent) {
+    pub(crate) fn notify(&mut self, event: TcpEvent) {
         self.events |= 1 << event as u8;
     }
 
-    pub fn close_with(&mut self, end: TcpCloseReason) {
+    pub(crate) fn close_with(&mut self, end: TcpCloseReason) {
         if !self.state.is_closed() {
             self.state = State::Closed(end);
             self.notify(TcpEvent::Closed);
@@ -345,7 +345,7 @@ impl Connection {
     }
 
     /// Schedules an ACK unless rate-limited (RFC 5961, section 7). Returns whether it did.
-    pub fn ack_rate_limited(&mut self, now: Instant) -> bool {
+    pub(crate) fn ack_rate_limited(&mut self, now: Instant) -> bool {
         let is_due = self
             .last_challenge
             .is_none_or(|at| now.since(at) >= CHALLENGE_INTERVAL);
@@ -357,7 +357,7 @@ impl Connection {
     }
 
     /// Whether there may be something to send. A false positive costs one extra check.
-    pub fn wants_to_send(&self, pool: &ChunkPool) -> bool {
+    pub(crate) fn wants_to_send(&self, pool: &ChunkPool) -> bool {
         match self.state {
             State::SynSent { is_due, .. } | State::SynReceived { is_due, .. } => is_due,
             State::TimeWait | State::Closed(_) => false,
@@ -374,7 +374,7 @@ impl Connection {
         }
     }
 
-    pub fn status(&self) -> TcpStatus {
+    pub(crate) fn status(&self) -> TcpStatus {
         let end = match self.state {
             State::Closed(end) => Some(end),
             State::TimeWait => Some(TcpCloseReason::Finished),
@@ -390,7 +390,7 @@ impl Connection {
         }
     }
 
-    pub fn view(&self) -> ConnectionView {
+    pub(crate) fn view(&self) -> ConnectionView {
         let sender = &self.sender;
         ConnectionView {
             tenant: self.flow.tenant,
@@ -412,7 +412,7 @@ impl Connection {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self) {
+    pub(crate) fn assert_consistent(&self) {
         self.sender.assert_consistent();
         if !self.state.is_opening() {
             self.receiver.assert_consistent();
@@ -421,11 +421,11 @@ impl Connection {
 }
 
 /// The smallest window scale that can advertise a full ring.
-pub const WINDOW_SHIFT: u8 = 6;
+pub(crate) const WINDOW_SHIFT: u8 = 6;
 
 const _: () = assert!((u16::MAX as usize) << WINDOW_SHIFT >= crate::ring::RING_BYTES_MAX);
 
-pub const fn default_mss(address: IpAddr) -> usize {
+pub(crate) const fn default_mss(address: IpAddr) -> usize {
     match address {
         IpAddr::V4(_) => DEFAULT_MSS_V4,
         IpAddr::V6(_) => DEFAULT_MSS_V6,
@@ -433,7 +433,7 @@ pub const fn default_mss(address: IpAddr) -> usize {
 }
 
 /// Size of the IP and TCP headers without options.
-pub const fn ip_and_tcp_bytes(address: IpAddr) -> usize {
+pub(crate) const fn ip_and_tcp_bytes(address: IpAddr) -> usize {
     match address {
         IpAddr::V4(_) => 40,
         IpAddr::V6(_) => 60,

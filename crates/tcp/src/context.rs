@@ -4,13 +4,13 @@ use crate::chunks::ChunkPool;
 use crate::view::TcpCounters;
 use rayos_base::time::Instant;
 
-pub struct TcpContext<'a> {
+pub(crate) struct TcpContext<'a> {
     pub now: Instant,
     pub pool: &'a mut ChunkPool,
     pub counters: &'a mut TcpCounters,
 }
 
 /// The timestamp clock (RFC 7323): milliseconds plus an unpredictable offset.
-pub const fn clock_at(now: Instant, offset: u32) -> u32 {
+pub(crate) const fn clock_at(now: Instant, offset: u32) -> u32 {
     ((now.as_nanos() / 1_000_000) as u32).wrapping_add(offset)
 }

@@ -179,7 +179,7 @@ impl Tcp {
 
     /// Returns an idle connection to its listener, which offers it again under a new id when more data arrives. Only
     /// for listeners from `listen_deferred`.
-    pub fn park(&mut self, id: ConnectionId, listener: ListenerId) {
+    pub(crate) fn park(&mut self, id: ConnectionId, listener: ListenerId) {
         let Some(index) = self.table.index_of(id) else {
             return;
         };

@@ -7,7 +7,7 @@ use rayos_socket::packet::Endpoint;
 
 /// The tenant and endpoints that identify a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Flow {
+pub(crate) struct Flow {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
@@ -15,7 +15,7 @@ pub struct Flow {
 
 /// The table that holds a flow, and its index there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FlowSlot {
+pub(crate) enum FlowSlot {
     Connection(u16),
     HalfOpen(u16),
     TimeWait(u16),
@@ -28,7 +28,7 @@ struct Entry {
 }
 
 /// Open addressing, at most three quarters full, so that a search ends after a few steps.
-pub struct FlowTable {
+pub(crate) struct FlowTable {
     entries: Box<[Option<Entry>]>,
     key: u64,
     count: usize,
@@ -36,7 +36,7 @@ pub struct FlowTable {
 
 impl FlowTable {
     /// `key` must be random, so that an attacker cannot choose colliding endpoints.
-    pub fn new(flows_max: usize, key: u64) -> Self {
+    pub(crate) fn new(flows_max: usize, key: u64) -> Self {
         let size = (flows_max + flows_max / 3 + 1).next_power_of_two();
         Self {
             entries: alloc::vec![None; size].into_boxed_slice(),
@@ -45,7 +45,7 @@ impl FlowTable {
         }
     }
 
-    pub fn hash(&self, flow: &Flow) -> u32 {
+    pub(crate) fn hash(&self, flow: &Flow) -> u32 {
         let ports = u64::from(flow.local.port) << 32
             | u64::from(flow.remote.port) << 8
             | flow.tenant.index() as u64;
@@ -64,7 +64,7 @@ impl FlowTable {
     }
 
     /// The first slot with this hash that satisfies `is_match`.
-    pub fn find(&self, hash: u32, is_match: impl Fn(FlowSlot) -> bool) -> Option<FlowSlot> {
+    pub(crate) fn find(&self, hash: u32, is_match: impl Fn(FlowSlot) -> bool) -> Option<FlowSlot> {
         let mut index = self.bucket(hash);
         while let Some(entry) = self.entries[index] {
             if entry.hash == hash && is_match(entry.slot) {
@@ -75,7 +75,7 @@ impl FlowTable {
         None
     }
 
-    pub fn insert(&mut self, hash: u32, slot: FlowSlot) {
+    pub(crate) fn insert(&mut self, hash: u32, slot: FlowSlot) {
         invariant!(
             self.count + self.count / 3 < self.entries.len(),
             "more flows than the table was made for"
@@ -89,7 +89,7 @@ impl FlowTable {
     }
 
     /// Removes a flow by backward-shift deletion.
-    pub fn remove(&mut self, hash: u32, slot: FlowSlot) {
+    pub(crate) fn remove(&mut self, hash: u32, slot: FlowSlot) {
         let mut hole = self.bucket(hash);
         while self.entries[hole].is_some_and(|entry| entry.slot != slot) {
             hole = self.next_index(hole);
@@ -113,7 +113,7 @@ impl FlowTable {
     }
 
     #[cfg(test)]
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.count
     }
 

@@ -15,7 +15,7 @@ use rayos_base::time::{Duration, Instant};
 const RETRIES_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
-pub struct HalfOpen {
+pub(crate) struct HalfOpen {
     pub flow: Flow,
     pub listener: u16,
     pub syn: Header,
@@ -33,7 +33,7 @@ pub struct HalfOpen {
 
 impl HalfOpen {
     /// Builds the SYN-ACK with the options that the peer offered.
-    pub fn syn_ack(&self, clock: u32, mss: u16) -> Header {
+    pub(crate) fn syn_ack(&self, clock: u32, mss: u16) -> Header {
         Header {
             sequence: self.initial_sequence,
             acknowledgement: self.syn.sequence + 1,
@@ -54,7 +54,7 @@ impl HalfOpen {
     }
 }
 
-pub struct HalfOpenTable {
+pub(crate) struct HalfOpenTable {
     entries: Box<[Option<HalfOpen>]>,
     pub timers: Timers,
     count: usize,
@@ -62,7 +62,7 @@ pub struct HalfOpenTable {
 }
 
 impl HalfOpenTable {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             entries: alloc::vec![None; TCP_HALF_OPEN_MAX].into_boxed_slice(),
             timers: Timers::new(TCP_HALF_OPEN_MAX),
@@ -71,19 +71,19 @@ impl HalfOpenTable {
         }
     }
 
-    pub fn get(&self, index: u16) -> Option<&HalfOpen> {
+    pub(crate) fn get(&self, index: u16) -> Option<&HalfOpen> {
         self.entries.get(usize::from(index))?.as_ref()
     }
 
-    pub fn get_mut(&mut self, index: u16) -> Option<&mut HalfOpen> {
+    pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut HalfOpen> {
         self.entries.get_mut(usize::from(index))?.as_mut()
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.count == self.entries.len()
     }
 
-    pub fn insert(&mut self, half_open: HalfOpen) -> Option<u16> {
+    pub(crate) fn insert(&mut self, half_open: HalfOpen) -> Option<u16> {
         let index = self.entries.iter().position(Option::is_none)?;
         self.entries[index] = Some(half_open);
         self.count += 1;
@@ -91,7 +91,7 @@ impl HalfOpenTable {
         Some(index as u16)
     }
 
-    pub fn remove(&mut self, index: u16) -> Option<HalfOpen> {
+    pub(crate) fn remove(&mut self, index: u16) -> Option<HalfOpen> {
         let entry = self.entries.get_mut(usize::from(index))?.take()?;
         self.count -= 1;
         self.timers.disarm(index);
@@ -99,7 +99,7 @@ impl HalfOpenTable {
     }
 
     /// Records that the SYN-ACK was sent and arms its retransmission timer.
-    pub fn on_sent(&mut self, index: u16, now: Instant) {
+    pub(crate) fn on_sent(&mut self, index: u16, now: Instant) {
         let Some(entry) = self.get_mut(index) else {
             return;
         };
@@ -110,7 +110,7 @@ impl HalfOpenTable {
     }
 
     /// Marks the SYN-ACK for retransmission. Returns false if the retries are used up.
-    pub fn on_deadline(&mut self, index: u16) -> bool {
+    pub(crate) fn on_deadline(&mut self, index: u16) -> bool {
         let Some(entry) = self.get_mut(index) else {
             return false;
         };
@@ -121,18 +121,18 @@ impl HalfOpenTable {
     }
 
     /// Finds any entry that belongs to `listener`.
-    pub fn find_by_listener(&self, listener: u16) -> Option<u16> {
+    pub(crate) fn find_by_listener(&self, listener: u16) -> Option<u16> {
         let mut entries = self.entries.iter();
         entries
             .position(|entry| entry.is_some_and(|entry| entry.listener == listener))
             .map(|index| index as u16)
     }
 
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.count
     }
 
-    pub const fn high_water(&self) -> usize {
+    pub(crate) const fn high_water(&self) -> usize {
         self.high_water
     }
 }

@@ -3,38 +3,38 @@
 use crate::sequence::Sequence;
 use serde::{Deserialize, Serialize};
 
-pub const HEADER_BYTES: usize = 20;
+pub(crate) const HEADER_BYTES: usize = 20;
 /// The data offset field allows at most 15 32-bit words.
-pub const HEADER_BYTES_MAX: usize = 60;
+pub(crate) const HEADER_BYTES_MAX: usize = 60;
 /// Size of the timestamps option, including padding.
-pub const TIMESTAMPS_BYTES: usize = 12;
+pub(crate) const TIMESTAMPS_BYTES: usize = 12;
 /// Number of blocks that fit alongside timestamps.
-pub const SACK_BLOCKS_SENT_MAX: usize = 3;
+pub(crate) const SACK_BLOCKS_SENT_MAX: usize = 3;
 const SACK_BLOCKS_READ_MAX: usize = 4;
 /// Larger shifts are clamped to this (RFC 7323, section 2.3).
-pub const WINDOW_SHIFT_MAX: u8 = 14;
+pub(crate) const WINDOW_SHIFT_MAX: u8 = 14;
 
-pub mod flags {
-    pub const FIN: u8 = 0x01;
-    pub const SYN: u8 = 0x02;
-    pub const RST: u8 = 0x04;
-    pub const PSH: u8 = 0x08;
-    pub const ACK: u8 = 0x10;
+pub(crate) mod flags {
+    pub(crate) const FIN: u8 = 0x01;
+    pub(crate) const SYN: u8 = 0x02;
+    pub(crate) const RST: u8 = 0x04;
+    pub(crate) const PSH: u8 = 0x08;
+    pub(crate) const ACK: u8 = 0x10;
 }
 
 /// A half-open range of sequence numbers.
-pub type Range = (Sequence, Sequence);
+pub(crate) type Range = (Sequence, Sequence);
 
 /// The timestamps option: TSval and TSecr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Timestamps {
+pub(crate) struct Timestamps {
     pub value: u32,
     pub echo: u32,
 }
 
 /// The fields and options of a TCP header, without ports and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Header {
+pub(crate) struct Header {
     pub sequence: Sequence,
     pub acknowledgement: Sequence,
     pub flags: u8,
@@ -48,41 +48,41 @@ pub struct Header {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct SackBlocks {
+pub(crate) struct SackBlocks {
     ranges: [Range; SACK_BLOCKS_READ_MAX],
     count: usize,
 }
 
 impl SackBlocks {
     /// Adds a block, or drops it if the list is full; the next segment reports it again.
-    pub fn push(&mut self, range: Range) {
+    pub(crate) fn push(&mut self, range: Range) {
         if let Some(slot) = self.ranges.get_mut(self.count) {
             *slot = range;
             self.count += 1;
         }
     }
 
-    pub fn as_slice(&self) -> &[Range] {
+    pub(crate) fn as_slice(&self) -> &[Range] {
         &self.ranges[..self.count]
     }
 }
 
 /// The header or an option has an invalid length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Malformed;
+pub(crate) struct Malformed;
 
 impl Header {
-    pub const fn has(&self, flag: u8) -> bool {
+    pub(crate) const fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// SEG.LEN: the payload length, plus one each for SYN and FIN.
-    pub const fn sequence_length(&self, payload: usize) -> usize {
+    pub(crate) const fn sequence_length(&self, payload: usize) -> usize {
         payload + self.has(flags::SYN) as usize + self.has(flags::FIN) as usize
     }
 
     /// `bytes` is the whole header and nothing else.
-    pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let Some((fixed, options)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Err(Malformed);
         };
@@ -145,7 +145,7 @@ impl Header {
     }
 
     /// Writes the header; its checksum stays 0. Returns its bytes.
-    pub fn emit<'a>(
+    pub(crate) fn emit<'a>(
         &self,
         source_port: u16,
         destination_port: u16,

@@ -9,7 +9,7 @@ use rayos_base::time::Instant;
 
 impl Connection {
     /// Processes a segment. Returns a reset for the caller to send, if one is needed.
-    pub fn on_segment(
+    pub(crate) fn on_segment(
         &mut self,
         context: &mut TcpContext<'_>,
         header: &Header,
@@ -285,7 +285,7 @@ impl Connection {
     }
 
     /// Builds the reset that aborts this connection.
-    pub fn reset(&self) -> Header {
+    pub(crate) fn reset(&self) -> Header {
         Header {
             sequence: self.sender.next,
             acknowledgement: self.receiver.next,
@@ -296,7 +296,7 @@ impl Connection {
 }
 
 /// Builds the reset for a segment that belongs to no connection (RFC 9293, section 3.10.7.1).
-pub fn reset_for(header: &Header, payload: usize) -> Header {
+pub(crate) fn reset_for(header: &Header, payload: usize) -> Header {
     if header.has(flags::ACK) {
         return Header {
             sequence: header.acknowledgement,

@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 
-pub struct IndexQueue {
+pub(crate) struct IndexQueue {
     queue: Box<[u16]>,
     is_queued: Box<[bool]>,
     first: usize,
@@ -10,7 +10,7 @@ pub struct IndexQueue {
 }
 
 impl IndexQueue {
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self {
             queue: alloc::vec![0; capacity].into_boxed_slice(),
             is_queued: alloc::vec![false; capacity].into_boxed_slice(),
@@ -20,7 +20,7 @@ impl IndexQueue {
     }
 
     /// Does nothing if the index is already queued.
-    pub fn push(&mut self, index: u16) {
+    pub(crate) fn push(&mut self, index: u16) {
         if core::mem::replace(&mut self.is_queued[usize::from(index)], true) {
             return;
         }
@@ -29,7 +29,7 @@ impl IndexQueue {
         self.count += 1;
     }
 
-    pub fn pop(&mut self) -> Option<u16> {
+    pub(crate) fn pop(&mut self) -> Option<u16> {
         let index = self.first()?;
         self.first = (self.first + 1) % self.queue.len();
         self.count -= 1;
@@ -37,11 +37,11 @@ impl IndexQueue {
         Some(index)
     }
 
-    pub fn first(&self) -> Option<u16> {
+    pub(crate) fn first(&self) -> Option<u16> {
         (self.count > 0).then(|| self.queue[self.first])
     }
 
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.count
     }
 }

@@ -13,7 +13,7 @@ use rayos_base::limits::TCP_LISTENERS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
-pub struct Listener {
+pub(crate) struct Listener {
     pub tenant: Tenant,
     pub address: Option<IpAddr>,
     pub port: u16,
@@ -26,7 +26,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    pub fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.accept_queue.count() < self.backlog
     }
 
@@ -44,7 +44,7 @@ struct Slot {
     listener: Option<Listener>,
 }
 
-pub struct Listeners {
+pub(crate) struct Listeners {
     slots: Box<[Slot]>,
     links: Links,
     refused: u64,
@@ -52,7 +52,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    pub fn new(connections: usize) -> Self {
+    pub(crate) fn new(connections: usize) -> Self {
         let slots = (0..TCP_LISTENERS_MAX).map(|_| Slot {
             generation: 0,
             listener: None,
@@ -65,7 +65,7 @@ impl Listeners {
         }
     }
 
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         tenant: Tenant,
         address: Option<IpAddr>,
@@ -101,7 +101,7 @@ impl Listeners {
         Ok(ListenerId::new(index as u32, generation))
     }
 
-    pub fn remove(&mut self, index: u16) -> Option<Listener> {
+    pub(crate) fn remove(&mut self, index: u16) -> Option<Listener> {
         let slot = self.slots.get_mut(usize::from(index))?;
         let listener = slot.listener.take()?;
         slot.generation = slot.generation.wrapping_add(1);
@@ -109,7 +109,7 @@ impl Listeners {
     }
 
     /// Adds a connection to the accept queue.
-    pub fn enqueue(&mut self, listener: u16, connection: u16) {
+    pub(crate) fn enqueue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
             self.links.append(&mut listener.accept_queue, connection);
@@ -118,7 +118,7 @@ impl Listeners {
     }
 
     /// Removes an accepted or closed connection from the accept queue.
-    pub fn dequeue(&mut self, listener: u16, connection: u16) {
+    pub(crate) fn dequeue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
             self.links.remove(&mut listener.accept_queue, connection);
@@ -126,25 +126,25 @@ impl Listeners {
     }
 
     /// The connection that has waited longest.
-    pub fn first_waiting(&self, listener: u16) -> Option<u16> {
+    pub(crate) fn first_waiting(&self, listener: u16) -> Option<u16> {
         self.get(listener)?.accept_queue.first()
     }
 
-    pub fn index_of(&self, id: ListenerId) -> Option<u16> {
+    pub(crate) fn index_of(&self, id: ListenerId) -> Option<u16> {
         let slot = self.slots.get(id.slot())?;
         (slot.generation == id.generation() && slot.listener.is_some()).then_some(id.slot() as u16)
     }
 
-    pub fn get_mut(&mut self, index: u16) -> Option<&mut Listener> {
+    pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut Listener> {
         self.slots.get_mut(usize::from(index))?.listener.as_mut()
     }
 
-    pub fn get(&self, index: u16) -> Option<&Listener> {
+    pub(crate) fn get(&self, index: u16) -> Option<&Listener> {
         self.slots.get(usize::from(index))?.listener.as_ref()
     }
 
     /// Finds the listener for a flow, preferring a specific address over the wildcard.
-    pub fn find(&self, flow: &Flow) -> Option<u16> {
+    pub(crate) fn find(&self, flow: &Flow) -> Option<u16> {
         let mut found = None;
         for (index, slot) in self.slots.iter().enumerate() {
             if let Some(listener) = &slot.listener
@@ -157,16 +157,16 @@ impl Listeners {
         found
     }
 
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         let slots = self.slots.iter();
         slots.filter(|slot| slot.listener.is_some()).count()
     }
 
-    pub const fn refused(&self) -> u64 {
+    pub(crate) const fn refused(&self) -> u64 {
         self.refused
     }
 
-    pub fn views(&self) -> impl Iterator<Item = ListenerView> {
+    pub(crate) fn views(&self) -> impl Iterator<Item = ListenerView> {
         let listeners = self.slots.iter().filter_map(|slot| slot.listener.as_ref());
         listeners.map(|listener| ListenerView {
             tenant: listener.tenant,

@@ -17,7 +17,7 @@ const SENDS_PER_ROUND: usize = 4;
 
 /// The result of `Connection::transmit`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TransmitStatus {
+pub(crate) enum TransmitStatus {
     Done,
     /// The connection may have more to send, but yields to the others.
     More,
@@ -42,7 +42,7 @@ enum SendReason {
 }
 
 impl Connection {
-    pub fn transmit(
+    pub(crate) fn transmit(
         &mut self,
         context: &mut TcpContext<'_>,
         sink: &mut dyn SegmentSink,
@@ -450,7 +450,7 @@ impl Connection {
 }
 
 /// Passes a segment, or a batch of segments, to the sink.
-pub fn send_from(
+pub(crate) fn send_from(
     flow: crate::flow::Flow,
     sink: &mut dyn SegmentSink,
     header: &Header,
@@ -470,7 +470,7 @@ pub fn send_from(
 }
 
 /// The MSS to advertise for a route with this MTU.
-pub fn advertised_mss(mtu: usize, remote: core::net::IpAddr) -> u16 {
+pub(crate) fn advertised_mss(mtu: usize, remote: core::net::IpAddr) -> u16 {
     let bytes = mtu.saturating_sub(ip_and_tcp_bytes(remote)).max(88);
     u16::try_from(bytes).unwrap_or(u16::MAX)
 }

@@ -7,9 +7,9 @@ use crate::lists::{Links, List};
 use alloc::boxed::Box;
 
 /// More than the usual number of peers, yet few enough to scan for the largest group.
-pub const GROUPS: usize = 1024;
+pub(crate) const GROUPS: usize = 1024;
 
-pub struct PeerGroups {
+pub(crate) struct PeerGroups {
     groups: Box<[List]>,
     links: Links,
     count: usize,
@@ -17,7 +17,7 @@ pub struct PeerGroups {
 }
 
 impl PeerGroups {
-    pub fn new(connections: usize) -> Self {
+    pub(crate) fn new(connections: usize) -> Self {
         Self {
             groups: alloc::vec![List::EMPTY; GROUPS].into_boxed_slice(),
             links: Links::new(connections),
@@ -26,40 +26,40 @@ impl PeerGroups {
         }
     }
 
-    pub fn insert(&mut self, group: u16, connection: u16) {
+    pub(crate) fn insert(&mut self, group: u16, connection: u16) {
         self.links
             .append(&mut self.groups[usize::from(group)], connection);
         self.count += 1;
         self.high_water = self.high_water.max(self.count);
     }
 
-    pub fn remove(&mut self, group: u16, connection: u16) {
+    pub(crate) fn remove(&mut self, group: u16, connection: u16) {
         self.links
             .remove(&mut self.groups[usize::from(group)], connection);
         self.count -= 1;
     }
 
     /// Marks the connection as the most recently active of its group.
-    pub fn touch(&mut self, group: u16, connection: u16) {
+    pub(crate) fn touch(&mut self, group: u16, connection: u16) {
         let group = &mut self.groups[usize::from(group)];
         self.links.remove(group, connection);
         self.links.append(group, connection);
     }
 
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.count
     }
 
-    pub const fn high_water(&self) -> usize {
+    pub(crate) const fn high_water(&self) -> usize {
         self.high_water
     }
 
-    pub fn count_of(&self, group: u16) -> usize {
+    pub(crate) fn count_of(&self, group: u16) -> usize {
         self.groups[usize::from(group)].count()
     }
 
     /// The least recently active connection of the largest group, and the size of that group.
-    pub fn eviction_candidate(&self) -> Option<(u16, usize)> {
+    pub(crate) fn eviction_candidate(&self) -> Option<(u16, usize)> {
         let largest = self.groups.iter().max_by_key(|group| group.count())?;
         Some((largest.first()?, largest.count()))
     }

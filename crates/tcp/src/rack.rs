@@ -10,7 +10,7 @@ const PERSISTENCE: u32 = 16;
 const DUPLICATE_THRESHOLD: usize = 3;
 
 #[derive(Debug, Default)]
-pub struct Rack {
+pub(crate) struct Rack {
     /// Send time and end of the most recently sent range that was delivered.
     newest: Option<(Instant, Sequence)>,
     round_trip: Duration,
@@ -26,7 +26,7 @@ pub struct Rack {
 impl Rack {
     /// Records a delivered range. `is_for_original` means that the ACK is known to predate a retransmission; `min_rtt`
     /// is the shortest RTT seen.
-    pub fn on_delivered(
+    pub(crate) fn on_delivered(
         &mut self,
         now: Instant,
         range: &SentRange,
@@ -58,7 +58,7 @@ impl Rack {
     }
 
     /// Widens the reordering window after a spurious retransmission.
-    pub fn on_dsack(&mut self, first: Sequence, next: Sequence) {
+    pub(crate) fn on_dsack(&mut self, first: Sequence, next: Sequence) {
         if self
             .widened_until
             .is_none_or(|until| !first.is_before(until))
@@ -70,13 +70,13 @@ impl Rack {
     }
 
     /// Widens the reordering window sharply after a spurious recovery.
-    pub fn on_spurious_recovery(&mut self) {
+    pub(crate) fn on_spurious_recovery(&mut self) {
         self.has_seen_reordering = true;
         self.window_multiple = (2 * self.window_multiple + 2).min(16);
         self.persistence = PERSISTENCE;
     }
 
-    pub const fn on_recovered(&mut self) {
+    pub(crate) const fn on_recovered(&mut self) {
         self.persistence = self.persistence.saturating_sub(1);
         if self.persistence == 0 {
             self.window_multiple = 0;
@@ -84,7 +84,7 @@ impl Rack {
     }
 
     /// Marks overdue ranges as lost. Returns their size in bytes and when to check again.
-    pub fn detect(
+    pub(crate) fn detect(
         &self,
         now: Instant,
         scoreboard: &mut Scoreboard,

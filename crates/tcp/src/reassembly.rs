@@ -11,7 +11,7 @@ use rayos_base::fixed::Full;
 const INLINE: usize = 4;
 
 #[derive(Default)]
-pub struct ReassemblyQueue {
+pub(crate) struct ReassemblyQueue {
     ranges: SpillVec<Range, INLINE>,
     /// Starts of the most recently updated ranges, newest first.
     latest: [Sequence; SACK_BLOCKS_SENT_MAX],
@@ -19,31 +19,31 @@ pub struct ReassemblyQueue {
 
 /// Whether an inserted range overlapped data already received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Insertion {
+pub(crate) enum Insertion {
     New,
     /// Holds the first overlapping part.
     Duplicate(Range),
 }
 
 impl ReassemblyQueue {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
     /// Reserves space for another range, if the pool has memory.
-    pub fn reserve(&mut self, pool: &mut VecPool<Range>) {
+    pub(crate) fn reserve(&mut self, pool: &mut VecPool<Range>) {
         if self.ranges.is_full() {
             self.ranges.spill(pool);
         }
     }
 
     /// Clears the queue and returns borrowed memory.
-    pub fn release(&mut self, pool: &mut VecPool<Range>) {
+    pub(crate) fn release(&mut self, pool: &mut VecPool<Range>) {
         self.ranges.release(pool);
     }
 
     /// Whether there is a free slot or the range can be merged with an existing one.
-    pub fn can_insert(&self, start: Sequence, end: Sequence) -> bool {
+    pub(crate) fn can_insert(&self, start: Sequence, end: Sequence) -> bool {
         !self.ranges.is_full()
             || self
                 .ranges
@@ -52,7 +52,7 @@ impl ReassemblyQueue {
     }
 
     /// Records `start..end` as received.
-    pub fn insert(&mut self, start: Sequence, end: Sequence) -> Result<Insertion, Full> {
+    pub(crate) fn insert(&mut self, start: Sequence, end: Sequence) -> Result<Insertion, Full> {
         let first = self.ranges.partition_point(|run| run.1.is_before(start));
         let last = self.ranges.partition_point(|run| !run.0.is_after(end));
         if first == last {
@@ -80,7 +80,7 @@ impl ReassemblyQueue {
     }
 
     /// Removes the ranges that `next` has reached. Returns the new end of the in-order data.
-    pub fn advance(&mut self, next: Sequence) -> Sequence {
+    pub(crate) fn advance(&mut self, next: Sequence) -> Sequence {
         let mut end = next;
         while let Some(run) = self.ranges.first().copied()
             && !run.0.is_after(end)
@@ -92,14 +92,14 @@ impl ReassemblyQueue {
     }
 
     /// The first part of `start..end` that was already received.
-    pub fn overlap(&self, start: Sequence, end: Sequence) -> Option<Range> {
+    pub(crate) fn overlap(&self, start: Sequence, end: Sequence) -> Option<Range> {
         let run = self.ranges.iter().find(|run| run.1.is_after(start))?;
         let shared = (run.0.later(start), run.1.earlier(end));
         shared.0.is_before(shared.1).then_some(shared)
     }
 
     /// The SACK blocks to send: the D-SACK block, then the ranges, newest first.
-    pub fn blocks(&self, duplicate: Option<Range>) -> SackBlocks {
+    pub(crate) fn blocks(&self, duplicate: Option<Range>) -> SackBlocks {
         let mut blocks = SackBlocks::default();
         if let Some(range) = duplicate {
             blocks.push(range);
@@ -127,7 +127,7 @@ impl ReassemblyQueue {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self, next: Sequence, edge: Sequence) {
+    pub(crate) fn assert_consistent(&self, next: Sequence, edge: Sequence) {
         let mut before = next;
         for (start, end) in self.ranges.iter() {
             assert!(start.is_after(before), "runs touch");

@@ -24,13 +24,13 @@ const TIMESTAMP_LIFETIME: Duration = Duration::from_secs(24 * 86_400);
 
 /// When the next ACK is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AckDue {
+pub(crate) enum AckDue {
     No,
     By(Instant),
     Now,
 }
 
-pub struct Receiver {
+pub(crate) struct Receiver {
     pub ring: Ring,
     /// RCV.NXT: the next sequence number expected.
     pub next: Sequence,
@@ -57,7 +57,7 @@ pub struct Receiver {
 
 impl Receiver {
     /// `next` is the first byte of the stream, after the peer's SYN.
-    pub fn new(next: Sequence, ring: Ring, window_shift: u8, edge: Sequence) -> Self {
+    pub(crate) fn new(next: Sequence, ring: Ring, window_shift: u8, edge: Sequence) -> Self {
         Self {
             ring,
             next,
@@ -79,23 +79,23 @@ impl Receiver {
     }
 
     /// Starts the stream at `next` once the peer's initial sequence number is known.
-    pub const fn restart(&mut self, next: Sequence, window: usize) {
+    pub(crate) const fn restart(&mut self, next: Sequence, window: usize) {
         self.next = next;
         self.edge = next.wrapping_add(window);
         self.last_ack_sent = next;
         self.measure_end = next.wrapping_add(INITIAL_CAPACITY);
     }
 
-    pub fn timestamp_echo(&self) -> u32 {
+    pub(crate) fn timestamp_echo(&self) -> u32 {
         self.timestamp.map_or(0, |(value, _)| value)
     }
 
-    pub const fn start_timestamps(&mut self, now: Instant, value: u32) {
+    pub(crate) const fn start_timestamps(&mut self, now: Instant, value: u32) {
         self.timestamp = Some((value, now));
     }
 
     /// Whether `value` is older than the recorded timestamp (PAWS, RFC 7323, section 5.3).
-    pub fn is_old_timestamp(&self, now: Instant, value: u32) -> bool {
+    pub(crate) fn is_old_timestamp(&self, now: Instant, value: u32) -> bool {
         self.timestamp.is_some_and(|(recent, at)| {
             Sequence::new(value).is_before(Sequence::new(recent))
                 && now.since(at) < TIMESTAMP_LIFETIME
@@ -103,14 +103,14 @@ impl Receiver {
     }
 
     /// Updates the timestamp to echo, given an acceptable segment that begins at `start`.
-    pub fn update_timestamp(&mut self, now: Instant, start: Sequence, value: u32) {
+    pub(crate) fn update_timestamp(&mut self, now: Instant, start: Sequence, value: u32) {
         if !start.is_after(self.last_ack_sent) && !self.is_old_timestamp(now, value) {
             self.timestamp = Some((value, now));
         }
     }
 
     /// Whether any part of the segment is in the window (RFC 9293, section 3.4).
-    pub fn is_acceptable(&self, start: Sequence, length: usize) -> bool {
+    pub(crate) fn is_acceptable(&self, start: Sequence, length: usize) -> bool {
         let window = self.edge.since(self.next);
         match (length, window) {
             (0, 0) => start == self.next,
@@ -122,7 +122,7 @@ impl Receiver {
 
     /// Stores the payload of an acceptable segment. `mss` is the largest payload that the peer sends on the wire.
     /// Returns whether there is something new to read.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         context: &mut TcpContext<'_>,
         start: Sequence,
@@ -256,7 +256,7 @@ impl Receiver {
     }
 
     /// Re-enters quick-ACK mode: there was no data to carry the ACK, and the peer may have been waiting for it.
-    pub const fn on_ack_timeout(&mut self) {
+    pub(crate) const fn on_ack_timeout(&mut self) {
         self.ack_due = AckDue::Now;
         self.quick_acks = QUICK_ACKS;
     }
@@ -272,7 +272,7 @@ impl Receiver {
         self.measure_end = self.next + self.capacity;
     }
 
-    pub fn consume(&mut self, pool: &mut ChunkPool, count: usize) -> usize {
+    pub(crate) fn consume(&mut self, pool: &mut ChunkPool, count: usize) -> usize {
         let count = count.min(self.readable);
         self.ring.advance(pool, count);
         self.readable -= count;
@@ -302,7 +302,7 @@ impl Receiver {
 
     /// Whether the window has opened enough, and the peer has little enough left, for an immediate window update. Both
     /// thresholds are relative to the largest window that can be advertised; otherwise the peer could wait for ever.
-    pub fn needs_window_update(&self, pool: &ChunkPool, mss: usize) -> bool {
+    pub(crate) fn needs_window_update(&self, pool: &ChunkPool, mss: usize) -> bool {
         let capacity = self.effective_capacity(pool).min(self.window_max());
         let capacity = capacity.max(TCP_CHUNK_BYTES);
         let left = self.edge.since(self.next);
@@ -326,25 +326,25 @@ impl Receiver {
     }
 
     /// The window for the next header.
-    pub fn window(&self, pool: &ChunkPool, mss: usize) -> u16 {
+    pub(crate) fn window(&self, pool: &ChunkPool, mss: usize) -> u16 {
         let window = self.edge_to_advertise(pool, mss).since(self.next) >> self.window_shift;
         window.min(usize::from(u16::MAX)) as u16
     }
 
     /// The SACK blocks for the next header; a duplicate is reported once.
-    pub fn sack_blocks(&self) -> crate::header::SackBlocks {
+    pub(crate) fn sack_blocks(&self) -> crate::header::SackBlocks {
         self.reassembly.blocks(self.duplicate)
     }
 
     /// Records a fully duplicate segment for D-SACK (RFC 2883).
-    pub fn record_duplicate(&mut self, start: Sequence, end: Sequence) {
+    pub(crate) fn record_duplicate(&mut self, start: Sequence, end: Sequence) {
         if start.is_before(end) && !end.is_after(self.next) {
             self.duplicate = Some((start, end));
         }
     }
 
     /// Records that a segment carried the current ACK and window.
-    pub fn on_ack_sent(&mut self, pool: &ChunkPool, mss: usize) {
+    pub(crate) fn on_ack_sent(&mut self, pool: &ChunkPool, mss: usize) {
         self.edge = self.edge_to_advertise(pool, mss);
         if self.unacked > 0 {
             self.quick_acks = self.quick_acks.saturating_sub(1);
@@ -356,7 +356,7 @@ impl Receiver {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self) {
+    pub(crate) fn assert_consistent(&self) {
         self.ring.assert_consistent();
         assert!(!self.edge.is_before(self.next), "the window is negative");
         assert!(self.readable + self.edge.since(self.next) <= RING_BYTES_MAX + 65_536);

@@ -7,12 +7,12 @@ use rayos_base::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
-pub struct StatelessReply {
+pub(crate) struct StatelessReply {
     pub flow: Flow,
     pub header: Header,
 }
 
-pub struct ReplyQueue {
+pub(crate) struct ReplyQueue {
     pub queue: VecDeque<StatelessReply>,
     period_start: Instant,
     resets: usize,
@@ -20,7 +20,7 @@ pub struct ReplyQueue {
 }
 
 impl ReplyQueue {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             queue: VecDeque::with_capacity(TCP_REPLIES_MAX),
             period_start: Instant::ZERO,
@@ -29,7 +29,7 @@ impl ReplyQueue {
         }
     }
 
-    pub fn push(&mut self, flow: Flow, header: Header) {
+    pub(crate) fn push(&mut self, flow: Flow, header: Header) {
         if self.queue.len() < TCP_REPLIES_MAX {
             self.queue.push_back(StatelessReply { flow, header });
         } else {
@@ -39,7 +39,7 @@ impl ReplyQueue {
 
     /// Requeues a reply after the sink was busy. Half of the queue is reserved for new replies, because a flood from
     /// unreachable addresses would otherwise fill it permanently.
-    pub fn requeue(&mut self, reply: StatelessReply) {
+    pub(crate) fn requeue(&mut self, reply: StatelessReply) {
         match self.queue.len() < TCP_REPLIES_MAX / 2 {
             true => self.queue.push_back(reply),
             false => self.dropped += 1,
@@ -47,7 +47,7 @@ impl ReplyQueue {
     }
 
     /// Queues a reply to an unknown peer, subject to the per-second limit.
-    pub fn push_rate_limited(&mut self, now: Instant, flow: Flow, header: Header) {
+    pub(crate) fn push_rate_limited(&mut self, now: Instant, flow: Flow, header: Header) {
         if now.since(self.period_start) >= Duration::from_secs(1) {
             self.period_start = now;
             self.resets = 0;

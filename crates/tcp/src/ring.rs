@@ -11,15 +11,15 @@ use rayos_base::limits::{
 };
 
 /// Guaranteed capacity, wherever the front is within its chunk.
-pub const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
+pub(crate) const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
 /// Maximum number of chunks that the payload of one send can span.
-pub const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
+pub(crate) const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
 /// Number of inline chunk slots; 56 KiB is enough for most responses.
 const INLINE: usize = 8;
 
 const ABSENT: Chunk = Chunk::MAX;
 
-pub struct Ring {
+pub(crate) struct Ring {
     inline: [Chunk; INLINE],
     /// Replaces `inline` when not empty.
     spilled: Vec<Chunk>,
@@ -32,7 +32,7 @@ pub struct Ring {
 }
 
 impl Ring {
-    pub const fn new(group: u16) -> Self {
+    pub(crate) const fn new(group: u16) -> Self {
         Self {
             inline: [ABSENT; INLINE],
             spilled: Vec::new(),
@@ -44,14 +44,14 @@ impl Ring {
     }
 
     /// Has no effect while the ring holds memory, which must return to the group that it came from.
-    pub const fn set_group(&mut self, group: u16) {
+    pub(crate) const fn set_group(&mut self, group: u16) {
         if self.owned == 0 {
             self.group = group;
         }
     }
 
     /// Discards the contents and releases all memory.
-    pub fn clear(&mut self, pool: &mut ChunkPool) {
+    pub(crate) fn clear(&mut self, pool: &mut ChunkPool) {
         if self.owned > 0 {
             for index in 0..self.slots().len() {
                 self.release_chunk(pool, index);
@@ -62,17 +62,17 @@ impl Ring {
     }
 
     #[cfg(test)]
-    pub const fn owned(&self) -> usize {
+    pub(crate) const fn owned(&self) -> usize {
         self.owned
     }
 
     /// Bytes that fit without further allocation, assuming no holes.
-    pub const fn owned_bytes(&self) -> usize {
+    pub(crate) const fn owned_bytes(&self) -> usize {
         (self.owned * TCP_CHUNK_BYTES).saturating_sub(self.start)
     }
 
     /// The size that the ring could grow to now; at least one chunk, which the pool reserves.
-    pub fn max_capacity(&self, pool: &ChunkPool) -> usize {
+    pub(crate) fn max_capacity(&self, pool: &ChunkPool) -> usize {
         let max = match self.spilled.is_empty() && pool.rings.is_empty() {
             true => (INLINE - 1) * TCP_CHUNK_BYTES,
             false => RING_BYTES_MAX,
@@ -82,7 +82,7 @@ impl Ring {
     }
 
     /// Bytes that can be stored now after the first `length`.
-    pub fn space_after(&self, pool: &ChunkPool, length: usize) -> usize {
+    pub(crate) fn space_after(&self, pool: &ChunkPool, length: usize) -> usize {
         let allocated = self.owned_bytes().saturating_sub(length);
         let more = pool.available(self.group, self.owned) * TCP_CHUNK_BYTES;
         match self.owned {
@@ -92,7 +92,7 @@ impl Ring {
     }
 
     /// Stores as much of `bytes` at `offset` as memory allows. Returns the number stored.
-    pub fn store(&mut self, pool: &mut ChunkPool, offset: usize, bytes: &[u8]) -> usize {
+    pub(crate) fn store(&mut self, pool: &mut ChunkPool, offset: usize, bytes: &[u8]) -> usize {
         let mut stored = 0;
         while stored < bytes.len() {
             let length = bytes.len() - stored;
@@ -107,7 +107,7 @@ impl Ring {
     }
 
     /// Allocates and returns up to `length` bytes at `offset`, within one chunk.
-    pub fn slice_mut<'a>(
+    pub(crate) fn slice_mut<'a>(
         &mut self,
         pool: &'a mut ChunkPool,
         offset: usize,
@@ -137,7 +137,7 @@ impl Ring {
     }
 
     /// Up to `length` bytes at `offset`, within one chunk.
-    pub fn slice<'a>(&self, pool: &'a ChunkPool, offset: usize, length: usize) -> &'a [u8] {
+    pub(crate) fn slice<'a>(&self, pool: &'a ChunkPool, offset: usize, length: usize) -> &'a [u8] {
         match self.locate(offset) {
             Some((index, within)) if self.slots()[index] != ABSENT => {
                 let slice = pool.get(self.slots()[index]);
@@ -149,7 +149,7 @@ impl Ring {
     }
 
     /// The bytes at `offset` as one slice per chunk, and the number of slices.
-    pub fn slices<'a>(
+    pub(crate) fn slices<'a>(
         &self,
         pool: &'a ChunkPool,
         offset: usize,
@@ -170,7 +170,7 @@ impl Ring {
     }
 
     /// Discards `bytes` from the front.
-    pub fn advance(&mut self, pool: &mut ChunkPool, bytes: usize) {
+    pub(crate) fn advance(&mut self, pool: &mut ChunkPool, bytes: usize) {
         self.start += bytes;
         while self.start >= TCP_CHUNK_BYTES {
             self.start -= TCP_CHUNK_BYTES;
@@ -225,7 +225,7 @@ impl Ring {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self) {
+    pub(crate) fn assert_consistent(&self) {
         let slots = self.slots().iter();
         let present = slots.filter(|chunk| **chunk != ABSENT).count();
         assert_eq!(present, self.owned);

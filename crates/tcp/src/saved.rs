@@ -143,7 +143,7 @@ impl Tcp {
         saved
     }
 
-    /// `None` if it is invalid or there is no room for it; the peer then gets a reset.
+    /// `None` if it is invalid or there is no slot or memory for it; the peer then gets a reset.
     pub fn restore(&mut self, now: Instant, saved: &SavedConnection) -> Option<ConnectionId> {
         self.now = now;
         if !saved.is_valid() {

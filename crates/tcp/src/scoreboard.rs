@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 const INLINE: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RangeState {
+pub(crate) enum RangeState {
     InFlight,
     /// Selectively acknowledged; the peer holds it until the preceding hole is filled.
     Sacked,
@@ -20,7 +20,7 @@ pub enum RangeState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SentRange {
+pub(crate) struct SentRange {
     pub start: Sequence,
     pub end: Sequence,
     pub sent: Instant,
@@ -31,13 +31,13 @@ pub struct SentRange {
 }
 
 impl SentRange {
-    pub const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.end.since(self.start)
     }
 }
 
 #[derive(Default)]
-pub struct Scoreboard {
+pub(crate) struct Scoreboard {
     ranges: SpillVec<SentRange, INLINE>,
     in_flight: usize,
     sacked: usize,
@@ -45,28 +45,28 @@ pub struct Scoreboard {
 }
 
 impl Scoreboard {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    pub const fn in_flight(&self) -> usize {
+    pub(crate) const fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    pub const fn sacked(&self) -> usize {
+    pub(crate) const fn sacked(&self) -> usize {
         self.sacked
     }
 
-    pub const fn lost(&self) -> usize {
+    pub(crate) const fn lost(&self) -> usize {
         self.lost
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &SentRange> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &SentRange> {
         self.ranges.iter()
     }
 
     /// Whether new data can get a range of its own or be merged into the last one.
-    pub fn can_push(&self) -> bool {
+    pub(crate) fn can_push(&self) -> bool {
         self.ranges.len() < self.push_limit() || self.ranges.last().is_some_and(is_mergeable)
     }
 
@@ -76,24 +76,24 @@ impl Scoreboard {
     }
 
     /// Switches to a larger list, for finer tracking during loss or with much data in flight.
-    pub fn spill(&mut self, pool: &mut VecPool<SentRange>) {
+    pub(crate) fn spill(&mut self, pool: &mut VecPool<SentRange>) {
         self.ranges.spill(pool);
     }
 
-    pub fn spill_if_busy(&mut self, pool: &mut VecPool<SentRange>) {
+    pub(crate) fn spill_if_busy(&mut self, pool: &mut VecPool<SentRange>) {
         if self.ranges.len() >= INLINE / 2 {
             self.ranges.spill(pool);
         }
     }
 
     /// Clears the scoreboard and returns borrowed memory.
-    pub fn release(&mut self, pool: &mut VecPool<SentRange>) {
+    pub(crate) fn release(&mut self, pool: &mut VecPool<SentRange>) {
         self.ranges.release(pool);
         (self.in_flight, self.sacked, self.lost) = (0, 0, 0);
     }
 
     /// Records newly sent data. Once the list is half full, send times within `tolerance_ns` count as equal.
-    pub fn push(&mut self, start: Sequence, end: Sequence, now: Instant, tolerance_ns: u64) {
+    pub(crate) fn push(&mut self, start: Sequence, end: Sequence, now: Instant, tolerance_ns: u64) {
         self.in_flight += end.since(start);
         let is_long = self.ranges.len() >= self.ranges.capacity() / 2;
         let is_full = self.ranges.len() >= self.push_limit();
@@ -120,7 +120,7 @@ impl Scoreboard {
     }
 
     /// Removes everything before `end`; calls `visit` for ranges not SACKed before.
-    pub fn acknowledge(&mut self, end: Sequence, mut visit: impl FnMut(&SentRange)) {
+    pub(crate) fn acknowledge(&mut self, end: Sequence, mut visit: impl FnMut(&SentRange)) {
         let mut passed = 0;
         while let Some(range) = self.ranges.get(passed).copied()
             && range.start.is_before(end)
@@ -143,7 +143,7 @@ impl Scoreboard {
     }
 
     /// Applies a SACK block; calls `visit` for newly SACKed ranges.
-    pub fn mark_sacked(
+    pub(crate) fn mark_sacked(
         &mut self,
         start: Sequence,
         end: Sequence,
@@ -178,7 +178,7 @@ impl Scoreboard {
     }
 
     /// Marks the in-flight ranges that match `is_lost` as lost. Returns their size in bytes.
-    pub fn mark_lost(&mut self, mut is_lost: impl FnMut(&SentRange) -> bool) -> usize {
+    pub(crate) fn mark_lost(&mut self, mut is_lost: impl FnMut(&SentRange) -> bool) -> usize {
         let before = self.lost;
         for index in 0..self.ranges.len() {
             let range = self.ranges[index];
@@ -190,7 +190,7 @@ impl Scoreboard {
     }
 
     /// Marks the first `bytes` as lost, or the whole first range if it cannot be split.
-    pub fn mark_first_lost(&mut self, bytes: usize) {
+    pub(crate) fn mark_first_lost(&mut self, bytes: usize) {
         let Some(range) = self.ranges.first().copied() else {
             return;
         };
@@ -204,7 +204,7 @@ impl Scoreboard {
 
     /// Marks everything in flight as lost after a timeout. SACKs are retained unless the very first range is SACKed,
     /// which means that the peer reneged.
-    pub fn mark_all_lost(&mut self) {
+    pub(crate) fn mark_all_lost(&mut self) {
         let has_reneged = self
             .ranges
             .first()
@@ -217,7 +217,7 @@ impl Scoreboard {
     }
 
     /// Marks all lost ranges as in flight again.
-    pub fn mark_none_lost(&mut self) {
+    pub(crate) fn mark_none_lost(&mut self) {
         for index in 0..self.ranges.len() {
             if self.ranges[index].state == RangeState::Lost {
                 self.set_state(index, RangeState::InFlight);
@@ -226,7 +226,7 @@ impl Scoreboard {
     }
 
     /// The first range to retransmit.
-    pub fn first_lost(&self) -> Option<&SentRange> {
+    pub(crate) fn first_lost(&self) -> Option<&SentRange> {
         if self.lost == 0 {
             return None;
         }
@@ -236,7 +236,7 @@ impl Scoreboard {
     }
 
     /// Records the retransmission of `start..end`, which must lie within one range.
-    pub fn mark_retransmitted(&mut self, start: Sequence, end: Sequence, now: Instant) {
+    pub(crate) fn mark_retransmitted(&mut self, start: Sequence, end: Sequence, now: Instant) {
         let mut index = self
             .ranges
             .partition_point(|range| !range.end.is_after(start));
@@ -315,7 +315,7 @@ impl Scoreboard {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self, start: Sequence, end: Sequence) {
+    pub(crate) fn assert_consistent(&self, start: Sequence, end: Sequence) {
         let (mut at, mut sums) = (start, [0; 3]);
         for range in self.ranges.iter() {
             assert_eq!(range.start, at, "a gap between flights");

@@ -10,7 +10,7 @@ use rayos_socket::fairness::ClientKey;
 
 /// Domain separator: the same endpoints give unrelated values for each purpose.
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     InitialSequence = 1,
     PortOffset = 2,
     Clock = 3,
@@ -18,13 +18,13 @@ pub enum Purpose {
 }
 
 #[derive(Clone, Debug)]
-pub struct Secret {
+pub(crate) struct Secret {
     low: u64,
     high: u64,
 }
 
 impl Secret {
-    pub fn new(key: [u8; 16]) -> Self {
+    pub(crate) fn new(key: [u8; 16]) -> Self {
         let number = u128::from_le_bytes(key);
         Self {
             low: number as u64,
@@ -32,7 +32,7 @@ impl Secret {
         }
     }
 
-    pub fn number(&self, purpose: Purpose, flow: &Flow) -> u64 {
+    pub(crate) fn number(&self, purpose: Purpose, flow: &Flow) -> u64 {
         let mut message = [0; 40];
         message[0] = purpose as u8;
         message[1] = flow.tenant.index() as u8;
@@ -44,7 +44,7 @@ impl Secret {
     }
 
     /// The cookie hash for a SYN with this sequence number in this period.
-    pub fn cookie(&self, flow: &Flow, sequence: Sequence, period: u32) -> u32 {
+    pub(crate) fn cookie(&self, flow: &Flow, sequence: Sequence, period: u32) -> u32 {
         let number = self.number(Purpose::Cookie, flow);
         let mut message = [0; 16];
         message[..8].copy_from_slice(&number.to_le_bytes());
@@ -54,7 +54,7 @@ impl Secret {
     }
 
     /// The group in which the connections of an address are counted.
-    pub fn group(&self, address: IpAddr) -> u16 {
+    pub(crate) fn group(&self, address: IpAddr) -> u16 {
         let client = ClientKey::of(address).number();
         (self.hash(&client.to_le_bytes()) % GROUPS as u64) as u16
     }

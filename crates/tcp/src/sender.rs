@@ -25,7 +25,7 @@ const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The loss recovery state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
+pub(crate) enum Phase {
     Open,
     /// Fast recovery, which ends when `until` is acknowledged. The other fields are for proportional rate reduction
     /// (RFC 6937).
@@ -43,7 +43,7 @@ pub enum Phase {
 
 /// The congestion state to restore if a loss proves spurious (RFC 4015).
 #[derive(Clone, Copy, Debug)]
-pub struct Undo {
+pub(crate) struct Undo {
     pub window: usize,
     pub threshold: Option<usize>,
     /// Our timestamp at the first retransmission.
@@ -52,12 +52,12 @@ pub struct Undo {
 
 /// An outstanding tail loss probe (RFC 8985, section 7).
 #[derive(Clone, Copy, Debug)]
-pub struct TailProbe {
+pub(crate) struct TailProbe {
     pub end: Sequence,
     pub was_retransmission: bool,
 }
 
-pub struct Sender {
+pub(crate) struct Sender {
     /// SND.UNA and SND.NXT: the oldest unacknowledged byte and the first unsent one.
     pub unacked: Sequence,
     pub next: Sequence,
@@ -104,7 +104,7 @@ pub struct Sender {
 
 impl Sender {
     /// `unacked` is the first byte of the stream, after the SYN.
-    pub fn new(unacked: Sequence, ring: Ring, mss: usize) -> Self {
+    pub(crate) fn new(unacked: Sequence, ring: Ring, mss: usize) -> Self {
         Self {
             unacked,
             next: unacked,
@@ -142,37 +142,37 @@ impl Sender {
     }
 
     /// The sequence number after the last byte written.
-    pub fn data_end(&self) -> Sequence {
+    pub(crate) fn data_end(&self) -> Sequence {
         self.unacked + self.queued
     }
 
     /// Bytes that were never sent.
-    pub fn unsent(&self) -> usize {
+    pub(crate) fn unsent(&self) -> usize {
         self.data_end().saturating_since(self.next)
     }
 
     /// Whether the FIN has yet to be sent.
-    pub const fn is_fin_pending(&self) -> bool {
+    pub(crate) const fn is_fin_pending(&self) -> bool {
         self.is_finished && !self.has_sent_fin
     }
 
     /// Whether everything, including the FIN, has been acknowledged.
-    pub fn is_fin_acked(&self) -> bool {
+    pub(crate) fn is_fin_acked(&self) -> bool {
         self.has_sent_fin && self.unacked == self.next
     }
 
     /// The unused part of the peer's window, in bytes.
-    pub fn usable_window(&self) -> usize {
+    pub(crate) fn usable_window(&self) -> usize {
         (self.unacked + self.window).saturating_since(self.next)
     }
 
     /// Size of the send buffer: enough for two congestion windows, as memory allows.
-    pub fn capacity(&self, pool: &ChunkPool) -> usize {
+    pub(crate) fn capacity(&self, pool: &ChunkPool) -> usize {
         let wanted = QUEUE_BYTES_MIN.max(2 * self.congestion.window());
         wanted.min(self.ring.max_capacity(pool))
     }
 
-    pub fn space(&self, pool: &ChunkPool) -> usize {
+    pub(crate) fn space(&self, pool: &ChunkPool) -> usize {
         if self.is_finished {
             return 0;
         }
@@ -183,31 +183,12 @@ impl Sender {
         free.min(self.ring.space_after(pool, self.queued))
     }
 
-    pub fn write(&mut self, pool: &mut ChunkPool, bytes: &[u8]) -> usize {
+    pub(crate) fn write(&mut self, pool: &mut ChunkPool, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.space(pool));
         let stored = self.ring.store(pool, self.queued, &bytes[..count]);
         self.queued += stored;
         self.check_space(pool, stored < bytes.len());
         stored
-    }
-
-    pub fn write_with(
-        &mut self,
-        pool: &mut ChunkPool,
-        count: usize,
-        fill: impl FnOnce(&mut [u8]) -> usize,
-    ) -> usize {
-        let count = count.min(self.space(pool));
-        let written = match self.ring.slice_mut(pool, self.queued, count) {
-            Some(buffer) if count > 0 => {
-                let length = buffer.len();
-                fill(buffer).min(length)
-            }
-            _ => 0,
-        };
-        self.queued += written;
-        self.check_space(pool, count == 0);
-        written
     }
 
     fn check_space(&mut self, pool: &mut ChunkPool, has_more: bool) {
@@ -218,18 +199,18 @@ impl Sender {
     }
 
     /// Returns all buffers to the pool.
-    pub fn release(&mut self, pool: &mut ChunkPool) {
+    pub(crate) fn release(&mut self, pool: &mut ChunkPool) {
         self.ring.clear(pool);
         self.scoreboard.release(&mut pool.sent_ranges);
     }
 
-    pub fn is_writable(&self, pool: &ChunkPool) -> bool {
+    pub(crate) fn is_writable(&self, pool: &ChunkPool) -> bool {
         let quarter = (self.capacity(pool) / 4).min(TCP_CHUNK_BYTES * 8);
         self.space(pool) > quarter
     }
 
     /// Sets the timers after data was sent or acknowledged.
-    pub fn arm(&mut self, now: Instant, mss: usize, has_sack: bool) {
+    pub(crate) fn arm(&mut self, now: Instant, mss: usize, has_sack: bool) {
         self.probe_at = None;
         if self.scoreboard.is_empty() {
             self.reorder_at = None;
@@ -265,12 +246,12 @@ impl Sender {
         }
     }
 
-    pub fn retransmit_at(&self) -> Instant {
+    pub(crate) fn retransmit_at(&self) -> Instant {
         self.rto_start + self.rtt.rto()
     }
 
     /// The earliest deadline of the send timers.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         if self.scoreboard.is_empty() {
             return self.persist_at;
         }
@@ -279,7 +260,7 @@ impl Sender {
     }
 
     #[cfg(test)]
-    pub fn assert_consistent(&self) {
+    pub(crate) fn assert_consistent(&self) {
         self.ring.assert_consistent();
         let end = self.data_end() + usize::from(self.has_sent_fin && self.unacked != self.next);
         assert!(!self.next.is_after(end), "more was sent than there is");

@@ -5,32 +5,32 @@ use serde::{Deserialize, Serialize};
 
 /// A position in the byte stream of one direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Sequence(u32);
+pub(crate) struct Sequence(u32);
 
 impl Sequence {
-    pub const fn new(number: u32) -> Self {
+    pub(crate) const fn new(number: u32) -> Self {
         Self(number)
     }
 
-    pub const fn number(self) -> u32 {
+    pub(crate) const fn number(self) -> u32 {
         self.0
     }
 
-    pub const fn is_before(self, other: Self) -> bool {
+    pub(crate) const fn is_before(self, other: Self) -> bool {
         (self.0.wrapping_sub(other.0) as i32) < 0
     }
 
-    pub const fn is_after(self, other: Self) -> bool {
+    pub(crate) const fn is_after(self, other: Self) -> bool {
         other.is_before(self)
     }
 
     /// Distance from `earlier`, which must not be after `self`.
-    pub const fn since(self, earlier: Self) -> usize {
+    pub(crate) const fn since(self, earlier: Self) -> usize {
         self.0.wrapping_sub(earlier.0) as usize
     }
 
     /// Distance from `earlier`, or 0 if that is after `self`.
-    pub const fn saturating_since(self, earlier: Self) -> usize {
+    pub(crate) const fn saturating_since(self, earlier: Self) -> usize {
         if self.is_after(earlier) {
             self.since(earlier)
         } else {
@@ -39,15 +39,15 @@ impl Sequence {
     }
 
     /// The `const` equivalent of `+`.
-    pub const fn wrapping_add(self, bytes: usize) -> Self {
+    pub(crate) const fn wrapping_add(self, bytes: usize) -> Self {
         Self(self.0.wrapping_add(bytes as u32))
     }
 
-    pub const fn later(self, other: Self) -> Self {
+    pub(crate) const fn later(self, other: Self) -> Self {
         if self.is_before(other) { other } else { self }
     }
 
-    pub const fn earlier(self, other: Self) -> Self {
+    pub(crate) const fn earlier(self, other: Self) -> Self {
         if self.is_before(other) { self } else { other }
     }
 }

@@ -11,7 +11,7 @@ const FIRST: usize = TCP_CHUNKS_MAX;
 
 const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 
-pub struct SmallBuffers {
+pub(crate) struct SmallBuffers {
     /// Grows when the free list is empty, so memory is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
@@ -19,7 +19,7 @@ pub struct SmallBuffers {
 }
 
 impl SmallBuffers {
-    pub fn new(buffer_bytes: usize) -> Self {
+    pub(crate) fn new(buffer_bytes: usize) -> Self {
         let count = (buffer_bytes / POOL_BYTES_PER_BUFFER).min(TCP_CONNECTIONS_MAX);
         Self {
             bytes: Vec::with_capacity(count * TCP_SLIP_BYTES),
@@ -28,7 +28,7 @@ impl SmallBuffers {
         }
     }
 
-    pub const fn is_small(chunk: Chunk) -> bool {
+    pub(crate) const fn is_small(chunk: Chunk) -> bool {
         chunk as usize >= FIRST
     }
 
@@ -36,14 +36,14 @@ impl SmallBuffers {
         self.free.is_empty() && self.bytes.len() == self.count * TCP_SLIP_BYTES
     }
 
-    pub const fn available_bytes(&self) -> usize {
+    pub(crate) const fn available_bytes(&self) -> usize {
         match self.is_exhausted() {
             true => 0,
             false => TCP_SLIP_BYTES,
         }
     }
 
-    pub fn take(&mut self, bytes: usize) -> Option<Chunk> {
+    pub(crate) fn take(&mut self, bytes: usize) -> Option<Chunk> {
         if bytes > self.available_bytes() {
             return None;
         }
@@ -55,7 +55,7 @@ impl SmallBuffers {
     }
 
     /// Returns false for a full chunk.
-    pub fn release(&mut self, chunk: Chunk) -> bool {
+    pub(crate) fn release(&mut self, chunk: Chunk) -> bool {
         let is_small = Self::is_small(chunk);
         if is_small {
             invariant!(self.free.len() < self.count, "a slip was given back twice");
@@ -69,7 +69,7 @@ impl SmallBuffers {
     }
 
     /// `None` for a full chunk.
-    pub fn get(&self, chunk: Chunk) -> Option<&[u8]> {
+    pub(crate) fn get(&self, chunk: Chunk) -> Option<&[u8]> {
         if !Self::is_small(chunk) {
             return None;
         }
@@ -77,13 +77,13 @@ impl SmallBuffers {
         Some(&self.bytes[start..start + TCP_SLIP_BYTES])
     }
 
-    pub fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
+    pub(crate) fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
         let start = Self::start(chunk);
         &mut self.bytes[start..start + TCP_SLIP_BYTES]
     }
 
     #[cfg(test)]
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.bytes.len() / TCP_SLIP_BYTES - self.free.len()
     }
 }

@@ -21,7 +21,7 @@ const EPHEMERAL_PORTS: u64 = 28_232;
 impl Tcp {
     /// Listens on a port, at one address or at all of the tenant's. Up to `backlog` connections may wait to be
     /// accepted.
-    pub fn listen(
+    pub(crate) fn listen(
         &mut self,
         tenant: Tenant,
         local: Option<IpAddr>,
@@ -173,7 +173,7 @@ impl Tcp {
     }
 
     /// Takes the connection's future buffers from a share that belongs to `client`.
-    pub fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
+    pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
         // Not the share of the client's own connections: if those had filled it, their data could never be forwarded.
         let group = self.secret.group(client) ^ 1;
         if let Some(connection) = self
@@ -218,7 +218,7 @@ impl Tcp {
     }
 
     /// Bytes written but not yet acknowledged.
-    pub fn unacked_bytes(&self, id: ConnectionId) -> usize {
+    pub(crate) fn unacked_bytes(&self, id: ConnectionId) -> usize {
         let connection = self.table.of(id);
         connection.map_or(0, |connection| connection.sender.queued)
     }
@@ -238,18 +238,6 @@ impl Tcp {
     pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
         self.fill(id, |connection, context| {
             connection.sender.write(context.pool, bytes)
-        })
-    }
-
-    /// Lets `fill` write directly into a contiguous buffer of at most `count` bytes. `fill` returns the number written.
-    pub fn write_with(
-        &mut self,
-        id: ConnectionId,
-        count: usize,
-        fill: impl FnOnce(&mut [u8]) -> usize,
-    ) -> usize {
-        self.fill(id, |connection, context| {
-            connection.sender.write_with(context.pool, count, fill)
         })
     }
 

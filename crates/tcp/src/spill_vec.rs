@@ -7,24 +7,24 @@ use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Vec as Short};
 
 /// A pool of empty vectors of equal capacity.
-pub struct VecPool<T>(Vec<Vec<T>>);
+pub(crate) struct VecPool<T>(Vec<Vec<T>>);
 
 impl<T> VecPool<T> {
-    pub fn new(lists: usize, capacity: usize) -> Self {
+    pub(crate) fn new(lists: usize, capacity: usize) -> Self {
         let lists = (0..lists).map(|_| Vec::with_capacity(capacity));
         Self(lists.collect())
     }
 
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn take(&mut self) -> Option<Vec<T>> {
+    pub(crate) fn take(&mut self) -> Option<Vec<T>> {
         self.0.pop()
     }
 
     /// Returns a vector to the pool; one without capacity is ignored.
-    pub fn release(&mut self, mut list: Vec<T>) {
+    pub(crate) fn release(&mut self, mut list: Vec<T>) {
         if list.capacity() > 0 {
             list.clear();
             self.0.push(list);
@@ -32,12 +32,12 @@ impl<T> VecPool<T> {
     }
 
     #[cfg(test)]
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.0.len()
     }
 }
 
-pub struct SpillVec<T, const FEW: usize> {
+pub(crate) struct SpillVec<T, const FEW: usize> {
     inline: Short<T, FEW>,
     /// Has no capacity while the items are inline.
     spilled: Vec<T>,
@@ -57,7 +57,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         self.spilled.capacity() > 0
     }
 
-    pub const fn capacity(&self) -> usize {
+    pub(crate) const fn capacity(&self) -> usize {
         match self.is_spilled() {
             true => self.spilled.capacity(),
             false => FEW,
@@ -65,7 +65,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
     }
 
     /// Moves inline items into a pooled vector, if one is available.
-    pub fn spill(&mut self, pool: &mut VecPool<T>) {
+    pub(crate) fn spill(&mut self, pool: &mut VecPool<T>) {
         if !self.is_spilled()
             && let Some(spilled) = pool.take()
         {
@@ -76,20 +76,20 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
     }
 
     /// Clears the vector and returns borrowed memory.
-    pub fn release(&mut self, pool: &mut VecPool<T>) {
+    pub(crate) fn release(&mut self, pool: &mut VecPool<T>) {
         self.inline.clear();
         pool.release(core::mem::take(&mut self.spilled));
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() >= self.capacity()
     }
 
-    pub fn push(&mut self, item: T) -> Result<(), Full> {
+    pub(crate) fn push(&mut self, item: T) -> Result<(), Full> {
         self.insert(self.len(), item)
     }
 
-    pub fn insert(&mut self, index: usize, item: T) -> Result<(), Full> {
+    pub(crate) fn insert(&mut self, index: usize, item: T) -> Result<(), Full> {
         if self.is_full() {
             return Err(Full);
         }
@@ -100,7 +100,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         Ok(())
     }
 
-    pub fn remove(&mut self, index: usize) {
+    pub(crate) fn remove(&mut self, index: usize) {
         match self.is_spilled() {
             true => {
                 self.spilled.remove(index);
@@ -111,7 +111,7 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         }
     }
 
-    pub fn drop_first(&mut self, count: usize) {
+    pub(crate) fn drop_first(&mut self, count: usize) {
         let length = self.len() - count;
         self.copy_within(count.., 0);
         match self.is_spilled() {

@@ -13,7 +13,7 @@ struct Slot {
     connection: Option<Connection>,
 }
 
-pub struct ConnectionTable {
+pub(crate) struct ConnectionTable {
     /// Grows when the free list is empty, so memory is only touched on demand.
     slots: Vec<Slot>,
     free: Vec<u16>,
@@ -22,7 +22,7 @@ pub struct ConnectionTable {
 }
 
 impl ConnectionTable {
-    pub fn new(connections: usize) -> Self {
+    pub(crate) fn new(connections: usize) -> Self {
         Self {
             slots: Vec::with_capacity(connections + ENDED_MAX),
             free: Vec::with_capacity(connections + ENDED_MAX),
@@ -32,19 +32,19 @@ impl ConnectionTable {
     }
 
     /// Exclusive upper bound of connection indexes.
-    pub const fn slot_count(connections: usize) -> usize {
+    pub(crate) const fn slot_count(connections: usize) -> usize {
         connections + ENDED_MAX
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.used() >= self.capacity
     }
 
-    pub fn has_slot(&self) -> bool {
+    pub(crate) fn has_slot(&self) -> bool {
         !self.free.is_empty() || self.slots.len() < self.slots.capacity()
     }
 
-    pub fn insert(&mut self, connection: Connection) -> Option<u16> {
+    pub(crate) fn insert(&mut self, connection: Connection) -> Option<u16> {
         if !self.has_slot() {
             return None;
         }
@@ -60,7 +60,7 @@ impl ConnectionTable {
         Some(index)
     }
 
-    pub fn remove(&mut self, index: u16) -> Option<Connection> {
+    pub(crate) fn remove(&mut self, index: u16) -> Option<Connection> {
         let slot = self.slots.get_mut(usize::from(index))?;
         let connection = slot.connection.take()?;
         self.invalidate_ids(index);
@@ -69,17 +69,17 @@ impl ConnectionTable {
     }
 
     /// Invalidates all ids issued for this slot.
-    pub fn invalidate_ids(&mut self, index: u16) {
+    pub(crate) fn invalidate_ids(&mut self, index: u16) {
         let slot = &mut self.slots[usize::from(index)];
         slot.generation = slot.generation.wrapping_add(1);
     }
 
-    pub fn id(&self, index: u16) -> ConnectionId {
+    pub(crate) fn id(&self, index: u16) -> ConnectionId {
         ConnectionId::new(u32::from(index), self.slots[usize::from(index)].generation)
     }
 
     /// The slot of a connection that still has this id and was not released.
-    pub fn index_of(&self, id: ConnectionId) -> Option<u16> {
+    pub(crate) fn index_of(&self, id: ConnectionId) -> Option<u16> {
         let slot = self.slots.get(id.slot())?;
         let is_valid = slot.generation == id.generation()
             && slot
@@ -89,37 +89,37 @@ impl ConnectionTable {
         is_valid.then_some(id.slot() as u16)
     }
 
-    pub fn get(&self, index: u16) -> Option<&Connection> {
+    pub(crate) fn get(&self, index: u16) -> Option<&Connection> {
         self.slots.get(usize::from(index))?.connection.as_ref()
     }
 
-    pub fn get_mut(&mut self, index: u16) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut Connection> {
         self.slots.get_mut(usize::from(index))?.connection.as_mut()
     }
 
-    pub fn of(&self, id: ConnectionId) -> Option<&Connection> {
+    pub(crate) fn of(&self, id: ConnectionId) -> Option<&Connection> {
         self.get(self.index_of(id)?)
     }
 
     /// All indexes that may be in use.
-    pub const fn indexes(&self) -> core::ops::Range<u16> {
+    pub(crate) const fn indexes(&self) -> core::ops::Range<u16> {
         0..self.slots.len() as u16
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u16, &Connection)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, &Connection)> {
         let slots = self.slots.iter().enumerate();
         slots.filter_map(|(index, slot)| Some((index as u16, slot.connection.as_ref()?)))
     }
 
-    pub const fn used(&self) -> usize {
+    pub(crate) const fn used(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    pub const fn high_water(&self) -> usize {
+    pub(crate) const fn high_water(&self) -> usize {
         self.high_water
     }
 
-    pub const fn capacity(&self) -> usize {
+    pub(crate) const fn capacity(&self) -> usize {
         self.capacity
     }
 }

@@ -15,7 +15,7 @@ const NONE: u16 = u16::MAX;
 
 /// The state needed to reply for a closed connection.
 #[derive(Clone, Copy, Debug)]
-pub struct TimeWait {
+pub(crate) struct TimeWait {
     pub flow: Flow,
     pub hash: u32,
     pub next_send: Sequence,
@@ -28,7 +28,7 @@ pub struct TimeWait {
 
 impl TimeWait {
     /// Whether this is a SYN that may reuse the endpoints (RFC 6191).
-    pub fn allows_reuse(&self, header: &Header) -> bool {
+    pub(crate) fn allows_reuse(&self, header: &Header) -> bool {
         if header.flags & (flags::SYN | flags::ACK | flags::RST) != flags::SYN {
             return false;
         }
@@ -40,7 +40,7 @@ impl TimeWait {
         }
     }
 
-    pub fn ack(&self, now: Instant) -> Header {
+    pub(crate) fn ack(&self, now: Instant) -> Header {
         Header {
             sequence: self.next_send,
             acknowledgement: self.next_receive,
@@ -63,7 +63,7 @@ struct Slot {
 }
 
 /// A fixed table with entries linked in order of expiry, and a free list.
-pub struct TimeWaitTable {
+pub(crate) struct TimeWaitTable {
     slots: Box<[Slot]>,
     oldest: u16,
     newest: u16,
@@ -73,7 +73,7 @@ pub struct TimeWaitTable {
 }
 
 impl TimeWaitTable {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let slots = (0..TCP_TIME_WAIT_MAX).map(|index| Slot {
             entry: None,
             previous: NONE,
@@ -92,27 +92,27 @@ impl TimeWaitTable {
         }
     }
 
-    pub fn get(&self, index: u16) -> Option<&TimeWait> {
+    pub(crate) fn get(&self, index: u16) -> Option<&TimeWait> {
         self.slots.get(usize::from(index))?.entry.as_ref()
     }
 
     /// The oldest entry, if the table is full.
-    pub fn eviction_candidate(&self) -> Option<u16> {
+    pub(crate) fn eviction_candidate(&self) -> Option<u16> {
         (self.free == NONE).then_some(self.oldest)
     }
 
     /// The oldest entry, if it has expired.
-    pub fn due(&self, now: Instant) -> Option<u16> {
+    pub(crate) fn due(&self, now: Instant) -> Option<u16> {
         let until = self.next_deadline()?;
         (until <= now).then_some(self.oldest)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         Some(self.get(self.oldest)?.until)
     }
 
     /// Returns `None` if the table is full.
-    pub fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
+    pub(crate) fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
         let index = self.free;
         let slot = self.slots.get_mut(usize::from(index))?;
         self.free = slot.next;
@@ -126,7 +126,7 @@ impl TimeWaitTable {
         Some(index)
     }
 
-    pub fn remove(&mut self, index: u16) -> Option<TimeWait> {
+    pub(crate) fn remove(&mut self, index: u16) -> Option<TimeWait> {
         let entry = self.slots.get_mut(usize::from(index))?.entry.take()?;
         self.unlink(index);
         self.slots[usize::from(index)].next = self.free;
@@ -136,7 +136,7 @@ impl TimeWaitTable {
     }
 
     /// Restarts the timer after a retransmitted FIN.
-    pub fn restart(&mut self, now: Instant, index: u16) {
+    pub(crate) fn restart(&mut self, now: Instant, index: u16) {
         if let Some(slot) = self.slots.get_mut(usize::from(index))
             && let Some(entry) = &mut slot.entry
         {
@@ -146,11 +146,11 @@ impl TimeWaitTable {
         }
     }
 
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.count
     }
 
-    pub const fn high_water(&self) -> usize {
+    pub(crate) const fn high_water(&self) -> usize {
         self.high_water
     }
 

@@ -16,7 +16,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(75);
 
 impl Connection {
     /// When `on_deadline` is to be called.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at } => {
                 (!is_due).then_some(retry_at)
@@ -34,7 +34,7 @@ impl Connection {
         }
     }
 
-    pub fn on_deadline(&mut self, context: &mut TcpContext<'_>) {
+    pub(crate) fn on_deadline(&mut self, context: &mut TcpContext<'_>) {
         let now = context.now;
         if self.state.is_closed() {
             return;

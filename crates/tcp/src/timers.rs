@@ -10,14 +10,14 @@ use rayos_base::time::Instant;
 const UNARMED: u16 = u16::MAX;
 
 /// A min-heap of deadlines, one per id.
-pub struct Timers {
+pub(crate) struct Timers {
     heap: Vec<(Instant, u16)>,
     /// Heap position of each id.
     positions: Box<[u16]>,
 }
 
 impl Timers {
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self {
             heap: Vec::with_capacity(capacity),
             positions: alloc::vec![UNARMED; capacity].into_boxed_slice(),
@@ -25,7 +25,7 @@ impl Timers {
     }
 
     /// Ensures that the timer fires no later than `deadline`.
-    pub fn arm(&mut self, id: u16, deadline: Instant) {
+    pub(crate) fn arm(&mut self, id: u16, deadline: Instant) {
         let position = self.positions[usize::from(id)];
         if position == UNARMED {
             let last = self.heap.len();
@@ -38,19 +38,19 @@ impl Timers {
         }
     }
 
-    pub fn disarm(&mut self, id: u16) {
+    pub(crate) fn disarm(&mut self, id: u16) {
         let position = self.positions[usize::from(id)];
         if position != UNARMED {
             self.remove(usize::from(position));
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.heap.first().map(|(deadline, _)| *deadline)
     }
 
     /// Disarms and returns an expired timer.
-    pub fn pop_due(&mut self, now: Instant) -> Option<u16> {
+    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<u16> {
         let (deadline, id) = *self.heap.first()?;
         if deadline > now {
             return None;

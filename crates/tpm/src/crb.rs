@@ -12,42 +12,42 @@ use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
 
 /// Registers of locality 0.
-pub mod register {
-    pub const LOCALITY_STATE: usize = 0x00;
-    pub const LOCALITY_CONTROL: usize = 0x08;
+pub(crate) mod register {
+    pub(crate) const LOCALITY_STATE: usize = 0x00;
+    pub(crate) const LOCALITY_CONTROL: usize = 0x08;
     /// Version and revision; vendor and device in the second word.
-    pub const INTERFACE: usize = 0x30;
-    pub const VENDOR_AND_DEVICE: usize = 0x34;
-    pub const REQUEST: usize = 0x40;
-    pub const STATUS: usize = 0x44;
-    pub const CANCEL: usize = 0x48;
-    pub const START: usize = 0x4c;
-    pub const COMMAND_BYTES: usize = 0x58;
-    pub const COMMAND_LOW: usize = 0x5c;
-    pub const COMMAND_HIGH: usize = 0x60;
-    pub const RESPONSE_BYTES: usize = 0x64;
-    pub const RESPONSE_LOW: usize = 0x68;
-    pub const RESPONSE_HIGH: usize = 0x6c;
+    pub(crate) const INTERFACE: usize = 0x30;
+    pub(crate) const VENDOR_AND_DEVICE: usize = 0x34;
+    pub(crate) const REQUEST: usize = 0x40;
+    pub(crate) const STATUS: usize = 0x44;
+    pub(crate) const CANCEL: usize = 0x48;
+    pub(crate) const START: usize = 0x4c;
+    pub(crate) const COMMAND_BYTES: usize = 0x58;
+    pub(crate) const COMMAND_LOW: usize = 0x5c;
+    pub(crate) const COMMAND_HIGH: usize = 0x60;
+    pub(crate) const RESPONSE_BYTES: usize = 0x64;
+    pub(crate) const RESPONSE_LOW: usize = 0x68;
+    pub(crate) const RESPONSE_HIGH: usize = 0x6c;
 }
 
-pub mod locality {
-    pub const REQUEST_ACCESS: u32 = 1 << 0;
-    pub const RELINQUISH: u32 = 1 << 1;
-    pub const IS_ASSIGNED: u32 = 1 << 1;
+pub(crate) mod locality {
+    pub(crate) const REQUEST_ACCESS: u32 = 1 << 0;
+    pub(crate) const RELINQUISH: u32 = 1 << 1;
+    pub(crate) const IS_ASSIGNED: u32 = 1 << 1;
     /// The active locality in three bits; 0 is ours.
-    pub const ACTIVE: u32 = 7 << 2;
-    pub const IS_VALID: u32 = 1 << 7;
+    pub(crate) const ACTIVE: u32 = 7 << 2;
+    pub(crate) const IS_VALID: u32 = 1 << 7;
 }
 
-pub mod request {
-    pub const COMMAND_READY: u32 = 1 << 0;
-    pub const GO_IDLE: u32 = 1 << 1;
+pub(crate) mod request {
+    pub(crate) const COMMAND_READY: u32 = 1 << 0;
+    pub(crate) const GO_IDLE: u32 = 1 << 1;
 }
 
-pub mod status {
+pub(crate) mod status {
     /// The device has a fatal error.
-    pub const FATAL_ERROR: u32 = 1 << 0;
-    pub const IS_IDLE: u32 = 1 << 1;
+    pub(crate) const FATAL_ERROR: u32 = 1 << 0;
+    pub(crate) const IS_IDLE: u32 = 1 << 1;
 }
 
 /// The interface type of a CRB, in the lowest four bits of `INTERFACE`.
@@ -86,7 +86,7 @@ struct Window {
     bytes: usize,
 }
 
-pub struct Crb<R> {
+pub(crate) struct Crb<R> {
     registers: R,
     /// The physical address of the registers, because the device gives buffers as physical
     /// addresses.
@@ -99,7 +99,7 @@ pub struct Crb<R> {
 
 impl<R: Registers> Crb<R> {
     /// `None` if there is no CRB at the registers.
-    pub fn new(registers: R, base: u64) -> Option<Self> {
+    pub(crate) fn new(registers: R, base: u64) -> Option<Self> {
         let interface = registers.read_u32(register::INTERFACE);
         let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
         let is_present = interface != u32::MAX && interface & 0xf == TYPE_CRB;

@@ -10,14 +10,15 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo};
 
 /// Bytes transferred per step.
-pub const CHUNK_BYTES: usize = 32;
+pub(crate) const CHUNK_BYTES: usize = 32;
 /// Steps per poll. A step transfers a chunk and accesses at most three more registers.
-pub const STEPS_PER_POLL: usize = 4;
+pub(crate) const STEPS_PER_POLL: usize = 4;
 /// Maximum register accesses per poll, including those that end an exchange.
-pub const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
+#[cfg(test)]
+pub(crate) const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
 
 /// The result of a step.
-pub enum Flow {
+pub(crate) enum Flow {
     /// Continue at once.
     Continue,
     /// Poll again later.
@@ -26,7 +27,7 @@ pub enum Flow {
     End,
 }
 
-pub struct Exchange {
+pub(crate) struct Exchange {
     /// Holds the command, then the response.
     pub message: Box<[u8]>,
     pub length: usize,
@@ -39,7 +40,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    pub fn new(interface: &'static str, device_and_vendor: u32, revision: u8) -> Self {
+    pub(crate) fn new(interface: &'static str, device_and_vendor: u32, revision: u8) -> Self {
         Self {
             message: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
             length: 0,
@@ -57,7 +58,7 @@ impl Exchange {
         }
     }
 
-    pub fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
+    pub(crate) fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
         let bytes = command.len();
         match self.message.get_mut(..bytes) {
             Some(target) if bytes >= HEADER_BYTES => target.copy_from_slice(command),
@@ -69,14 +70,14 @@ impl Exchange {
     }
 
     /// Starts a phase with a time limit.
-    pub fn begin(&mut self, now: Instant, timeout: Duration) {
+    pub(crate) fn begin(&mut self, now: Instant, timeout: Duration) {
         self.since = now;
         self.until = now + timeout;
         self.next_poll = now;
     }
 
     /// Continues to wait, or fails if the phase has timed out.
-    pub fn wait(&mut self, now: Instant, fault: TpmFault) -> Result<Flow, TpmFault> {
+    pub(crate) fn wait(&mut self, now: Instant, fault: TpmFault) -> Result<Flow, TpmFault> {
         if now >= self.until {
             return Err(fault);
         }
@@ -84,20 +85,20 @@ impl Exchange {
         Ok(Flow::Wait)
     }
 
-    pub fn on_pause(&mut self, pause: Pause) {
+    pub(crate) fn on_pause(&mut self, pause: Pause) {
         pause.postpone(&mut self.until);
     }
 
-    pub fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         now >= self.next_poll
     }
 
-    pub const fn next_poll(&self) -> Instant {
+    pub(crate) const fn next_poll(&self) -> Instant {
         self.next_poll
     }
 
     /// The length declared in the response header, which must have been received.
-    pub fn declared(&self) -> Result<usize, TpmFault> {
+    pub(crate) fn declared(&self) -> Result<usize, TpmFault> {
         let field = self
             .message
             .get(2..6)
@@ -119,7 +120,7 @@ impl Exchange {
     }
 
     /// Copies the response out, or counts the fault.
-    pub fn end(
+    pub(crate) fn end(
         &mut self,
         result: Result<(), TpmFault>,
         response: &mut [u8],

@@ -1,6 +1,7 @@
 //! TPM 2.0: two transports (TIS and CRB), the command encoding, and a client.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -8,21 +9,20 @@ extern crate rayos_base;
 
 pub mod client;
 pub mod codec;
-pub mod crb;
+mod crb;
 mod exchange;
 mod shutdown;
 #[cfg(test)]
 mod tests;
 mod timing;
-pub mod tis;
+mod tis;
 mod transport;
 
 use alloc::boxed::Box;
-pub use exchange::ACCESSES_PER_POLL_MAX;
 use rayos_base::registers::Registers;
 use rayos_base::tpm::TpmPort;
 use rayos_base::tpm::{TpmInterface, TpmTable};
-pub use shutdown::{SHUTDOWN_TIMEOUT, shut_down};
+pub use shutdown::shut_down;
 
 /// The standard address of the TPM in PCs: five localities of one page each.
 pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;

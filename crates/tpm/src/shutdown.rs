@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 
 /// Much longer than needed, and much shorter than the watchdog's limit.
-pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1000);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Large enough for the shutdown command and its response; longer responses are not needed.
 const BYTES_MAX: usize = 64;
 

@@ -4,13 +4,13 @@ use crate::codec::codes::CommandCode;
 use rayos_base::time::{Duration, Instant};
 
 /// For granting a locality, and accepting the next bytes.
-pub const TIMEOUT_A: Duration = Duration::from_millis(750);
+pub(crate) const TIMEOUT_A: Duration = Duration::from_millis(750);
 /// For getting ready for a command, and cancelling one.
-pub const TIMEOUT_B: Duration = Duration::from_millis(2000);
+pub(crate) const TIMEOUT_B: Duration = Duration::from_millis(2000);
 /// For a register to become valid.
-pub const TIMEOUT_C: Duration = Duration::from_millis(200);
+pub(crate) const TIMEOUT_C: Duration = Duration::from_millis(200);
 /// For responding at all after power-on.
-pub const TIMEOUT_D: Duration = Duration::from_millis(30);
+pub(crate) const TIMEOUT_D: Duration = Duration::from_millis(30);
 
 /// The profile's 20 ms, 750 ms and 2 s assume dedicated hardware; an emulated TPM on a busy
 /// host needs longer.
@@ -23,7 +23,7 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_micros(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
 /// The time limit of a command.
-pub fn duration_max(command: &[u8]) -> Duration {
+pub(crate) fn duration_max(command: &[u8]) -> Duration {
     let code = command.get(6..10).and_then(|code| code.try_into().ok());
     match code
         .map(u32::from_be_bytes)
@@ -51,7 +51,7 @@ pub fn duration_max(command: &[u8]) -> Duration {
     }
 }
 
-pub fn next_poll(now: Instant, since: Instant) -> Instant {
+pub(crate) fn next_poll(now: Instant, since: Instant) -> Instant {
     let eighth = Duration::from_nanos(now.since(since).as_nanos() / 8);
     now + eighth.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }

@@ -12,33 +12,33 @@ use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
 
 /// Registers of locality 0.
-pub mod register {
-    pub const ACCESS: usize = 0x00;
-    pub const STATUS: usize = 0x18;
+pub(crate) mod register {
+    pub(crate) const ACCESS: usize = 0x00;
+    pub(crate) const STATUS: usize = 0x18;
     /// The last byte of the status register.
-    pub const CANCEL: usize = 0x1b;
-    pub const FIFO: usize = 0x24;
-    pub const DEVICE_AND_VENDOR: usize = 0xf00;
-    pub const REVISION: usize = 0xf04;
+    pub(crate) const CANCEL: usize = 0x1b;
+    pub(crate) const FIFO: usize = 0x24;
+    pub(crate) const DEVICE_AND_VENDOR: usize = 0xf00;
+    pub(crate) const REVISION: usize = 0xf04;
 }
 
-pub mod access {
-    pub const REQUEST_USE: u8 = 1 << 1;
+pub(crate) mod access {
+    pub(crate) const REQUEST_USE: u8 = 1 << 1;
     /// Read: the locality is active. Written: releases it.
-    pub const ACTIVE: u8 = 1 << 5;
-    pub const IS_VALID: u8 = 1 << 7;
+    pub(crate) const ACTIVE: u8 = 1 << 5;
+    pub(crate) const IS_VALID: u8 = 1 << 7;
 }
 
-pub mod status {
-    pub const RESPONSE_RETRY: u8 = 1 << 1;
-    pub const EXPECT: u8 = 1 << 3;
-    pub const DATA_AVAILABLE: u8 = 1 << 4;
-    pub const GO: u8 = 1 << 5;
+pub(crate) mod status {
+    pub(crate) const RESPONSE_RETRY: u8 = 1 << 1;
+    pub(crate) const EXPECT: u8 = 1 << 3;
+    pub(crate) const DATA_AVAILABLE: u8 = 1 << 4;
+    pub(crate) const GO: u8 = 1 << 5;
     /// Read: ready for a command. Written: get ready, and abort a pending command.
-    pub const COMMAND_READY: u8 = 1 << 6;
-    pub const IS_VALID: u8 = 1 << 7;
+    pub(crate) const COMMAND_READY: u8 = 1 << 6;
+    pub(crate) const IS_VALID: u8 = 1 << 7;
     /// In the register's last byte.
-    pub const CANCEL: u8 = 1;
+    pub(crate) const CANCEL: u8 = 1;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ enum Phase {
     Check,
 }
 
-pub struct Tis<R> {
+pub(crate) struct Tis<R> {
     registers: R,
     phase: Phase,
     /// Whether the response has been requested a second time.
@@ -74,7 +74,7 @@ pub struct Tis<R> {
 
 impl<R: Registers> Tis<R> {
     /// `None` if nothing responds at the registers.
-    pub fn new(registers: R) -> Option<Self> {
+    pub(crate) fn new(registers: R) -> Option<Self> {
         let device_and_vendor = registers.read_u32(register::DEVICE_AND_VENDOR);
         let revision = registers.read_u8(register::REVISION);
         let is_present = !matches!(device_and_vendor, 0 | u32::MAX);

@@ -7,7 +7,7 @@ use rayos_base::time::Instant;
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 
 /// The phases that a transport implements.
-pub trait Transport {
+pub(crate) trait Transport {
     fn exchange(&self) -> &Exchange;
     fn exchange_mut(&mut self) -> &mut Exchange;
     fn is_idle(&self) -> bool;
@@ -19,7 +19,7 @@ pub trait Transport {
 }
 
 /// Runs commands over a transport.
-pub struct TransportPort<T>(pub T);
+pub(crate) struct TransportPort<T>(pub T);
 
 impl<T: Transport> TpmPort for TransportPort<T> {
     fn info(&self) -> TpmInfo {

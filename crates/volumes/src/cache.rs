@@ -16,14 +16,14 @@ use rayos_block::IoError;
 
 /// A failed page read, and the member it was read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadPage {
+pub(crate) struct BadPage {
     pub kind: DamageKind,
     pub member: usize,
 }
 
 impl BadPage {
     /// Returns the error if it is transient, and so does not indicate damage on the disk.
-    pub const fn transient_error(&self) -> Option<IoError> {
+    pub(crate) const fn transient_error(&self) -> Option<IoError> {
         match self.kind {
             DamageKind::Unreadable(error) if !is_medium_error(&error) => Some(error),
             _ => None,
@@ -52,7 +52,7 @@ struct Frame {
     used_at: u64,
 }
 
-pub struct MapCache {
+pub(crate) struct MapCache {
     frames: Vec<Frame>,
     clock: u64,
     dirty: usize,
@@ -60,7 +60,7 @@ pub struct MapCache {
     pub misses: u64,
 }
 
-pub enum CacheLookup {
+pub(crate) enum CacheLookup {
     Hit(usize),
     /// Being read or written.
     InFlight,
@@ -69,7 +69,7 @@ pub enum CacheLookup {
 }
 
 impl MapCache {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             frames: Vec::with_capacity(VOLUME_MAP_PAGES),
             clock: 0,
@@ -80,7 +80,7 @@ impl MapCache {
     }
 
     /// Adds a frame backed by `buffer`.
-    pub fn add(&mut self, buffer: Buffer) {
+    pub(crate) fn add(&mut self, buffer: Buffer) {
         invariant!(
             buffer.capacity() >= BLOCK_BYTES,
             "a small buffer for a page"
@@ -96,19 +96,19 @@ impl MapCache {
         }
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.frames.len() == VOLUME_MAP_PAGES
     }
 
     /// Drops all pages. None may be in flight.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         for frame in &mut self.frames {
             frame.state = FrameState::Empty;
         }
         self.dirty = 0;
     }
 
-    pub fn find(&mut self, pointer: &BlockPointer, position: PagePosition) -> CacheLookup {
+    pub(crate) fn find(&mut self, pointer: &BlockPointer, position: PagePosition) -> CacheLookup {
         // Match the position too, so that a forged pointer cannot pass one valid page off as another.
         let is_match = |frame: &Frame| {
             frame.state != FrameState::Empty
@@ -130,7 +130,7 @@ impl MapCache {
         }
     }
 
-    pub fn is_unknown(&self, pointer: &BlockPointer) -> bool {
+    pub(crate) fn is_unknown(&self, pointer: &BlockPointer) -> bool {
         let is_match =
             |frame: &Frame| frame.state != FrameState::Empty && frame.pointer == *pointer;
         !self.frames.iter().any(is_match)
@@ -170,7 +170,7 @@ impl MapCache {
     }
 
     /// Allocates a frame for a page read, and returns it with its buffer.
-    pub fn begin_reading(
+    pub(crate) fn begin_reading(
         &mut self,
         pointer: BlockPointer,
         position: PagePosition,
@@ -183,18 +183,23 @@ impl MapCache {
     }
 
     /// The pointer and position of the page expected in a frame.
-    pub fn expected(&self, index: usize) -> (BlockPointer, PagePosition) {
+    pub(crate) fn expected(&self, index: usize) -> (BlockPointer, PagePosition) {
         (self.frames[index].pointer, self.frames[index].position)
     }
 
-    pub fn end_reading(&mut self, index: usize, buffer: Option<Buffer>, bad: Option<BadPage>) {
+    pub(crate) fn end_reading(
+        &mut self,
+        index: usize,
+        buffer: Option<Buffer>,
+        bad: Option<BadPage>,
+    ) {
         let frame = &mut self.frames[index];
         frame.state = bad.map_or(FrameState::Clean, FrameState::Bad);
         frame.buffer = buffer;
     }
 
     /// Whether `count` more pages can be dirtied.
-    pub fn can_dirty(&self, count: usize) -> bool {
+    pub(crate) fn can_dirty(&self, count: usize) -> bool {
         let is_pinned = |frame: &&Frame| {
             !matches!(
                 frame.state,
@@ -207,7 +212,7 @@ impl MapCache {
     }
 
     /// Creates a dirty page for a volume: empty, or a copy of frame `source`.
-    pub fn create_dirty(
+    pub(crate) fn create_dirty(
         &mut self,
         pointer: BlockPointer,
         position: PagePosition,
@@ -238,13 +243,13 @@ impl MapCache {
         index
     }
 
-    pub fn bytes(&self, index: usize) -> &[u8] {
+    pub(crate) fn bytes(&self, index: usize) -> &[u8] {
         let buffer = self.frames[index].buffer.as_ref();
         buffer.map_or(&[], |buffer| &buffer.bytes()[..BLOCK_BYTES])
     }
 
     /// The page must be dirty.
-    pub fn bytes_mut(&mut self, index: usize) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self, index: usize) -> &mut [u8] {
         let frame = &mut self.frames[index];
         invariant!(
             matches!(frame.state, FrameState::Dirty(_)),
@@ -256,16 +261,16 @@ impl MapCache {
         }
     }
 
-    pub fn entry(&self, index: usize, entry: usize) -> BlockPointer {
+    pub(crate) fn entry(&self, index: usize, entry: usize) -> BlockPointer {
         page::entry(self.bytes(index), entry)
     }
 
-    pub fn is_dirty(&self, index: usize) -> bool {
+    pub(crate) fn is_dirty(&self, index: usize) -> bool {
         matches!(self.frames[index].state, FrameState::Dirty(_))
     }
 
     /// The frame and volume of each dirty page at `level`.
-    pub fn dirty_at(&self, level: u8) -> impl Iterator<Item = (usize, usize)> {
+    pub(crate) fn dirty_at(&self, level: u8) -> impl Iterator<Item = (usize, usize)> {
         let of_level = move |(index, frame): (usize, &Frame)| match frame.state {
             FrameState::Dirty(volume) if frame.position.level == level => Some((index, volume)),
             _ => None,
@@ -274,7 +279,7 @@ impl MapCache {
     }
 
     /// Freezes a page and records its checksum.
-    pub fn seal(&mut self, index: usize, crc: u32) -> BlockPointer {
+    pub(crate) fn seal(&mut self, index: usize, crc: u32) -> BlockPointer {
         if self.is_dirty(index) {
             self.dirty -= 1;
         }
@@ -285,28 +290,28 @@ impl MapCache {
     }
 
     /// A page that is waiting to be written.
-    pub fn next_sealed(&self) -> Option<usize> {
+    pub(crate) fn next_sealed(&self) -> Option<usize> {
         self.frames
             .iter()
             .position(|frame| frame.state == FrameState::Sealed)
     }
 
     /// Takes a page's buffer for writing.
-    pub fn begin_writing(&mut self, index: usize) -> Option<(BlockPointer, Buffer)> {
+    pub(crate) fn begin_writing(&mut self, index: usize) -> Option<(BlockPointer, Buffer)> {
         let frame = &mut self.frames[index];
         let buffer = frame.buffer.take()?;
         frame.state = FrameState::Writing;
         Some((frame.pointer, buffer))
     }
 
-    pub fn end_writing(&mut self, index: usize, buffer: Option<Buffer>) {
+    pub(crate) fn end_writing(&mut self, index: usize, buffer: Option<Buffer>) {
         let frame = &mut self.frames[index];
         frame.state = FrameState::Clean;
         frame.buffer = buffer;
     }
 
     /// Discards a dirty page that is no longer needed.
-    pub fn drop_dirty(&mut self, index: usize) {
+    pub(crate) fn drop_dirty(&mut self, index: usize) {
         if self.is_dirty(index) {
             self.frames[index].state = FrameState::Empty;
             self.dirty -= 1;
@@ -314,7 +319,7 @@ impl MapCache {
     }
 
     /// Drops failed reads, so that the next lookup retries them.
-    pub fn clear_errors(&mut self) {
+    pub(crate) fn clear_errors(&mut self) {
         for frame in &mut self.frames {
             if matches!(frame.state, FrameState::Bad(_)) {
                 frame.state = FrameState::Empty;
@@ -322,7 +327,7 @@ impl MapCache {
         }
     }
 
-    pub fn usages(&self) -> [Usage; 2] {
+    pub(crate) fn usages(&self) -> [Usage; 2] {
         let used = self
             .frames
             .iter()
@@ -339,7 +344,7 @@ impl MapCache {
 
 #[cfg(test)]
 impl MapCache {
-    pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
+    pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.frames.into_iter().filter_map(|frame| frame.buffer)
     }
 }

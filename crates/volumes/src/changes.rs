@@ -57,7 +57,7 @@ pub enum VolumeChange {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChangeId(u64);
 
-pub struct ChangeQueue {
+pub(crate) struct ChangeQueue {
     pending: Table<PendingChange, VOLUME_CHANGES_MAX>,
     last: u64,
     /// Changes applied since boot.
@@ -81,7 +81,7 @@ enum ChangeProgress {
 }
 
 impl ChangeQueue {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             pending: Table::default(),
             last: 0,
@@ -94,12 +94,12 @@ impl ChangeQueue {
         pending.any(|pending| pending.progress == ChangeProgress::Waiting)
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.pending.usage("VOLUME_CHANGES_MAX")
     }
 
     /// Fails all unfinished changes with `error`.
-    pub fn fail_all(&mut self, error: &VolumeError) -> bool {
+    pub(crate) fn fail_all(&mut self, error: &VolumeError) -> bool {
         let mut has_progressed = false;
         for pending in self.pending.iter_mut() {
             if !matches!(pending.progress, ChangeProgress::Done(_)) {
@@ -130,7 +130,7 @@ impl Volumes {
         self.check(&change)?;
         match &change {
             VolumeChange::Snapshot { volume, .. } => {
-                drop(self.on_event(volume, VolumeEvent::Snapshot))
+                self.on_event(volume, VolumeEvent::Snapshot);
             }
             VolumeChange::Detach { volume } => drop(self.on_event(volume, VolumeEvent::Detach)),
             _ => {}

@@ -38,7 +38,7 @@ impl Volumes {
         };
         match &*completed.command {
             VolumeCommand::Change(change) => {
-                drop(report.text("").line(format_args!("{}", Done(change))))
+                report.text("").line(format_args!("{}", Done(change)));
             }
             VolumeCommand::Read {
                 volume,

@@ -24,7 +24,7 @@ use rayos_block::IoPriority;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command waits for a scrub, which then continues in the background.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(50);
-pub const BUSY: &str = "too many storage commands are running; try again";
+pub(crate) const BUSY: &str = "too many storage commands are running; try again";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeCommand {
@@ -135,7 +135,7 @@ pub struct CompletedVolumeCommand {
 }
 
 impl VolumeCommands {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut slots = Vec::with_capacity(VOLUME_ERRANDS_MAX);
         slots.resize_with(VOLUME_ERRANDS_MAX, || Slot {
             buffer: None,
@@ -166,12 +166,12 @@ impl VolumeCommands {
         slots.any(|slot| slot.number < own && waits(slot))
     }
 
-    pub fn needs_memory(&self) -> bool {
+    pub(crate) fn needs_memory(&self) -> bool {
         self.slots.iter().any(|slot| slot.buffer.is_none())
     }
 
     /// Called once per slot, when the first pool is mounted.
-    pub fn add_buffer(&mut self, buffer: Buffer) {
+    pub(crate) fn add_buffer(&mut self, buffer: Buffer) {
         let mut slots = self.slots.iter_mut();
         if let Some(slot) = slots.find(|slot| slot.buffer.is_none()) {
             slot.buffer = Some(buffer);
@@ -183,7 +183,7 @@ impl VolumeCommands {
         self.slots.iter().filter(is_used).count()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(
             VOLUME_ERRANDS_MAX, used: self.used(), high_water: self.high_water,
             refused: self.refused
@@ -191,7 +191,7 @@ impl VolumeCommands {
     }
 
     #[cfg(test)]
-    pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
+    pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.slots.into_iter().filter_map(|slot| slot.buffer)
     }
 }
@@ -426,7 +426,7 @@ impl Volumes {
             return Err(VolumeError::Busy);
         }
         let data = self.commands.slots[index].buffer.take();
-        match self.start_object(index as u64, volume, key.clone(), operation, data) {
+        match self.start_object(volume, key.clone(), operation, data) {
             Ok(()) => {
                 self.commands.directory_owner = Some(index);
                 Ok(SlotState::ObjectOperation)

@@ -22,7 +22,7 @@ use rayos_block::IoPriority;
 const DAMAGED_ROWS_MAX: usize = 8;
 
 /// The transaction that accepts changes.
-pub struct OpenTransaction {
+pub(crate) struct OpenTransaction {
     pub generation: u64,
     pub released: DeferredFrees,
     /// When its first change was made.
@@ -34,7 +34,7 @@ pub struct OpenTransaction {
 }
 
 /// The transaction being committed.
-pub struct CommittingTransaction {
+pub(crate) struct CommittingTransaction {
     stage: Stage,
     generation: u64,
     released: DeferredFrees,
@@ -69,7 +69,7 @@ enum Stage {
 }
 
 impl OpenTransaction {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             generation: 1,
             released: DeferredFrees::new(),
@@ -80,29 +80,29 @@ impl OpenTransaction {
     }
 
     /// Resets the state for a mount.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.released.clear();
         self.since = None;
         self.is_commit_requested = false;
         self.is_pool_changed = false;
     }
 
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         self.since.is_some()
     }
 
     /// Marks the transaction as modified.
-    pub fn touch(&mut self, now: Instant) {
+    pub(crate) fn touch(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.since.map(|since| since + COMMIT_AFTER)
     }
 }
 
 impl CommittingTransaction {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             stage: Stage::Idle,
             generation: 0,
@@ -120,12 +120,12 @@ impl CommittingTransaction {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.stage == Stage::Idle
     }
 
     /// Resets the state for a mount.
-    pub fn reset(&mut self, generation: u64) {
+    pub(crate) fn reset(&mut self, generation: u64) {
         self.stage = Stage::Idle;
         self.released.clear();
         self.writing = 0;
@@ -138,7 +138,7 @@ impl CommittingTransaction {
     }
 
     /// Generation of the transaction being committed, if any.
-    pub fn generation(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
             self.stage,
             Stage::Idle | Stage::Releasing | Stage::Table | Stage::TableDurable(_)

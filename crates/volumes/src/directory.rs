@@ -12,18 +12,19 @@ use rayos_base::limits::VOLUME_KEY_MAX;
 pub type VolumeKey = Text<VOLUME_KEY_MAX>;
 
 /// Blocks of the directory.
-pub const BUCKETS: u64 = 960;
+pub(crate) const BUCKETS: u64 = 960;
 /// Buckets probed for a key.
-pub const BUCKETS_PER_KEY: usize = 4;
+pub(crate) const BUCKETS_PER_KEY: usize = 4;
 const ENTRY_BYTES: usize = 128;
 /// The first slot of a block holds the magic.
-pub const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
+pub(crate) const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 /// The first block of values.
-pub const VALUES_AT: u64 = 1 << 16;
+pub(crate) const VALUES_AT: u64 = 1 << 16;
 /// Maximum size of a value: 256 MiB.
-pub const VALUE_BLOCKS: u64 = 1 << 16;
+pub(crate) const VALUE_BLOCKS: u64 = 1 << 16;
 /// Virtual size of a keyed volume; most blocks are never allocated.
-pub const KEYED_BLOCKS: u64 = VALUES_AT + BUCKETS * ENTRIES_PER_BUCKET as u64 * 2 * VALUE_BLOCKS;
+pub(crate) const KEYED_BLOCKS: u64 =
+    VALUES_AT + BUCKETS * ENTRIES_PER_BUCKET as u64 * 2 * VALUE_BLOCKS;
 const MAGIC: &[u8; 8] = b"RAYKEYS1";
 
 const _: () = assert!(KEYED_BLOCKS <= 252 * 252 * 252 * 252);
@@ -53,7 +54,7 @@ pub struct BucketSlot {
 
 impl BucketSlot {
     /// The first block of one of the slot's two value areas.
-    pub const fn value_at(&self, is_second: bool) -> u64 {
+    pub(crate) const fn value_at(&self, is_second: bool) -> u64 {
         let number = self.bucket * ENTRIES_PER_BUCKET as u64 + self.index as u64;
         VALUES_AT + (2 * number + is_second as u64) * VALUE_BLOCKS
     }
@@ -95,7 +96,7 @@ pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<KeyEntry>
     }
 }
 
-pub fn set_entry(block: &mut [u8], index: usize, entry: Option<&KeyEntry>) {
+pub(crate) fn set_entry(block: &mut [u8], index: usize, entry: Option<&KeyEntry>) {
     block[..MAGIC.len()].copy_from_slice(MAGIC);
     let at = (index + 1) * ENTRY_BYTES;
     let bytes = &mut block[at..at + ENTRY_BYTES];
@@ -111,7 +112,7 @@ pub fn set_entry(block: &mut [u8], index: usize, entry: Option<&KeyEntry>) {
     bytes[16..16 + entry.key.len()].copy_from_slice(entry.key.as_bytes());
 }
 
-pub fn is_key(key: &str) -> bool {
+pub(crate) fn is_key(key: &str) -> bool {
     (1..=VOLUME_KEY_MAX).contains(&key.len()) && !key.contains(char::is_control)
 }
 

@@ -8,7 +8,7 @@ const MAGIC: &[u8; 8] = b"RAYPOOL1";
 const FIELDS_BYTES: usize = 22;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemberHeader {
+pub(crate) struct MemberHeader {
     pub pool: u64,
     pub blocks: u32,
     pub member: u8,
@@ -17,7 +17,7 @@ pub struct MemberHeader {
 
 impl MemberHeader {
     /// Returns `None` if the header is missing or damaged.
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(..FIELDS_BYTES)?;
         let crc = bytes.get(FIELDS_BYTES..)?.first_chunk()?;
         if !fields.starts_with(MAGIC) || crc32c(fields) != u32::from_le_bytes(*crc) {
@@ -33,7 +33,7 @@ impl MemberHeader {
         })
     }
 
-    pub fn emit(&self, bytes: &mut [u8]) {
+    pub(crate) fn emit(&self, bytes: &mut [u8]) {
         let bytes = &mut bytes[..BLOCK_BYTES];
         bytes.fill(0);
         bytes[..8].copy_from_slice(MAGIC);

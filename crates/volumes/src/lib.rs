@@ -10,6 +10,7 @@
 //! durable transaction; every byte that is read is checked against a checksum stored elsewhere.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]
@@ -91,7 +92,7 @@ use scrub::Scrub;
 use transfers::PoolTransfers;
 
 /// Longest delay before a commit if no caller requests one.
-pub const COMMIT_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
 
@@ -141,7 +142,7 @@ impl Volumes {
 
     /// Creates an instance with no pool mounted.
     #[inline(never)]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut live = Vec::with_capacity(VOLUMES_MAX);
         live.resize_with(VOLUMES_MAX, || None);
         Self {

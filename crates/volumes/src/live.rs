@@ -9,7 +9,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
-pub struct LiveVolume {
+pub(crate) struct LiveVolume {
     pub id: u32,
     pub name: VolumeName,
     pub state: VolumeState,
@@ -35,7 +35,7 @@ pub struct LiveVolume {
 
 impl LiveVolume {
     /// Whether there is unrepaired damage.
-    pub const fn has_damage(&self) -> bool {
+    pub(crate) const fn has_damage(&self) -> bool {
         self.is_damaged || self.last_damage.is_some()
     }
 }
@@ -70,7 +70,7 @@ counters! {
 }
 
 impl LiveVolume {
-    pub fn new(row: &VolumeRow, state: VolumeState) -> Self {
+    pub(crate) fn new(row: &VolumeRow, state: VolumeState) -> Self {
         let mut live = Self {
             id: row.id,
             name: row.name.clone(),
@@ -94,7 +94,7 @@ impl LiveVolume {
     }
 
     /// Replaces the rate limits.
-    pub fn set_limits(&mut self, limits: &VolumeLimits) {
+    pub(crate) fn set_limits(&mut self, limits: &VolumeLimits) {
         // Allow a burst of 100 ms, and at least the largest request.
         let bucket = |rate: u64, min_burst: u64| TokenBucket::new(rate, (rate / 10).max(min_burst));
         let largest = (VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES) as u64;
@@ -103,7 +103,7 @@ impl LiveVolume {
     }
 
     /// Admits a request of size `bytes`, or returns the time to retry.
-    pub fn admit(&mut self, now: Instant, bytes: u64) -> Result<(), Instant> {
+    pub(crate) fn admit(&mut self, now: Instant, bytes: u64) -> Result<(), Instant> {
         let later = |at: Option<Instant>| at.unwrap_or(Instant::FAR_FUTURE);
         if let Some(requests) = &mut self.requests {
             requests.take(now, 1).map_err(later)?;
@@ -120,7 +120,7 @@ impl LiveVolume {
     }
 
     /// Applies a state transition. Returns `false` if the event is not allowed.
-    pub fn transition(&mut self, event: VolumeEvent) -> bool {
+    pub(crate) fn transition(&mut self, event: VolumeEvent) -> bool {
         match self.state.after(event, self.tenant.is_some()) {
             Some(next) => {
                 self.state = next;

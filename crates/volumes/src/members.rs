@@ -18,7 +18,7 @@ pub enum MemberState {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct PoolMember {
+pub(crate) struct PoolMember {
     pub region: Option<DiskRegion>,
     pub state: MemberState,
     /// Failed requests.
@@ -26,12 +26,12 @@ pub struct PoolMember {
 }
 
 #[derive(Clone, Debug)]
-pub struct PoolMembers {
+pub(crate) struct PoolMembers {
     all: [PoolMember; VOLUME_REPLICAS_MAX],
 }
 
 impl PoolMembers {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         let absent = PoolMember {
             region: None,
             state: MemberState::Absent,
@@ -42,7 +42,7 @@ impl PoolMembers {
         }
     }
 
-    pub fn set(&mut self, member: usize, region: DiskRegion, state: MemberState) {
+    pub(crate) fn set(&mut self, member: usize, region: DiskRegion, state: MemberState) {
         if let Some(entry) = self.all.get_mut(member) {
             *entry = PoolMember {
                 region: Some(region),
@@ -53,30 +53,30 @@ impl PoolMembers {
     }
 
     /// Marks a member as absent, so that it gets no more I/O.
-    pub fn remove(&mut self, member: usize) {
+    pub(crate) fn remove(&mut self, member: usize) {
         if let Some(entry) = self.all.get_mut(member) {
             entry.region = None;
             entry.state = MemberState::Absent;
         }
     }
 
-    pub fn get(&self, member: usize) -> Option<&PoolMember> {
+    pub(crate) fn get(&self, member: usize) -> Option<&PoolMember> {
         self.all.get(member)
     }
 
-    pub fn set_state(&mut self, member: usize, state: MemberState) {
+    pub(crate) fn set_state(&mut self, member: usize, state: MemberState) {
         if let Some(entry) = self.all.get_mut(member) {
             entry.state = state;
         }
     }
 
-    pub fn count_error(&mut self, member: usize) {
+    pub(crate) fn count_error(&mut self, member: usize) {
         if let Some(entry) = self.all.get_mut(member) {
             entry.errors += 1;
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (usize, &PoolMember)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &PoolMember)> {
         let members = self.all.iter().enumerate();
         members.filter(|(_, member)| member.region.is_some())
     }
@@ -90,17 +90,17 @@ impl PoolMembers {
     }
 
     /// Members that may serve reads.
-    pub fn healthy(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn healthy(&self) -> impl Iterator<Item = usize> {
         self.in_state(&[MemberState::Healthy])
     }
 
     /// Members that receive all writes.
-    pub fn writable(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn writable(&self) -> impl Iterator<Item = usize> {
         self.in_state(&[MemberState::Healthy, MemberState::Resyncing])
     }
 
     /// Maps a member's block to a disk and sector.
-    pub fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
+    pub(crate) fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member)?.region?;
         let (first, count) = (u64::from(block), u64::from(blocks));
         let sector = region.at(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;

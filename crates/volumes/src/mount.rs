@@ -38,7 +38,7 @@ pub struct MemberLocation {
 /// The available members, by member index.
 pub type MemberLocations = [Option<MemberLocation>; VOLUME_REPLICAS_MAX];
 
-pub struct MountProgress {
+pub(crate) struct MountProgress {
     stage: Stage,
     headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX],
     waiting: usize,

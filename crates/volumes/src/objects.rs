@@ -16,12 +16,13 @@ use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_block::IoPriority;
 
-pub use crate::directory::{KEYED_BLOCKS, VALUES_AT, VolumeKey};
+pub use crate::directory::VolumeKey;
+pub(crate) use crate::directory::{KEYED_BLOCKS, VALUES_AT};
 
 /// Blocks of the directory that are read at a time.
-pub const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
+pub(crate) const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
 /// Maximum keys in a listing, before filtering; further keys are only counted.
-pub const LISTED_MAX: usize = 1024;
+pub(crate) const LISTED_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeyOperation {
@@ -42,7 +43,7 @@ pub enum KeyOperation {
 
 /// Result of an object operation.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct KeyOutcome {
+pub(crate) struct KeyOutcome {
     /// Size of the whole value.
     pub bytes: u64,
     /// Bytes transferred through the caller's buffer.
@@ -56,7 +57,7 @@ pub struct KeyListing {
     pub bytes: u64,
 }
 
-pub struct Objects {
+pub(crate) struct Objects {
     /// Buffer for directory blocks.
     buffer: Option<Buffer>,
     running: Option<RunningKeyOperation>,
@@ -64,8 +65,7 @@ pub struct Objects {
     pub listing: KeyListing,
 }
 
-pub struct RunningKeyOperation {
-    pub number: u64,
+pub(crate) struct RunningKeyOperation {
     volume: VolumeId,
     key: VolumeKey,
     operation: KeyOperation,
@@ -94,7 +94,7 @@ enum Stage {
 }
 
 impl Objects {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             buffer: None,
             running: None,
@@ -103,20 +103,20 @@ impl Objects {
         }
     }
 
-    pub const fn needs_memory(&self) -> bool {
+    pub(crate) const fn needs_memory(&self) -> bool {
         self.buffer.is_none() && self.running.is_none()
     }
 
-    pub fn set_buffer(&mut self, buffer: Buffer) {
+    pub(crate) fn set_buffer(&mut self, buffer: Buffer) {
         self.buffer = Some(buffer);
     }
 
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.running.is_none() && self.completed.is_none()
     }
 
     #[cfg(test)]
-    pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
+    pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         let running = self.running.and_then(|running| running.data);
         self.buffer.into_iter().chain(running)
     }
@@ -125,9 +125,8 @@ impl Objects {
 impl Volumes {
     /// Starts an operation, whose result comes from `next_object`. Fails with `Busy` while another one runs. On error,
     /// the buffer is returned.
-    pub fn start_object(
+    pub(crate) fn start_object(
         &mut self,
-        number: u64,
         volume: VolumeId,
         key: VolumeKey,
         operation: KeyOperation,
@@ -150,7 +149,6 @@ impl Volumes {
         self.objects.listing.count = 0;
         self.objects.listing.bytes = 0;
         self.objects.running = Some(RunningKeyOperation {
-            number,
             volume,
             key,
             operation,
@@ -167,7 +165,7 @@ impl Volumes {
     }
 
     /// Takes the completed operation.
-    pub fn next_object(
+    pub(crate) fn next_object(
         &mut self,
     ) -> Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)> {
         self.objects.completed.take()

@@ -8,9 +8,9 @@ use core::fmt;
 use rayos_base::crc32c::crc32c;
 
 const HEADER_BYTES: usize = 64;
-pub const ENTRIES: usize = (BLOCK_BYTES - HEADER_BYTES) / POINTER_BYTES;
+pub(crate) const ENTRIES: usize = (BLOCK_BYTES - HEADER_BYTES) / POINTER_BYTES;
 /// Four levels address 252^4 blocks: 15 TiB.
-pub const LEVELS_MAX: u8 = 4;
+pub(crate) const LEVELS_MAX: u8 = 4;
 const MAGIC: u32 = u32::from_le_bytes(*b"RMAP");
 
 /// Position of a page in a volume's tree. Entries at level 0 point to data.
@@ -41,22 +41,22 @@ impl PagePosition {
     }
 
     /// Volume blocks covered by one entry.
-    pub const fn span(&self) -> u64 {
+    pub(crate) const fn span(&self) -> u64 {
         (ENTRIES as u64).pow(self.level as u32)
     }
 
     /// Index of the entry for `block`, which this page must cover.
-    pub const fn index_of(&self, block: u64) -> usize {
+    pub(crate) const fn index_of(&self, block: u64) -> usize {
         (block.saturating_sub(self.first) / self.span()) as usize % ENTRIES
     }
 
     /// The first volume block covered by an entry.
-    pub const fn first_of(&self, index: usize) -> u64 {
+    pub(crate) const fn first_of(&self, index: usize) -> u64 {
         self.first + index as u64 * self.span()
     }
 
     /// The page that an entry points to; only above level 0.
-    pub const fn child(&self, index: usize) -> Self {
+    pub(crate) const fn child(&self, index: usize) -> Self {
         Self {
             level: self.level.saturating_sub(1),
             first: self.first_of(index),
@@ -65,7 +65,7 @@ impl PagePosition {
 }
 
 /// Tree height for a volume of `blocks` blocks; `None` if it is too large.
-pub fn levels_for(blocks: u64) -> Option<u8> {
+pub(crate) fn levels_for(blocks: u64) -> Option<u8> {
     (1..=LEVELS_MAX).find(|levels| blocks <= (ENTRIES as u64).pow(u32::from(*levels)))
 }
 
@@ -94,7 +94,7 @@ pub fn check(
 }
 
 /// Initialises an empty page.
-pub fn init(bytes: &mut [u8], position: PagePosition, birth: u64) {
+pub(crate) fn init(bytes: &mut [u8], position: PagePosition, birth: u64) {
     bytes.fill(0);
     set_header(bytes, position, birth);
 }
@@ -112,14 +112,14 @@ fn header(position: PagePosition, birth: u64) -> [u8; HEADER_BYTES] {
     header
 }
 
-pub fn entry(bytes: &[u8], index: usize) -> BlockPointer {
+pub(crate) fn entry(bytes: &[u8], index: usize) -> BlockPointer {
     let (entries, _) = bytes[HEADER_BYTES..].as_chunks::<POINTER_BYTES>();
     entries
         .get(index)
         .map_or(BlockPointer::NONE, BlockPointer::parse)
 }
 
-pub fn set_entry(bytes: &mut [u8], index: usize, pointer: &BlockPointer) {
+pub(crate) fn set_entry(bytes: &mut [u8], index: usize, pointer: &BlockPointer) {
     let (entries, _) = bytes[HEADER_BYTES..].as_chunks_mut::<POINTER_BYTES>();
     if let Some(entry) = entries.get_mut(index) {
         *entry = pointer.emit();

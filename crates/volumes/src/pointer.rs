@@ -4,7 +4,7 @@ use rayos_base::disk::SECTOR_BYTES;
 
 pub use rayos_base::disk::BLOCK_BYTES;
 pub const BLOCK_SECTORS: u64 = (BLOCK_BYTES / SECTOR_BYTES) as u64;
-pub const POINTER_BYTES: usize = 16;
+pub(crate) const POINTER_BYTES: usize = 16;
 
 /// An entry of a map page, or the root of a tree.
 ///
@@ -21,13 +21,13 @@ pub struct BlockPointer {
 
 impl BlockPointer {
     /// A hole, which reads as zeroes. Block 0 is the pool's header.
-    pub const NONE: Self = Self {
+    pub(crate) const NONE: Self = Self {
         block: 0,
         crc: 0,
         birth: 0,
     };
 
-    pub const fn is_none(&self) -> bool {
+    pub(crate) const fn is_none(&self) -> bool {
         self.block == 0
     }
 

@@ -16,7 +16,7 @@ use rayos_block::IoPriority;
 /// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 1024;
 
-pub struct Reaper {
+pub(crate) struct Reaper {
     waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
     walk: TreeWalk,
     /// Trees freed.
@@ -26,7 +26,7 @@ pub struct Reaper {
 }
 
 impl Reaper {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             waiting: Box::default(),
             walk: TreeWalk::default(),
@@ -35,17 +35,17 @@ impl Reaper {
         }
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.waiting.clear();
         self.walk = TreeWalk::default();
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.walk.is_done() && self.waiting.is_empty()
     }
 
     /// Drops a reference to a tree. Returns `false` if the queue is full.
-    pub fn release(&mut self, tree: DroppedTree, counts: &mut RefCounts) -> bool {
+    pub(crate) fn release(&mut self, tree: DroppedTree, counts: &mut RefCounts) -> bool {
         if tree.pointer.is_none() {
             return true;
         }
@@ -56,7 +56,7 @@ impl Reaper {
         self.waiting.push(tree).is_ok()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.waiting.occupancy("VOLUME_DROPPED_MAX")
     }
 }

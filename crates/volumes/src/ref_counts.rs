@@ -9,13 +9,13 @@ use rayos_base::buffer::Buffer;
 
 const SATURATED: u8 = u8::MAX;
 /// Blocks covered by one chunk.
-pub const CHUNK_BLOCKS: usize = 1 << 15;
+pub(crate) const CHUNK_BLOCKS: usize = 1 << 15;
 /// Size of a chunk: one count byte and one visited bit per block.
-pub const CHUNK_BYTES: usize = CHUNK_BLOCKS + CHUNK_BLOCKS / 8;
+pub(crate) const CHUNK_BYTES: usize = CHUNK_BLOCKS + CHUNK_BLOCKS / 8;
 /// Chunks searched for a contiguous run before falling back to single blocks.
 const RUN_CHUNKS_MAX: usize = 4;
 
-pub struct RefCounts {
+pub(crate) struct RefCounts {
     chunks: Vec<Chunk>,
     blocks: u32,
     used: u32,
@@ -32,7 +32,7 @@ struct Chunk {
 
 impl RefCounts {
     /// Does not allocate.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             chunks: Vec::new(),
             blocks: 0,
@@ -44,7 +44,7 @@ impl RefCounts {
 
     /// Initialises the counts for `blocks` blocks, all free except block 0. Returns the number of blocks covered, which
     /// is lower if memory runs out.
-    pub fn init(&mut self, blocks: u32, take: &mut dyn FnMut() -> Option<Buffer>) -> u32 {
+    pub(crate) fn init(&mut self, blocks: u32, take: &mut dyn FnMut() -> Option<Buffer>) -> u32 {
         let wanted = (blocks as usize).div_ceil(CHUNK_BLOCKS);
         if self
             .chunks
@@ -71,30 +71,30 @@ impl RefCounts {
         self.blocks
     }
 
-    pub const fn blocks(&self) -> u32 {
+    pub(crate) const fn blocks(&self) -> u32 {
         self.blocks
     }
 
-    pub const fn underflows(&self) -> u64 {
+    pub(crate) const fn underflows(&self) -> u64 {
         self.underflows
     }
 
-    pub const fn used(&self) -> u32 {
+    pub(crate) const fn used(&self) -> u32 {
         self.used
     }
 
-    pub const fn free(&self) -> u32 {
+    pub(crate) const fn free(&self) -> u32 {
         self.blocks - self.used
     }
 
-    pub fn count(&self, block: u32) -> u8 {
+    pub(crate) fn count(&self, block: u32) -> u8 {
         let (chunk, at) = split(block);
         let chunk = self.chunks.get(chunk);
         chunk.map_or(SATURATED, |chunk| chunk.counts.bytes()[at])
     }
 
     /// Adds a reference and returns the new count.
-    pub fn increment(&mut self, block: u32) -> u8 {
+    pub(crate) fn increment(&mut self, block: u32) -> u8 {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk).filter(|_| block < self.blocks) else {
             return SATURATED;
@@ -109,7 +109,7 @@ impl RefCounts {
     }
 
     /// Drops a reference and returns the new count. At zero, the block is free.
-    pub fn decrement(&mut self, block: u32) -> u8 {
+    pub(crate) fn decrement(&mut self, block: u32) -> u8 {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk).filter(|_| block < self.blocks) else {
             return SATURATED;
@@ -132,7 +132,7 @@ impl RefCounts {
     }
 
     /// Allocates `count` contiguous blocks, each with one reference.
-    pub fn allocate_run(&mut self, count: u32) -> Option<u32> {
+    pub(crate) fn allocate_run(&mut self, count: u32) -> Option<u32> {
         if count == 0 || count > self.free() {
             return None;
         }
@@ -172,14 +172,14 @@ impl RefCounts {
         None
     }
 
-    pub fn clear_visited(&mut self) {
+    pub(crate) fn clear_visited(&mut self) {
         for chunk in &mut self.chunks {
             chunk.counts.bytes_mut()[CHUNK_BLOCKS..CHUNK_BYTES].fill(0);
         }
     }
 
     /// Marks a block as visited. Returns whether this is the first visit.
-    pub fn visit(&mut self, block: u32) -> bool {
+    pub(crate) fn visit(&mut self, block: u32) -> bool {
         let (chunk, at) = split(block);
         let Some(chunk) = self.chunks.get_mut(chunk) else {
             return false;
@@ -191,14 +191,14 @@ impl RefCounts {
         is_new
     }
 
-    pub const fn free_bytes(&self) -> u64 {
+    pub(crate) const fn free_bytes(&self) -> u64 {
         self.free() as u64 * BLOCK_BYTES as u64
     }
 }
 
 #[cfg(test)]
 impl RefCounts {
-    pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
+    pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.chunks.into_iter().map(|chunk| chunk.counts)
     }
 }

@@ -14,7 +14,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestStage {
+pub(crate) enum RequestStage {
     /// Waiting for the volume's rate limits or for free blocks.
     Waiting,
     /// Looking up the block pointers.
@@ -33,14 +33,14 @@ pub enum RequestStage {
 
 /// A block that no member could supply intact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SuspectBlock {
+pub(crate) struct SuspectBlock {
     pub segment: usize,
     pub pointer: BlockPointer,
     pub member: usize,
     pub kind: DamageKind,
 }
 
-pub struct RunningRequest {
+pub(crate) struct RunningRequest {
     pub request: VolumeRequest,
     pub stage: RequestStage,
     pub started_at: Instant,
@@ -56,7 +56,7 @@ pub struct RunningRequest {
     pub error: Option<VolumeError>,
 }
 
-pub struct VolumeRequests {
+pub(crate) struct VolumeRequests {
     pub slots: Box<[Option<RunningRequest>]>,
     /// Slots in arrival order.
     pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
@@ -71,7 +71,7 @@ pub struct VolumeRequests {
 
 impl VolumeRequests {
     #[inline(never)]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut slots = alloc::vec::Vec::with_capacity(VOLUME_REQUESTS_MAX);
         slots.resize_with(VOLUME_REQUESTS_MAX, || None);
         Self {
@@ -85,7 +85,7 @@ impl VolumeRequests {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
@@ -94,7 +94,11 @@ impl VolumeRequests {
     }
 
     /// Adds a request, or returns it if all slots are in use.
-    pub fn add(&mut self, now: Instant, request: VolumeRequest) -> Result<(), VolumeRequest> {
+    pub(crate) fn add(
+        &mut self,
+        now: Instant,
+        request: VolumeRequest,
+    ) -> Result<(), VolumeRequest> {
         let used = self.used();
         let slot = self.slots.iter().position(Option::is_none);
         let Some(slot) = slot.filter(|_| used < VOLUME_REQUESTS_MAX) else {
@@ -120,21 +124,21 @@ impl VolumeRequests {
     }
 
     /// Removes a completed request.
-    pub fn remove(&mut self, slot: usize) -> Option<RunningRequest> {
+    pub(crate) fn remove(&mut self, slot: usize) -> Option<RunningRequest> {
         let at = self.order.iter().position(|other| *other == slot)?;
         self.order.remove(at);
         self.slots[slot].take()
     }
 
-    pub fn space(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         VOLUME_REQUESTS_MAX - self.used()
     }
 
-    pub const fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.ready_at
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(
             VOLUME_REQUESTS_MAX, used: self.used(), high_water: self.high_water,
             refused: self.refused

@@ -124,7 +124,7 @@ impl VolumeKind {
     }
 
     /// Whether the volume is accessed by key rather than by block.
-    pub const fn has_keys(self) -> bool {
+    pub(crate) const fn has_keys(self) -> bool {
         matches!(self, Self::Object | Self::File)
     }
 
@@ -147,7 +147,7 @@ impl VolumeKind {
 }
 
 /// Tree height of a volume. Keyed volumes use the maximum, as values may be anywhere in that range.
-pub fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
+pub(crate) fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
     let levels = levels_for(blocks)?;
     Some(if kind.has_keys() { LEVELS_MAX } else { levels })
 }
@@ -161,14 +161,14 @@ pub fn is_name(text: &str) -> bool {
 }
 
 impl JournalRecord {
-    pub fn new(generation: u64) -> Self {
+    pub(crate) fn new(generation: u64) -> Self {
         let mut record = Self(Vec::new());
         record.begin(generation);
         record
     }
 
     /// Clears the record for a new transaction.
-    pub fn begin(&mut self, generation: u64) {
+    pub(crate) fn begin(&mut self, generation: u64) {
         self.0.clear();
         // The capacity is far larger.
         let _ = self.0.extend_from_slice(&MAGIC.to_le_bytes());
@@ -177,7 +177,7 @@ impl JournalRecord {
     }
 
     /// Whether the rows of one more change fit.
-    pub fn can_fit_change(&self) -> bool {
+    pub(crate) fn can_fit_change(&self) -> bool {
         self.0.len() + CHANGE_BYTES_MAX <= VOLUME_RECORD_BYTES
     }
 
@@ -190,7 +190,7 @@ impl JournalRecord {
     }
 
     /// Appends a row; on error, the record is unchanged.
-    pub fn push(&mut self, row: &JournalRow) -> Result<(), Full> {
+    pub(crate) fn push(&mut self, row: &JournalRow) -> Result<(), Full> {
         let before = self.0.len();
         let result = self.emit(row);
         if result.is_err() {

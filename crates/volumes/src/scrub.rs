@@ -61,7 +61,7 @@ pub struct LostBlock {
     pub damage: VolumeDamage,
 }
 
-pub struct ScrubRun {
+pub(crate) struct ScrubRun {
     pub progress: ScrubProgress,
     /// The table's generation when the walk began.
     generation: u64,
@@ -73,13 +73,13 @@ pub struct ScrubRun {
     lost_in_root: u64,
 }
 
-pub struct PinnedTree {
+pub(crate) struct PinnedTree {
     tree: DroppedTree,
     /// The tree is on disk once this generation is durable.
     since: u64,
 }
 
-pub struct Scrub {
+pub(crate) struct Scrub {
     pub run: Option<ScrubRun>,
     requested: Option<ScrubMode>,
     is_pin_requested: bool,
@@ -94,7 +94,7 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut exclusive_blocks = Vec::with_capacity(TreeRoot::COUNT);
         exclusive_blocks.resize(TreeRoot::COUNT, None);
         Self {
@@ -111,32 +111,32 @@ impl Scrub {
         }
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::new();
     }
 
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.run.is_none()
     }
 
     /// Progress of the running walk.
-    pub fn progress(&self) -> Option<ScrubProgress> {
+    pub(crate) fn progress(&self) -> Option<ScrubProgress> {
         self.run.as_ref().map(|run| run.progress)
     }
 
     /// Blocks exclusive to a root, if the count is still current.
-    pub fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
+    pub(crate) fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
         self.exclusive_blocks[root].filter(|_| self.counted == Some(generation))
     }
 
-    pub fn map_pages(&self, generation: u64) -> Option<u64> {
+    pub(crate) fn map_pages(&self, generation: u64) -> Option<u64> {
         (self.counted == Some(generation)).then_some(self.map_pages)
     }
 }
 
 impl Volumes {
     /// Starts verifying all blocks, or a resync if a member is stale.
-    pub fn start_scrub(&mut self) -> Result<(), crate::VolumeError> {
+    pub(crate) fn start_scrub(&mut self) -> Result<(), crate::VolumeError> {
         self.check_ready()?;
         if !self.is_scrub_over() {
             return Err(crate::VolumeError::Scrubbing);

@@ -11,7 +11,7 @@ use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 
 #[derive(Clone, Copy)]
-pub struct ScrubJob {
+pub(crate) struct ScrubJob {
     pub pointer: BlockPointer,
     /// Block number within the volume.
     pub block: u64,
@@ -21,7 +21,7 @@ pub struct ScrubJob {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ScrubJobStage {
+pub(crate) enum ScrubJobStage {
     /// Verifying this member's copy.
     Checking(usize),
     /// Reading from another member, because this one's copy is bad.

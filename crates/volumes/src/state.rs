@@ -22,7 +22,7 @@ pub enum VolumeState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum VolumeEvent {
+pub(crate) enum VolumeEvent {
     /// The volume's creation was committed.
     Durable,
     /// The map has been scanned.
@@ -56,7 +56,7 @@ impl VolumeState {
     ];
 
     /// The state after `event`; `None` if the transition is not allowed.
-    pub const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
+    pub(crate) const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
         let steady = if has_tenant {
             S::Attached
         } else {
@@ -84,7 +84,7 @@ impl VolumeState {
     }
 
     /// Whether the volume serves reads and writes.
-    pub const fn is_served(self) -> bool {
+    pub(crate) const fn is_served(self) -> bool {
         matches!(
             self,
             S::Available | S::Attached | S::Snapshotting | S::Degraded | S::Detaching

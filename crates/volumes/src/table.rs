@@ -22,16 +22,16 @@ pub struct VolumeTable {
 
 /// Identifies a tree root. Every used block is reachable from one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum TreeRoot {
+pub(crate) enum TreeRoot {
     Volume(usize),
     Snapshot(usize),
 }
 
 impl TreeRoot {
-    pub const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
+    pub(crate) const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
 
     /// The root at `index`: volumes first, then snapshots.
-    pub const fn at(index: usize) -> Option<Self> {
+    pub(crate) const fn at(index: usize) -> Option<Self> {
         if index < VOLUMES_MAX {
             Some(Self::Volume(index))
         } else if index < Self::COUNT {
@@ -66,43 +66,43 @@ impl VolumeTable {
         self.generation
     }
 
-    pub fn volume(&self, slot: usize) -> Option<&VolumeRow> {
+    pub(crate) fn volume(&self, slot: usize) -> Option<&VolumeRow> {
         self.volumes.get(slot)?.as_ref()
     }
 
-    pub fn snapshot(&self, slot: usize) -> Option<&SnapshotRow> {
+    pub(crate) fn snapshot(&self, slot: usize) -> Option<&SnapshotRow> {
         self.snapshots.get(slot)?.as_ref()
     }
 
-    pub fn volumes(&self) -> impl Iterator<Item = (usize, &VolumeRow)> {
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (usize, &VolumeRow)> {
         let filled = |(slot, row): (usize, &'_ Option<VolumeRow>)| row.as_ref().map(|_| slot);
         let slots = self.volumes.iter().enumerate().filter_map(filled);
         slots.filter_map(|slot| Some((slot, self.volume(slot)?)))
     }
 
-    pub fn snapshots(&self) -> impl Iterator<Item = (usize, &SnapshotRow)> {
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = (usize, &SnapshotRow)> {
         let rows = self.snapshots.iter().enumerate();
         rows.filter_map(|(slot, row)| Some((slot, row.as_ref()?)))
     }
 
-    pub fn volume_named(&self, name: &str) -> Option<(usize, &VolumeRow)> {
+    pub(crate) fn volume_named(&self, name: &str) -> Option<(usize, &VolumeRow)> {
         self.volumes().find(|(_, row)| row.name.as_str() == name)
     }
 
-    pub fn snapshot_named(&self, name: &str) -> Option<(usize, &SnapshotRow)> {
+    pub(crate) fn snapshot_named(&self, name: &str) -> Option<(usize, &SnapshotRow)> {
         self.snapshots().find(|(_, row)| row.name.as_str() == name)
     }
 
-    pub fn is_taken(&self, name: &str) -> bool {
+    pub(crate) fn is_taken(&self, name: &str) -> bool {
         self.volume_named(name).is_some() || self.snapshot_named(name).is_some()
     }
 
-    pub fn free_snapshot(&self) -> Option<usize> {
+    pub(crate) fn free_snapshot(&self) -> Option<usize> {
         self.snapshots.iter().position(Option::is_none)
     }
 
     /// Returns `None` if the snapshot was deleted.
-    pub fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
+    pub(crate) fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
         let mut snapshots = self.snapshots();
         snapshots
             .find(|(_, row)| row.id == id)
@@ -110,7 +110,7 @@ impl VolumeTable {
     }
 
     /// Returns `None` if the volume was deleted.
-    pub fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
+    pub(crate) fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
         let mut volumes = self.volumes();
         volumes
             .find(|(_, row)| row.id == id)
@@ -118,7 +118,7 @@ impl VolumeTable {
     }
 
     /// The tree below a root and its levels.
-    pub fn tree(&self, root: TreeRoot) -> Option<(MapTree, u8)> {
+    pub(crate) fn tree(&self, root: TreeRoot) -> Option<(MapTree, u8)> {
         let (tree, kind, blocks) = match root {
             TreeRoot::Volume(slot) => {
                 let row = self.volume(slot)?;
@@ -213,7 +213,7 @@ impl VolumeTable {
     }
 
     /// Assigns a disk to a member index, and marks it as stale.
-    pub fn add_member(&mut self, member: usize, disk: u64) {
+    pub(crate) fn add_member(&mut self, member: usize, disk: u64) {
         if let Some(pool) = &mut self.pool
             && let Some(entry) = pool.disks.get_mut(member)
         {
@@ -230,13 +230,13 @@ impl VolumeTable {
         }
     }
 
-    pub fn begin(&mut self, generation: u64) {
+    pub(crate) fn begin(&mut self, generation: u64) {
         invariant!(generation > self.generation, "a transaction of the past");
         self.generation = generation;
     }
 
     /// Applies a row, unless it is inconsistent with the table.
-    pub fn apply(&mut self, row: JournalRow) -> Result<(), RowError> {
+    pub(crate) fn apply(&mut self, row: JournalRow) -> Result<(), RowError> {
         match row {
             JournalRow::Pool(pool) => {
                 let fits = |old: &PoolRow| {
@@ -310,7 +310,7 @@ impl VolumeTable {
     }
 
     /// All rows of the table, for a checkpoint.
-    pub fn rows(&self) -> impl Iterator<Item = JournalRow> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = JournalRow> {
         let pool = self.pool.iter().map(|pool| JournalRow::Pool(pool.clone()));
         let volumes = self
             .volumes()

@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Routes a completed transfer to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TransferPurpose {
+pub(crate) enum TransferPurpose {
     Header(usize),
     /// Reads a page into this cache frame.
     PageIn(usize),
@@ -40,7 +40,7 @@ pub enum TransferPurpose {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct TransferSpec {
+pub(crate) struct TransferSpec {
     pub purpose: TransferPurpose,
     pub operation: DiskOperation,
     pub block: u32,
@@ -50,7 +50,7 @@ pub struct TransferSpec {
     pub deadline: Option<Instant>,
 }
 
-pub struct CompletedTransfer {
+pub(crate) struct CompletedTransfer {
     pub spec: TransferSpec,
     pub buffer: Option<Buffer>,
     pub result: Result<(), IoError>,
@@ -76,7 +76,7 @@ enum Progress {
     InFlight,
 }
 
-pub struct PoolTransfers {
+pub(crate) struct PoolTransfers {
     slots: Box<[Option<Transfer>]>,
     serials: Box<[u32]>,
     completed: Box<Queue<CompletedTransfer, VOLUME_TRANSFERS_MAX>>,
@@ -92,7 +92,7 @@ pub struct PoolTransfers {
 
 impl PoolTransfers {
     #[inline(never)]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut slots = Vec::with_capacity(VOLUME_TRANSFERS_MAX);
         slots.resize_with(VOLUME_TRANSFERS_MAX, || None);
         Self {
@@ -108,17 +108,22 @@ impl PoolTransfers {
         }
     }
 
-    pub fn space(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         VOLUME_TRANSFERS_MAX - self.used - self.completed.len()
     }
 
     /// Whether no transfer is in flight or waiting to be collected.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.used == 0 && self.completed.is_empty()
     }
 
     /// Queues a transfer for the next `pump`. The caller must check `space` first.
-    pub fn start(&mut self, spec: TransferSpec, buffer: Option<Buffer>, members: &PoolMembers) {
+    pub(crate) fn start(
+        &mut self,
+        spec: TransferSpec,
+        buffer: Option<Buffer>,
+        members: &PoolMembers,
+    ) {
         let read_cursor = self.read_cursor;
         self.read_cursor = self.read_cursor.wrapping_add(1);
         let first = match spec.operation {
@@ -132,12 +137,12 @@ impl PoolTransfers {
     }
 
     /// Like `start`, but uses only `member`.
-    pub fn start_on(&mut self, spec: TransferSpec, buffer: Option<Buffer>, member: usize) {
+    pub(crate) fn start_on(&mut self, spec: TransferSpec, buffer: Option<Buffer>, member: usize) {
         self.start_at(spec, buffer, Some(member), !(1 << member));
     }
 
     /// Reads from any but this member.
-    pub fn start_excluding(
+    pub(crate) fn start_excluding(
         &mut self,
         spec: TransferSpec,
         buffer: Option<Buffer>,
@@ -185,7 +190,7 @@ impl PoolTransfers {
     }
 
     /// Retries a corrupt read on another member, if there is one.
-    pub fn fail_over(
+    pub(crate) fn fail_over(
         &mut self,
         completed: CompletedTransfer,
         members: &PoolMembers,
@@ -200,7 +205,12 @@ impl PoolTransfers {
     }
 
     /// Submits all ready transfers. Returns whether any completed immediately.
-    pub fn pump(&mut self, now: Instant, members: &mut PoolMembers, io: &mut dyn SubmitIo) -> bool {
+    pub(crate) fn pump(
+        &mut self,
+        now: Instant,
+        members: &mut PoolMembers,
+        io: &mut dyn SubmitIo,
+    ) -> bool {
         self.paused_until = None;
         if self.used == 0 {
             return false;
@@ -267,7 +277,7 @@ impl PoolTransfers {
     }
 
     /// Handles a completed disk request.
-    pub fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
+    pub(crate) fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
         let (slot, serial) = (
             (done.request.tag.number & 0xffff_ffff) as usize,
             done.request.tag.number >> 32,
@@ -364,19 +374,19 @@ impl PoolTransfers {
         invariant!(is_queued, "more transfers ended than there are");
     }
 
-    pub fn next_completed(&mut self) -> Option<CompletedTransfer> {
+    pub(crate) fn next_completed(&mut self) -> Option<CompletedTransfer> {
         self.completed.pop()
     }
 
-    pub const fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.paused_until
     }
 
-    pub const fn stray_completions(&self) -> u64 {
+    pub(crate) const fn stray_completions(&self) -> u64 {
         self.stray_completions
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(
             VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water,
             refused: self.refused
@@ -386,7 +396,7 @@ impl PoolTransfers {
 
 impl CompletedTransfer {
     /// Members on which the read failed before it succeeded.
-    pub fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;
         (0..u8::BITS as usize).filter(move |member| tried & 1 << member != 0)
     }
@@ -394,7 +404,7 @@ impl CompletedTransfer {
 
 #[cfg(test)]
 impl PoolTransfers {
-    pub fn into_buffers(mut self) -> Vec<Buffer> {
+    pub(crate) fn into_buffers(mut self) -> Vec<Buffer> {
         let mut buffers = Vec::new();
         for transfer in self.slots.iter_mut().flatten() {
             if let Progress::Ready(buffer) = &mut transfer.progress {

@@ -15,13 +15,13 @@ use alloc::vec::Vec;
 use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 
 /// Pages that one change may need: two paths, as it may cross a leaf boundary.
-pub const PAGES_PER_CHANGE: usize = 8;
+pub(crate) const PAGES_PER_CHANGE: usize = 8;
 /// Blocks that one change may free: a whole leaf's, and the pages above.
 const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
 
 /// Why a tree operation cannot proceed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TreeMiss {
+pub(crate) enum TreeMiss {
     /// This page has to be read first.
     NotCached(BlockPointer, PagePosition),
     /// A page is being read or written.
@@ -35,13 +35,13 @@ pub enum TreeMiss {
 
 /// A tree whose reference is to be dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DroppedTree {
+pub(crate) struct DroppedTree {
     pub pointer: BlockPointer,
     pub position: PagePosition,
 }
 
 /// References to drop once a transaction is durable.
-pub struct DeferredFrees {
+pub(crate) struct DeferredFrees {
     /// Single blocks, freed when their count reaches zero.
     pub blocks: Vec<u32>,
     /// Subtrees, freed recursively.
@@ -49,7 +49,7 @@ pub struct DeferredFrees {
 }
 
 /// Modifies a volume's tree within the open transaction.
-pub struct TreeWriter<'a> {
+pub(crate) struct TreeWriter<'a> {
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
     pub released: &'a mut DeferredFrees,
@@ -60,18 +60,18 @@ pub struct TreeWriter<'a> {
 }
 
 impl DeferredFrees {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             blocks: Vec::with_capacity(VOLUME_FREED_MAX),
             trees: Vec::with_capacity(2 * VOLUME_DIRTY_PAGES_MAX),
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.trees.is_empty()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.blocks.clear();
         self.trees.clear();
     }
@@ -89,7 +89,7 @@ impl Default for DeferredFrees {
 }
 
 /// Resolves a volume block to its pointer.
-pub fn look_up(
+pub(crate) fn look_up(
     cache: &mut MapCache,
     root: BlockPointer,
     levels: u8,
@@ -111,7 +111,7 @@ pub fn look_up(
 }
 
 /// Like `look_up`, for consecutive blocks.
-pub fn look_up_run(
+pub(crate) fn look_up_run(
     cache: &mut MapCache,
     root: BlockPointer,
     levels: u8,
@@ -145,7 +145,7 @@ pub fn look_up_run(
 }
 
 /// The frame of a page.
-pub fn page_of(
+pub(crate) fn page_of(
     cache: &mut MapCache,
     pointer: BlockPointer,
     position: PagePosition,
@@ -160,7 +160,7 @@ pub fn page_of(
 
 impl TreeWriter<'_> {
     /// Checks that pages and space are available to change a range spanning up to two leaves.
-    pub fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
+    pub(crate) fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
         let is_full = !self.released.can_fit_change() || !self.cache.can_dirty(PAGES_PER_CHANGE);
         if is_full {
             return Err(TreeMiss::Full);
@@ -177,7 +177,7 @@ impl TreeWriter<'_> {
     }
 
     /// Remaps the blocks from `first` on. Requires a successful `prepare`.
-    pub fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
+    pub(crate) fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
         for (block, pointer) in (first..).zip(pointers) {
             let leaf = self.make_path_writable(block)?;
             let position = self.cache.expected(leaf).1;
@@ -195,7 +195,7 @@ impl TreeWriter<'_> {
     }
 
     /// Unmaps blocks of one leaf, and returns the start of the next. Requires a successful `prepare`.
-    pub fn discard(&mut self, first: u64, end: u64) -> Result<u64, TreeMiss> {
+    pub(crate) fn discard(&mut self, first: u64, end: u64) -> Result<u64, TreeMiss> {
         let next = match self.hole_at(first)? {
             Some(next) => return Ok(next),
             None => (first / ENTRIES as u64 + 1) * ENTRIES as u64,
@@ -343,7 +343,7 @@ impl TreeWriter<'_> {
 }
 
 /// Seals a dirty page and stores its checksum in its parent. Call from the leaves upwards.
-pub fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
+pub(crate) fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
     let (_, position) = cache.expected(frame);
     let sealed = cache.seal(frame, crc);
     let (mut pointer, mut above) = (tree.root, PagePosition::root(levels));

@@ -18,12 +18,12 @@ struct Cursor {
 
 /// A cursor in a tree. Pages may be evicted and reloaded between steps.
 #[derive(Clone, Debug, Default)]
-pub struct TreeWalk {
+pub(crate) struct TreeWalk {
     path: Vec<Cursor, { LEVELS_MAX as usize }>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TreeItem {
+pub(crate) enum TreeItem {
     /// A map page, which is skipped unless `enter` is called.
     Page(BlockPointer, PagePosition),
     /// A data block, and its number within the volume.
@@ -35,7 +35,7 @@ pub enum TreeItem {
 
 impl TreeWalk {
     /// Descends into a page, whose entries are visited next.
-    pub fn enter(&mut self, pointer: BlockPointer, position: PagePosition) {
+    pub(crate) fn enter(&mut self, pointer: BlockPointer, position: PagePosition) {
         let is_lower = self
             .path
             .last()
@@ -50,21 +50,21 @@ impl TreeWalk {
     }
 
     /// Skips the rest of the current page.
-    pub fn leave(&mut self) -> Option<(BlockPointer, PagePosition)> {
+    pub(crate) fn leave(&mut self) -> Option<(BlockPointer, PagePosition)> {
         let cursor = self.path.pop()?;
         Some((cursor.pointer, cursor.position))
     }
 
     /// The pages from the root down to the current one.
-    pub fn pages(&self) -> impl Iterator<Item = &BlockPointer> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = &BlockPointer> {
         self.path.iter().map(|cursor| &cursor.pointer)
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.path.is_empty()
     }
 
-    pub fn next(&mut self, cache: &mut MapCache) -> Result<TreeItem, TreeMiss> {
+    pub(crate) fn next(&mut self, cache: &mut MapCache) -> Result<TreeItem, TreeMiss> {
         let Some(cursor) = self.path.last_mut() else {
             return Ok(TreeItem::End);
         };
@@ -86,7 +86,7 @@ impl TreeWalk {
     }
 
     /// Visits the current page's later siblings, for read-ahead.
-    pub fn visit_ahead(
+    pub(crate) fn visit_ahead(
         &self,
         cache: &mut MapCache,
         visit: &mut dyn FnMut(BlockPointer, PagePosition),

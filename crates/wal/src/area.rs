@@ -7,7 +7,7 @@ use rayos_base::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use rayos_block::region::DiskRegion;
 
 /// Sectors reserved per superblock, so that the two never share a 4 KiB physical sector.
-pub const SUPERBLOCK_SECTORS: u64 = 8;
+pub(crate) const SUPERBLOCK_SECTORS: u64 = 8;
 /// First sector after the superblocks.
 const AREA_FIRST: u64 = 2 * SUPERBLOCK_SECTORS;
 /// Every batch is written twice, so that one bad sector loses nothing. Logs of format
@@ -21,7 +21,7 @@ const BATCHES_MIN: u64 = 3;
 const BATCHES_PER_SEAL: u64 = 64;
 /// Batch numbers, LSNs and positions from here on are invalid. No real log gets this far, and the bound keeps sums from
 /// overflowing.
-pub const NUMBER_MAX: u64 = 1 << 60;
+pub(crate) const NUMBER_MAX: u64 = 1 << 60;
 
 /// Id, location and batch size of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,7 +98,7 @@ impl LogSetup {
 
 impl LogGeometry {
     /// The same region, divided into `copies` copies.
-    pub const fn with_copies(self, copies: u64) -> Self {
+    pub(crate) const fn with_copies(self, copies: u64) -> Self {
         let sectors = self.region.sectors.saturating_sub(AREA_FIRST) / copies;
         Self {
             sectors,
@@ -107,28 +107,28 @@ impl LogGeometry {
         }
     }
 
-    pub const fn superblock(&self, slot: usize) -> u64 {
+    pub(crate) const fn superblock(&self, slot: usize) -> u64 {
         self.region.first + slot as u64 * SUPERBLOCK_SECTORS
     }
 
     /// The disk sector of a position in a copy.
-    pub const fn sector(&self, copy: u64, position: u64) -> u64 {
+    pub(crate) const fn sector(&self, copy: u64, position: u64) -> u64 {
         self.region.first + AREA_FIRST + copy * self.sectors + position % self.sectors
     }
 
     /// Where the next copy of a batch at that sector goes; `None` after the last copy.
-    pub fn sector_of_next_copy(&self, sector: u64) -> Option<u64> {
+    pub(crate) fn sector_of_next_copy(&self, sector: u64) -> Option<u64> {
         let next = sector + self.sectors;
         (next < self.sector(self.copies, 0)).then_some(next)
     }
 
     /// Sectors from `position` to the end of the ring.
-    pub const fn sectors_to_end(&self, position: u64) -> u64 {
+    pub(crate) const fn sectors_to_end(&self, position: u64) -> u64 {
         self.sectors - position % self.sectors
     }
 
     /// The next valid batch start: skips the end of the ring if the largest batch would not fit.
-    pub const fn batch_start(&self, position: u64) -> u64 {
+    pub(crate) const fn batch_start(&self, position: u64) -> u64 {
         match self.sectors_to_end(position) < self.batch_sectors {
             true => position + self.sectors_to_end(position),
             false => position,
@@ -136,23 +136,23 @@ impl LogGeometry {
     }
 
     /// Sectors after which the superblocks are updated even under continuous load.
-    pub const fn seal_sectors(&self) -> u64 {
+    pub(crate) const fn seal_sectors(&self) -> u64 {
         BATCHES_PER_SEAL * self.batch_sectors
     }
 
     /// How far a batch may end past the durable position in both superblocks. Bounds the recovery scan.
-    pub const fn scan_sectors(&self) -> u64 {
+    pub(crate) const fn scan_sectors(&self) -> u64 {
         2 * self.seal_sectors()
     }
 
-    pub const fn batch_bytes(&self) -> usize {
+    pub(crate) const fn batch_bytes(&self) -> usize {
         self.batch_sectors as usize * SECTOR_BYTES
     }
 }
 
 impl LogCursor {
-    pub const BYTES: usize = 28;
-    pub const FIRST: Self = Self {
+    pub(crate) const BYTES: usize = 28;
+    pub(crate) const FIRST: Self = Self {
         number: 1,
         position: 0,
         lsn: 1,

@@ -7,7 +7,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
 
-pub struct LogBatch {
+pub(crate) struct LogBatch {
     pub buffer: Buffer,
     /// Number of the first record.
     pub lsn: u64,
@@ -16,7 +16,7 @@ pub struct LogBatch {
 }
 
 impl LogBatch {
-    pub const fn new(buffer: Buffer, lsn: u64) -> Self {
+    pub(crate) const fn new(buffer: Buffer, lsn: u64) -> Self {
         Self {
             buffer,
             lsn,
@@ -26,21 +26,21 @@ impl LogBatch {
     }
 
     /// The number that the next record gets.
-    pub const fn next_lsn(&self) -> u64 {
+    pub(crate) const fn next_lsn(&self) -> u64 {
         self.lsn + self.records as u64
     }
 
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.records == 0
     }
 
     /// Size in sectors after adding a record of `record_bytes`.
-    pub const fn sectors_with(&self, record_bytes: usize) -> u64 {
+    pub(crate) const fn sectors_with(&self, record_bytes: usize) -> u64 {
         (self.bytes + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64
     }
 
     /// The caller must have checked that the record fits.
-    pub fn push(&mut self, record: &[u8]) {
+    pub(crate) fn push(&mut self, record: &[u8]) {
         let mut emitter = Emitter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
         emitter.u32(record.len() as u32).u32(0).put(record);
         self.bytes += FRAME_BYTES + record.len();
@@ -48,7 +48,7 @@ impl LogBatch {
     }
 
     /// Drops the records after `through`.
-    pub fn truncate(&mut self, through: u64) {
+    pub(crate) fn truncate(&mut self, through: u64) {
         let keep = (through + 1).saturating_sub(self.lsn);
         let keep = u32::try_from(keep).unwrap_or(u32::MAX).min(self.records);
         let mut at = HEADER_BYTES;
@@ -64,7 +64,13 @@ impl LogBatch {
     }
 
     /// Fills in the header and checksums, for writing at `at`.
-    pub fn seal(&mut self, identity: u64, epoch: u64, at: LogCursor, synced: u64) -> BatchHeader {
+    pub(crate) fn seal(
+        &mut self,
+        identity: u64,
+        epoch: u64,
+        at: LogCursor,
+        synced: u64,
+    ) -> BatchHeader {
         let mut header = BatchHeader {
             identity,
             epoch,

@@ -1,11 +1,11 @@
 //! Little-endian numbers in sectors.
 
-pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     let field = bytes.get(at..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*field))
 }
 
-pub fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     let field = bytes.get(at..)?.first_chunk::<4>()?;
     Some(u32::from_le_bytes(*field))
 }
@@ -17,11 +17,11 @@ pub struct Emitter<'a> {
 }
 
 impl<'a> Emitter<'a> {
-    pub const fn new(bytes: &'a mut [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'a mut [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
-    pub fn put(&mut self, field: &[u8]) -> &mut Self {
+    pub(crate) fn put(&mut self, field: &[u8]) -> &mut Self {
         let end = self.at + field.len();
         self.bytes[self.at..end].copy_from_slice(field);
         self.at = end;
@@ -32,11 +32,11 @@ impl<'a> Emitter<'a> {
         self.put(&field.to_le_bytes())
     }
 
-    pub fn u32(&mut self, field: u32) -> &mut Self {
+    pub(crate) fn u32(&mut self, field: u32) -> &mut Self {
         self.put(&field.to_le_bytes())
     }
 
-    pub fn written(&self) -> &[u8] {
+    pub(crate) fn written(&self) -> &[u8] {
         &self.bytes[..self.at]
     }
 }

@@ -8,7 +8,7 @@ use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
-pub struct SectorFetch {
+pub(crate) struct SectorFetch {
     /// `None` while a request holds it.
     buffer: Option<Buffer>,
     run: SectorRun,
@@ -19,7 +19,7 @@ pub struct SectorFetch {
 
 /// A range of sectors in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct SectorRun {
+pub(crate) struct SectorRun {
     pub copy: u64,
     pub position: u64,
     pub sectors: u64,
@@ -41,7 +41,7 @@ enum State {
 }
 
 impl SectorFetch {
-    pub fn new(buffer: Buffer) -> Self {
+    pub(crate) fn new(buffer: Buffer) -> Self {
         Self {
             buffer: Some(buffer),
             run: SectorRun::default(),
@@ -51,13 +51,19 @@ impl SectorFetch {
     }
 
     /// Requests up to a buffer of data at `position`, from either copy.
-    pub fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
+    pub(crate) fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
         self.request_from(&rules.area, rules.first_copy(), position, sectors_max);
         self.may_fail_over = rules.area.copies > 1;
     }
 
     /// Like `request`, but from one copy only.
-    pub fn request_from(&mut self, area: &LogGeometry, copy: u64, position: u64, sectors_max: u64) {
+    pub(crate) fn request_from(
+        &mut self,
+        area: &LogGeometry,
+        copy: u64,
+        position: u64,
+        sectors_max: u64,
+    ) {
         self.run = SectorRun {
             copy,
             position,
@@ -71,7 +77,7 @@ impl SectorFetch {
     }
 
     /// The bytes from `position` on, if they are buffered.
-    pub fn bytes_at(&self, position: u64) -> Option<&[u8]> {
+    pub(crate) fn bytes_at(&self, position: u64) -> Option<&[u8]> {
         let offset = position.checked_sub(self.run.position)?;
         let is_there = self.state == State::Ready && offset < self.run.sectors;
         let buffer = self.buffer.as_ref().filter(|_| is_there)?;
@@ -80,20 +86,20 @@ impl SectorFetch {
     }
 
     /// Writes the buffered data to the other copy.
-    pub fn copy_over(&mut self) {
+    pub(crate) fn copy_over(&mut self) {
         self.state = State::Copying;
     }
 
-    pub const fn run(&self) -> SectorRun {
+    pub(crate) const fn run(&self) -> SectorRun {
         self.run
     }
 
     /// Whether no request is in flight.
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.buffer.is_some() && !matches!(self.state, State::SalvageSubmitted(_))
     }
 
-    pub const fn error(&self) -> Option<IoError> {
+    pub(crate) const fn error(&self) -> Option<IoError> {
         match self.state {
             State::Failed(error) => Some(error),
             _ => None,
@@ -101,19 +107,19 @@ impl SectorFetch {
     }
 
     /// Whether a request is ready to be submitted.
-    pub const fn is_pending(&self) -> bool {
+    pub(crate) const fn is_pending(&self) -> bool {
         matches!(
             self.state,
             State::Queued | State::Salvaging(_) | State::Copying
         )
     }
 
-    pub fn into_buffer(self) -> Option<Buffer> {
+    pub(crate) fn into_buffer(self) -> Option<Buffer> {
         self.buffer
     }
 
     /// Submits the next request. `block` is the buffer for single-sector reads.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         now: Instant,
         area: &LogGeometry,
@@ -182,7 +188,7 @@ impl SectorFetch {
     }
 
     /// The request completed. If it failed, the other copy is read, or else each sector.
-    pub fn on_done(
+    pub(crate) fn on_done(
         &mut self,
         buffer: Option<Buffer>,
         result: Result<(), IoError>,
@@ -206,7 +212,11 @@ impl SectorFetch {
     }
 
     /// Handles a single-sector read. Returns whether it succeeded.
-    pub fn on_sector_read(&mut self, sector: Option<&Buffer>, result: Result<(), IoError>) -> bool {
+    pub(crate) fn on_sector_read(
+        &mut self,
+        sector: Option<&Buffer>,
+        result: Result<(), IoError>,
+    ) -> bool {
         let State::SalvageSubmitted(index) = self.state else {
             return false;
         };
@@ -229,6 +239,6 @@ impl SectorFetch {
 }
 
 /// Whether the error is limited to a sector, so that others may be readable.
-pub fn is_medium_error(error: &IoError) -> bool {
+pub(crate) fn is_medium_error(error: &IoError) -> bool {
     matches!(error, IoError::Disk(DiskError::Device { .. }))
 }

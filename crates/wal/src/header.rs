@@ -6,10 +6,10 @@ use rayos_base::crc32c::{crc32c, extend};
 use rayos_base::disk::SECTOR_BYTES;
 
 const MAGIC: &[u8; 8] = b"rayosbat";
-pub const HEADER_BYTES: usize = 76;
+pub(crate) const HEADER_BYTES: usize = 76;
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 /// Before each record: its length and its checksum.
-pub const FRAME_BYTES: usize = 8;
+pub(crate) const FRAME_BYTES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
@@ -87,11 +87,11 @@ impl BatchHeader {
         checksum
     }
 
-    pub const fn sectors(&self) -> u64 {
+    pub(crate) const fn sectors(&self) -> u64 {
         (self.bytes as u64).div_ceil(SECTOR_BYTES as u64)
     }
 
-    pub const fn cursor(&self) -> LogCursor {
+    pub(crate) const fn cursor(&self) -> LogCursor {
         LogCursor {
             number: self.number,
             position: self.position,
@@ -101,7 +101,7 @@ impl BatchHeader {
     }
 
     /// Start of the next batch.
-    pub const fn after(&self, area: &LogGeometry) -> LogCursor {
+    pub(crate) const fn after(&self, area: &LogGeometry) -> LogCursor {
         LogCursor {
             number: self.number + 1,
             position: area.batch_start(self.position + self.sectors()),
@@ -147,7 +147,7 @@ pub struct BadRecord {
 }
 
 /// Includes the log's identity, the epoch and the LSN, so that the same bytes are invalid elsewhere.
-pub fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
+pub(crate) fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
     let mut prefix = [0; 32];
     let mut emitter = Emitter::new(&mut prefix);
     emitter.u64(header.identity).u64(header.epoch).u64(lsn);

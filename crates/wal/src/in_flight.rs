@@ -15,7 +15,7 @@ struct InFlightBatch {
     has_lost_copy: bool,
 }
 
-pub struct NextCopy {
+pub(crate) struct NextCopy {
     pub sector: u64,
     pub sectors: u64,
     pub buffer: Buffer,
@@ -32,25 +32,25 @@ enum Step {
 }
 
 #[derive(Default)]
-pub struct InFlightBatches {
+pub(crate) struct InFlightBatches {
     batches: Queue<InFlightBatch, LOG_BATCHES_MAX>,
     is_flushing: bool,
 }
 
 impl InFlightBatches {
-    pub fn space(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         self.batches.space()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.batches.len()
     }
 
-    pub fn push(&mut self, number: u64, after: LogCursor) {
+    pub(crate) fn push(&mut self, number: u64, after: LogCursor) {
         let pushed = self.batches.push(InFlightBatch {
             number,
             after,
@@ -67,7 +67,7 @@ impl InFlightBatches {
     }
 
     /// Queues the second copy, once the first has completed.
-    pub fn send_next(&mut self, number: u64, next: NextCopy) {
+    pub(crate) fn send_next(&mut self, number: u64, next: NextCopy) {
         let batch = self.find(number);
         invariant!(
             batch.is_some(),
@@ -79,24 +79,24 @@ impl InFlightBatches {
     }
 
     /// Records a failed copy. Returns whether another one remains.
-    pub fn lose_copy(&mut self, number: u64) -> bool {
+    pub(crate) fn lose_copy(&mut self, number: u64) -> bool {
         let batch = self.find(number);
         batch.is_some_and(|batch| !core::mem::replace(&mut batch.has_lost_copy, true))
     }
 
-    pub fn has_next_copy(&self) -> bool {
+    pub(crate) fn has_next_copy(&self) -> bool {
         let mut batches = self.batches.iter();
         batches.any(|batch| batch.next_copy.is_some())
     }
 
     /// Takes a queued second copy, with its batch number.
-    pub fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
+    pub(crate) fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
         let mut batches = self.batches.iter_mut();
         batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
     }
 
     /// Marks a batch as written, or as durable if the disk has no write cache.
-    pub fn on_written(&mut self, number: u64, has_cache: bool) {
+    pub(crate) fn on_written(&mut self, number: u64, has_cache: bool) {
         if let Some(batch) = self.find(number) {
             batch.step = match has_cache {
                 true => Step::Written,
@@ -105,16 +105,16 @@ impl InFlightBatches {
         }
     }
 
-    pub fn wants_flush(&self) -> bool {
+    pub(crate) fn wants_flush(&self) -> bool {
         !self.is_flushing && self.batches.iter().any(|batch| batch.step == Step::Written)
     }
 
-    pub fn on_flush_sent(&mut self) {
+    pub(crate) fn on_flush_sent(&mut self) {
         self.is_flushing = true;
         self.transition(Step::Written, Step::Flushing);
     }
 
-    pub fn on_flushed(&mut self) {
+    pub(crate) fn on_flushed(&mut self) {
         self.is_flushing = false;
         self.transition(Step::Flushing, Step::Durable);
     }
@@ -127,7 +127,7 @@ impl InFlightBatches {
     }
 
     /// Removes the oldest batch if it is durable, and returns the start of the next.
-    pub fn pop_durable(&mut self) -> Option<LogCursor> {
+    pub(crate) fn pop_durable(&mut self) -> Option<LogCursor> {
         let is_durable = self.batches.front()?.step == Step::Durable;
         let batch = is_durable.then(|| self.batches.pop())??;
         Some(batch.after)

@@ -7,7 +7,7 @@ use crate::area::LogCursor;
 use alloc::vec::Vec;
 use rayos_base::limits::LOG_INDEX_MAX;
 
-pub struct LogIndex {
+pub(crate) struct LogIndex {
     /// In log order.
     entries: Vec<LogCursor>,
     /// Distance between entries, in batches.
@@ -16,7 +16,7 @@ pub struct LogIndex {
 
 impl LogIndex {
     /// Allocates the full capacity up front.
-    pub fn new() -> Result<Self, LogError> {
+    pub(crate) fn new() -> Result<Self, LogError> {
         let mut entries = Vec::new();
         entries
             .try_reserve_exact(LOG_INDEX_MAX)
@@ -25,7 +25,7 @@ impl LogIndex {
     }
 
     /// Records a batch written or recovered at the end of the log.
-    pub fn push(&mut self, cursor: LogCursor) {
+    pub(crate) fn push(&mut self, cursor: LogCursor) {
         let is_due = |last: &LogCursor| cursor.number >= last.number + self.stride;
         if !self.entries.last().is_none_or(is_due) {
             return;
@@ -42,13 +42,13 @@ impl LogIndex {
     }
 
     /// The last indexed batch that starts at or before `lsn`.
-    pub fn find(&self, lsn: u64) -> Option<LogCursor> {
+    pub(crate) fn find(&self, lsn: u64) -> Option<LogCursor> {
         let end = self.entries.partition_point(|cursor| cursor.lsn <= lsn);
         self.entries.get(end.checked_sub(1)?).copied()
     }
 
     /// Removes the entries before batch `number`.
-    pub fn drop_before(&mut self, number: u64) {
+    pub(crate) fn drop_before(&mut self, number: u64) {
         let gone = self
             .entries
             .partition_point(|cursor| cursor.number < number);
@@ -58,20 +58,20 @@ impl LogIndex {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.stride = 1;
     }
 
     /// Removes the entries from batch `number` on.
-    pub fn drop_from(&mut self, number: u64) {
+    pub(crate) fn drop_from(&mut self, number: u64) {
         let retained = self
             .entries
             .partition_point(|cursor| cursor.number < number);
         self.entries.truncate(retained);
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 }

@@ -9,6 +9,7 @@
 //! covers only flushed records; space before a new head is reused only once both superblocks have that head.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

@@ -24,7 +24,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoError, IoMemory, SubmitIo};
 
 /// Idle time after which the superblocks record the last batch as durable, since no later batch may come to do so.
-pub const SEAL_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written immediately if it frees at least 1/n of the area.
 const FREED_DIVISOR: u64 = 8;
 
@@ -70,7 +70,7 @@ pub struct Log {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogState {
+pub(crate) enum LogState {
     Recovering,
     Open,
     Damaged(LogDamage),

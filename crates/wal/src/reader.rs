@@ -9,7 +9,7 @@ use crate::{LogError, Lsn};
 use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
-pub struct LogReader {
+pub(crate) struct LogReader {
     walk: ChainWalk,
     from: u64,
     through: u64,
@@ -31,19 +31,19 @@ pub enum ReadEnd {
 }
 
 impl LogReader {
-    pub fn into_walk(self) -> ChainWalk {
+    pub(crate) fn into_walk(self) -> ChainWalk {
         self.walk
     }
 
-    pub const fn walk_mut(&mut self) -> &mut ChainWalk {
+    pub(crate) const fn walk_mut(&mut self) -> &mut ChainWalk {
         &mut self.walk
     }
 
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.end.is_none() && self.walk.is_pending()
     }
 
-    pub fn on_truncate(&mut self) {
+    pub(crate) fn on_truncate(&mut self) {
         self.end = self.end.or(Some(ReadEnd::Truncated));
     }
 }
@@ -131,14 +131,6 @@ impl Log {
             let is_over = has_failed || reader.end.is_some();
             reader.walk.is_idle() && (is_over || !reader.walk.is_pending())
         })
-    }
-
-    /// Cancels the read.
-    pub fn stop_reading(&mut self) {
-        if let Some(reader) = &mut self.reader {
-            reader.end = reader.end.or(Some(ReadEnd::Truncated));
-        }
-        self.take_read(&mut |_, _| {});
     }
 
     pub(crate) fn step_reader(&mut self, now: Instant, io: &mut dyn SubmitIo) {

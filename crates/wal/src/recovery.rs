@@ -18,7 +18,7 @@ use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
-pub struct LogRecovery {
+pub(crate) struct LogRecovery {
     pub(crate) stage: Stage,
     found: [Option<Superblock>; 2],
     /// Whether either slot may have held a superblock.
@@ -85,7 +85,7 @@ impl Scan {
 }
 
 impl LogRecovery {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             stage: Stage::Superblock {
                 slot: 0,
@@ -102,7 +102,7 @@ impl LogRecovery {
     }
 
     /// Whether recovery can advance without waiting for the disk.
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         let walk = self.walk.as_ref();
         match self.stage {
             Stage::Superblock { is_submitted, .. } => !is_submitted,
@@ -114,20 +114,20 @@ impl LogRecovery {
     }
 
     /// Whether unreadable sectors may be treated as empty; not during repair.
-    pub const fn may_salvage(&self) -> bool {
+    pub(crate) const fn may_salvage(&self) -> bool {
         !matches!(self.stage, Stage::Repairing(_))
     }
 
-    pub fn into_walk(self) -> Option<ChainWalk> {
+    pub(crate) fn into_walk(self) -> Option<ChainWalk> {
         self.walk
     }
 
-    pub const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
+    pub(crate) const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
         self.walk.as_mut()
     }
 
     /// Records a superblock read; `bytes` is `None` if it failed.
-    pub fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
+    pub(crate) fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
         self.found[slot & 1] = bytes.and_then(Superblock::parse);
         self.has_trace |= bytes.is_none_or(Superblock::has_magic);
         self.stage = Stage::Superblock {

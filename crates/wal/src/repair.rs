@@ -15,7 +15,7 @@ use rayos_base::limits::LOG_BATCHES_MAX;
 const RUNS_MAX: usize = 32;
 
 #[derive(Default)]
-pub struct LogRepairs {
+pub(crate) struct LogRepairs {
     runs: Vec<SectorRun, RUNS_MAX>,
     /// The newest batches. A power cut may have left them in one copy only.
     recent: Vec<RecentBatch, LOG_BATCHES_MAX>,
@@ -32,7 +32,7 @@ struct RecentBatch {
 
 impl LogRepairs {
     /// Records the next valid batch of the chain.
-    pub fn on_valid_batch(&mut self, batch: &ValidBatch, area: &LogGeometry) {
+    pub(crate) fn on_valid_batch(&mut self, batch: &ValidBatch, area: &LogGeometry) {
         if area.copies < 2 {
             return;
         }
@@ -64,7 +64,7 @@ impl LogRepairs {
     }
 
     /// Queues the remaining batches at the end of the chain.
-    pub fn end(&mut self, synced: u64, area: &LogGeometry) {
+    pub(crate) fn end(&mut self, synced: u64, area: &LogGeometry) {
         self.retire(synced, area);
         while let Some(newest) = self.recent.pop() {
             self.add(newest.run, area);
@@ -84,7 +84,7 @@ impl LogRepairs {
         let _ = self.runs.push(run);
     }
 
-    pub fn next(&mut self) -> Option<SectorRun> {
+    pub(crate) fn next(&mut self) -> Option<SectorRun> {
         self.runs.pop()
     }
 }

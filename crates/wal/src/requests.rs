@@ -11,7 +11,7 @@ use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, Submit
 
 /// Routes a completed request to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogIoPurpose {
+pub(crate) enum LogIoPurpose {
     Superblock(usize),
     Chunk(Walker, usize),
     /// A single sector of a chunk that could not be read as a whole.
@@ -22,14 +22,14 @@ pub enum LogIoPurpose {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Walker {
+pub(crate) enum Walker {
     Recovery,
     Truncation,
     Reader,
     Survey,
 }
 
-pub struct LogRequests {
+pub(crate) struct LogRequests {
     id: LogId,
     disk: usize,
     next: u64,
@@ -41,7 +41,7 @@ pub struct LogRequests {
 }
 
 /// Parameters of a disk request.
-pub struct LogIo {
+pub(crate) struct LogIo {
     pub purpose: LogIoPurpose,
     pub operation: DiskOperation,
     pub sector: u64,
@@ -50,7 +50,7 @@ pub struct LogIo {
 }
 
 impl LogIo {
-    pub const fn flush(purpose: LogIoPurpose) -> Self {
+    pub(crate) const fn flush(purpose: LogIoPurpose) -> Self {
         Self {
             purpose,
             operation: DiskOperation::Flush,
@@ -62,14 +62,14 @@ impl LogIo {
 }
 
 /// A rejected request's error and buffer.
-pub struct RejectedLogIo {
+pub(crate) struct RejectedLogIo {
     /// `None` when it can be tried again.
     pub error: Option<IoError>,
     pub data: Option<Buffer>,
 }
 
 impl LogRequests {
-    pub const fn new(id: LogId, disk: usize) -> Self {
+    pub(crate) const fn new(id: LogId, disk: usize) -> Self {
         Self {
             id,
             disk,
@@ -80,7 +80,7 @@ impl LogRequests {
         }
     }
 
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         now: Instant,
         io: &mut dyn SubmitIo,
@@ -125,14 +125,14 @@ impl LogRequests {
     }
 
     /// Whether a request would be accepted.
-    pub fn may_submit(&mut self, io: &mut dyn SubmitIo) -> bool {
+    pub(crate) fn may_submit(&mut self, io: &mut dyn SubmitIo) -> bool {
         let has_capacity = !self.pending.is_full() && io.space(self.disk) > 0;
         self.is_blocked |= !has_capacity;
         has_capacity
     }
 
     /// Removes the completed request and returns its purpose.
-    pub fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
+    pub(crate) fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
         let number = done.request.tag.number;
         let index = self.pending.iter().position(|(tag, _)| *tag == number);
         let Some((_, purpose)) = index.and_then(|index| self.pending.remove(index)) else {
@@ -143,11 +143,11 @@ impl LogRequests {
         Some(purpose)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.pending.len()
     }
 }

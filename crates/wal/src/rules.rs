@@ -5,7 +5,7 @@ use crate::header::BatchHeader;
 use crate::superblock::Superblock;
 
 #[derive(Clone, Copy, Debug)]
-pub struct ChainRules {
+pub(crate) struct ChainRules {
     pub area: LogGeometry,
     pub identity: u64,
     pub epoch: u64,
@@ -13,7 +13,7 @@ pub struct ChainRules {
 }
 
 impl ChainRules {
-    pub const fn of(area: LogGeometry, superblock: &Superblock) -> Self {
+    pub(crate) const fn of(area: LogGeometry, superblock: &Superblock) -> Self {
         Self {
             area,
             identity: superblock.identity,
@@ -24,12 +24,17 @@ impl ChainRules {
 
     /// The copy that is read first. It alternates with each opening, so that damage in either
     /// copy is found.
-    pub const fn first_copy(&self) -> u64 {
+    pub(crate) const fn first_copy(&self) -> u64 {
         self.epoch % self.area.copies
     }
 
     /// Whether `header` is the batch expected at `at`. `before` is its predecessor.
-    pub fn fits(&self, header: &BatchHeader, at: &LogCursor, before: Option<&BatchHeader>) -> bool {
+    pub(crate) fn fits(
+        &self,
+        header: &BatchHeader,
+        at: &LogCursor,
+        before: Option<&BatchHeader>,
+    ) -> bool {
         let is_here = header.number == at.number
             && header.position == at.position
             && header.link == at.link
@@ -49,7 +54,7 @@ impl ChainRules {
     }
 
     /// Whether the batch was invalidated when the current epoch began.
-    pub const fn is_stale(&self, header: &BatchHeader) -> bool {
+    pub(crate) const fn is_stale(&self, header: &BatchHeader) -> bool {
         header.number >= self.fork.number && header.epoch < self.epoch
     }
 }

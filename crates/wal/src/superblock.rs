@@ -34,7 +34,7 @@ pub struct Superblock {
 }
 
 impl Superblock {
-    pub const fn fresh(identity: u64, area: &LogGeometry) -> Self {
+    pub(crate) const fn fresh(identity: u64, area: &LogGeometry) -> Self {
         Self {
             identity,
             generation: 1,
@@ -51,7 +51,7 @@ impl Superblock {
     }
 
     /// Whether `bytes` may once have been a superblock.
-    pub fn has_magic(bytes: &[u8]) -> bool {
+    pub(crate) fn has_magic(bytes: &[u8]) -> bool {
         bytes.starts_with(MAGIC)
     }
 
@@ -105,7 +105,7 @@ impl Superblock {
     }
 
     /// Records all batches before `cursor` as durable.
-    pub const fn set_synced(&mut self, cursor: LogCursor) {
+    pub(crate) const fn set_synced(&mut self, cursor: LogCursor) {
         self.synced = cursor.number;
         self.synced_position = cursor.position;
     }
@@ -116,7 +116,7 @@ impl Superblock {
     }
 
     /// Whether `head` and `fork` are consistent. A valid checksum does not rule out forgery.
-    pub const fn is_consistent(&self, area: &LogGeometry) -> bool {
+    pub(crate) const fn is_consistent(&self, area: &LogGeometry) -> bool {
         let (head, fork) = (&self.head, &self.fork);
         let is_in_order = match head.number == fork.number {
             true => head.position == fork.position && head.link == fork.link,

@@ -9,7 +9,7 @@ use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
-pub struct SuperblockWriter {
+pub(crate) struct SuperblockWriter {
     update: Option<Update>,
     /// Slot of the newest valid superblock.
     newest: usize,
@@ -41,30 +41,30 @@ const STEPS: [Step; 5] = [
 ];
 
 impl SuperblockWriter {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             update: None,
             newest: 1,
         }
     }
 
-    pub const fn set_newest(&mut self, slot: usize) {
+    pub(crate) const fn set_newest(&mut self, slot: usize) {
         self.newest = slot;
     }
 
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.update.is_none()
     }
 
     /// Whether a request is ready to be submitted.
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.update
             .as_ref()
             .is_some_and(|update| !update.is_submitted)
     }
 
     /// Starts an update. Unless `is_flushed`, the batches it refers to are flushed first.
-    pub fn begin(&mut self, superblock: Superblock, is_flushed: bool) {
+    pub(crate) fn begin(&mut self, superblock: Superblock, is_flushed: bool) {
         self.update = Some(Update {
             superblock,
             at: usize::from(is_flushed),
@@ -73,7 +73,7 @@ impl SuperblockWriter {
         });
     }
 
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         now: Instant,
         area: &LogGeometry,
@@ -124,7 +124,7 @@ impl SuperblockWriter {
     }
 
     /// A request completed. Returns the error if the log cannot continue.
-    pub fn on_done(&mut self, failed: Option<IoError>) -> Option<IoError> {
+    pub(crate) fn on_done(&mut self, failed: Option<IoError>) -> Option<IoError> {
         let update = self.update.as_mut()?;
         let is_write = matches!(STEPS.get(update.at), Some(Step::Write { .. }));
         if let Some(error) = failed {
@@ -140,12 +140,12 @@ impl SuperblockWriter {
     }
 
     /// Abandons the update after a disk failure.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         self.update = None;
     }
 
     /// Returns the superblock once both slots are written.
-    pub fn take_finished(&mut self) -> Option<Superblock> {
+    pub(crate) fn take_finished(&mut self) -> Option<Superblock> {
         let is_over = |update: &mut Update| update.at >= STEPS.len();
         let update = self.update.take_if(is_over)?;
         // The second write went to slot `newest`, which therefore remains the newest.

@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
-pub enum Truncation {
+pub(crate) enum Truncation {
     /// Searching for the batch with the last record to keep.
     Walking(Box<ChainWalk>, u64),
     /// Writing the new epoch to both superblocks; holds the last LSN to keep.
@@ -17,14 +17,14 @@ pub enum Truncation {
 }
 
 impl Truncation {
-    pub fn into_walk(self) -> Option<ChainWalk> {
+    pub(crate) fn into_walk(self) -> Option<ChainWalk> {
         match self {
             Self::Walking(walk, _) => Some(*walk),
             Self::Writing(_) => None,
         }
     }
 
-    pub const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
+    pub(crate) const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
         match self {
             Self::Walking(walk, _) => Some(walk),
             Self::Writing(_) => None,

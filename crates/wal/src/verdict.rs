@@ -8,7 +8,7 @@ use rayos_base::disk::SECTOR_BYTES;
 
 /// Where a chain of batches ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ChainBreak {
+pub(crate) struct ChainBreak {
     pub at: LogCursor,
     pub part: DamagedPart,
     /// From the batch's header, if that is readable.
@@ -32,7 +32,7 @@ pub enum DamagedPart {
 
 /// Facts known about the end of the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BreakEvidence {
+pub(crate) struct BreakEvidence {
     pub part: DamagedPart,
     /// A superblock or a later batch records the batch as durable.
     pub was_durable: bool,
@@ -43,7 +43,7 @@ pub struct BreakEvidence {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BreakVerdict {
+pub(crate) enum BreakVerdict {
     /// Nothing was ever written there.
     End,
     /// The batch was in flight at a power cut, and never acknowledged.
@@ -53,7 +53,7 @@ pub enum BreakVerdict {
 }
 
 /// The truth table of recovery.
-pub const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
+pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
     match evidence {
         BreakEvidence {
             has_newer_epoch: true,
@@ -98,7 +98,7 @@ pub struct LogDamage {
 }
 
 impl ChainBreak {
-    pub const fn at(at: LogCursor, part: DamagedPart) -> Self {
+    pub(crate) const fn at(at: LogCursor, part: DamagedPart) -> Self {
         Self {
             at,
             part,
@@ -109,7 +109,7 @@ impl ChainBreak {
         }
     }
 
-    pub const fn of_records(at: LogCursor, header: &BatchHeader, bad: BadRecord) -> Self {
+    pub(crate) const fn of_records(at: LogCursor, header: &BatchHeader, bad: BadRecord) -> Self {
         Self {
             at,
             part: DamagedPart::Records,
@@ -121,7 +121,12 @@ impl ChainBreak {
     }
 
     /// `later` is the number of batches found after the break, and their last LSN.
-    pub fn damage(&self, area: &LogGeometry, part: DamagedPart, later: (u64, u64)) -> LogDamage {
+    pub(crate) fn damage(
+        &self,
+        area: &LogGeometry,
+        part: DamagedPart,
+        later: (u64, u64),
+    ) -> LogDamage {
         let own = self.at.lsn + u64::from(self.records.unwrap_or(1)) - 1;
         LogDamage {
             part,

@@ -1,6 +1,5 @@
 //! State and counters of a log.
 
-use crate::area::LogSetup;
 use crate::machine::{Log, LogState};
 use crate::{LogDamage, LogError, LogId, Lsn};
 use rayos_base::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
@@ -145,11 +144,6 @@ impl Log {
         }
     }
 
-    /// Whether the records after the damage are still being read.
-    pub const fn is_surveying(&self) -> bool {
-        self.survey.is_some()
-    }
-
     pub const fn take_event(&mut self) -> Option<WalEvent> {
         self.event.take()
     }
@@ -161,11 +155,6 @@ impl Log {
     /// Whether no I/O is in flight, so that the log may be dropped.
     pub fn is_idle(&self) -> bool {
         self.requests.is_empty()
-    }
-
-    /// DMA memory needed by a log with this setup.
-    pub const fn memory_bytes(setup: &LogSetup) -> usize {
-        rayos_base::limits::LOG_BUFFERS_MAX * setup.batch_bytes + rayos_base::disk::SECTOR_BYTES
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

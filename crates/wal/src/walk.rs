@@ -15,7 +15,7 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
-pub struct ChainWalk {
+pub(crate) struct ChainWalk {
     /// Where the next batch is expected.
     at: LogCursor,
     held: Option<Held>,
@@ -29,7 +29,7 @@ pub struct ChainWalk {
 }
 
 /// A valid batch of the chain.
-pub struct ValidBatch {
+pub(crate) struct ValidBatch {
     pub cursor: LogCursor,
     pub header: BatchHeader,
     /// Where it was read.
@@ -56,14 +56,14 @@ struct Held {
 
 /// Condition for ending a walk early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WalkLimit {
+pub(crate) enum WalkLimit {
     /// Walk to the end of the chain.
     Never,
     /// Stop after the batch that holds `lsn`, or before batch `number`.
     Lsn { lsn: u64, number: u64 },
 }
 
-pub enum WalkStep {
+pub(crate) enum WalkStep {
     /// More data must be read first.
     Read,
     /// The stop condition was met. Holds the start of the next batch.
@@ -72,7 +72,12 @@ pub enum WalkStep {
 }
 
 impl ChainWalk {
-    pub fn new(at: LogCursor, stop: WalkLimit, rules: &ChainRules, buffers: [Buffer; 2]) -> Self {
+    pub(crate) fn new(
+        at: LogCursor,
+        stop: WalkLimit,
+        rules: &ChainRules,
+        buffers: [Buffer; 2],
+    ) -> Self {
         let mut walk = Self {
             at,
             held: None,
@@ -87,7 +92,7 @@ impl ChainWalk {
     }
 
     /// Processes the buffered data, calling `accept` for each batch and `visit` for each record.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         rules: &ChainRules,
         accept: &mut dyn FnMut(&ValidBatch),
@@ -262,33 +267,33 @@ impl ChainWalk {
     }
 
     /// Whether a request is queued or in flight.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         let fetch = &self.fetches[self.newest];
         !fetch.is_idle() || fetch.is_pending()
     }
 
     /// Whether a request is ready to be submitted.
-    pub const fn is_pending(&self) -> bool {
+    pub(crate) const fn is_pending(&self) -> bool {
         self.fetches[self.newest].is_pending()
     }
 
     /// Whether no request is in flight.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.fetches.iter().all(SectorFetch::is_idle)
     }
 
     /// The oldest position still in use.
-    pub fn reads_from(&self) -> u64 {
+    pub(crate) fn reads_from(&self) -> u64 {
         self.held
             .as_ref()
             .map_or(self.at.position, |held| held.header.position)
     }
 
-    pub const fn error(&self) -> Option<IoError> {
+    pub(crate) const fn error(&self) -> Option<IoError> {
         self.fetches[self.newest].error()
     }
 
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         now: Instant,
         rules: &ChainRules,
@@ -301,16 +306,16 @@ impl ChainWalk {
         self.fetches[self.newest].step(now, &rules.area, owner, requests, block, io);
     }
 
-    pub const fn fetch_mut(&mut self, index: usize) -> &mut SectorFetch {
+    pub(crate) const fn fetch_mut(&mut self, index: usize) -> &mut SectorFetch {
         &mut self.fetches[index & 1]
     }
 
     /// The current fetch, also used for reads outside the chain.
-    pub const fn newest_mut(&mut self) -> &mut SectorFetch {
+    pub(crate) const fn newest_mut(&mut self) -> &mut SectorFetch {
         &mut self.fetches[self.newest]
     }
 
-    pub fn into_buffers(self) -> [Option<Buffer>; 2] {
+    pub(crate) fn into_buffers(self) -> [Option<Buffer>; 2] {
         self.fetches.map(SectorFetch::into_buffer)
     }
 }

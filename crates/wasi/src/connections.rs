@@ -13,8 +13,8 @@ use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
 /// More than a program without threads serves well.
-pub const CONNECTIONS_MAX: usize = 32;
-pub const WINDOW_BYTES: usize = 8_192;
+pub(crate) const CONNECTIONS_MAX: usize = 32;
+pub(crate) const WINDOW_BYTES: usize = 8_192;
 /// Clients cannot take the last slots, so that a busy program still gets its probes and reaches its backends.
 const SLOTS: usize = CONNECTIONS_MAX + 8;
 
@@ -71,7 +71,7 @@ pub struct WasiConnection {
 }
 
 impl WasiConnections {
-    pub fn new(ports: usize) -> Self {
+    pub(crate) fn new(ports: usize) -> Self {
         Self {
             waiting: (0..ports).map(|_| VecDeque::new()).collect(),
             dialed: VecDeque::new(),
@@ -90,7 +90,7 @@ impl WasiConnections {
     }
 
     /// Allocates a slot for an outgoing connection.
-    pub fn open_unconnected(&mut self) -> Option<usize> {
+    pub(crate) fn open_unconnected(&mut self) -> Option<usize> {
         let index = self.slots.iter().position(Option::is_none)?;
         self.slots[index].insert(Box::default()).dial = DialState::Unconnected;
         Some(index)
@@ -108,7 +108,7 @@ impl WasiConnections {
     }
 
     /// Closes the program's side of a connection.
-    pub fn close(&mut self, index: usize) {
+    pub(crate) fn close(&mut self, index: usize) {
         if let Ok(connection) = self.get(index) {
             connection.is_closed = true;
             // The kernel holds no state for these.
@@ -141,11 +141,11 @@ impl WasiConnection {
         total
     }
 
-    pub fn is_readable(&self) -> bool {
+    pub(crate) fn is_readable(&self) -> bool {
         !self.received.is_empty() || self.is_ended || self.is_broken
     }
 
-    pub fn is_writable(&self) -> bool {
+    pub(crate) fn is_writable(&self) -> bool {
         (self.dial == DialState::Done && self.sent.space() > 0) || self.is_broken
     }
 

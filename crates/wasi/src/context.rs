@@ -19,7 +19,7 @@ use rayos_base::time::{Clock, Instant};
 use rayos_base::wall_clock::WallClock;
 
 /// Size of the output queue; a program blocks when it is full.
-pub const OUTPUT_BYTES: usize = 4_096;
+pub(crate) const OUTPUT_BYTES: usize = 4_096;
 const RANDOM_BYTES_PER_SLICE: usize = 64 << 10;
 
 pub struct WasiContext {
@@ -149,7 +149,7 @@ impl WasiContext {
     }
 
     /// The program's monotonic clock.
-    pub fn monotonic(&self) -> Instant {
+    pub(crate) fn monotonic(&self) -> Instant {
         Instant::from_nanos(self.now().as_nanos().wrapping_add(self.clock_offset_ns))
     }
 
@@ -161,7 +161,7 @@ impl WasiContext {
     }
 
     /// Fills `bytes` with random data; a large request takes several slices.
-    pub fn fill_random(&mut self, bytes: &mut [u8]) -> WasiResult {
+    pub(crate) fn fill_random(&mut self, bytes: &mut [u8]) -> WasiResult {
         let filled = core::mem::take(&mut self.random_filled);
         let rest = bytes.get_mut(filled..).unwrap_or_default();
         let count = rest.len().min(RANDOM_BYTES_PER_SLICE);
@@ -181,7 +181,7 @@ impl WasiContext {
     }
 
     /// Blocks until a volume node's changes are on disk.
-    pub fn sync(&mut self, node: InodeId) -> WasiResult {
+    pub(crate) fn sync(&mut self, node: InodeId) -> WasiResult {
         let tree = self.files.tree_mut(node)?;
         let failures = tree
             .writeback
@@ -196,7 +196,7 @@ impl WasiContext {
     }
 
     /// Releases the resources of a closed or replaced descriptor.
-    pub fn on_closed(&mut self, descriptor: FileDescriptor) {
+    pub(crate) fn on_closed(&mut self, descriptor: FileDescriptor) {
         match descriptor.target {
             DescriptorTarget::Connection(index) => self.connections.close(index),
             target => {

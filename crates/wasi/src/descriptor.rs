@@ -52,7 +52,7 @@ pub enum DescriptorTarget {
 }
 
 impl DescriptorTarget {
-    pub const fn node(self) -> Option<InodeId> {
+    pub(crate) const fn node(self) -> Option<InodeId> {
         match self {
             Self::File { node, .. } | Self::Directory { node, .. } => Some(node),
             _ => None,
@@ -64,12 +64,12 @@ impl DescriptorTarget {
 pub struct DescriptorTable(Vec<Option<FileDescriptor>>);
 
 impl DescriptorTable {
-    pub fn get(&self, number: u32) -> Result<FileDescriptor, Errno> {
+    pub(crate) fn get(&self, number: u32) -> Result<FileDescriptor, Errno> {
         let slot = self.0.get(number as usize).copied();
         slot.flatten().ok_or(Errno::BadDescriptor)
     }
 
-    pub fn get_mut(&mut self, number: u32) -> Result<&mut FileDescriptor, Errno> {
+    pub(crate) fn get_mut(&mut self, number: u32) -> Result<&mut FileDescriptor, Errno> {
         let slot = self.0.get_mut(number as usize);
         slot.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
@@ -95,7 +95,7 @@ impl DescriptorTable {
     }
 
     /// Adds a descriptor under the lowest free number.
-    pub fn add(&mut self, descriptor: FileDescriptor) -> Result<u32, Errno> {
+    pub(crate) fn add(&mut self, descriptor: FileDescriptor) -> Result<u32, Errno> {
         let free = self.0.iter().position(Option::is_none);
         let number = free.unwrap_or(self.0.len());
         if number >= DESCRIPTORS_MAX {
@@ -108,13 +108,13 @@ impl DescriptorTable {
         Ok(number as u32)
     }
 
-    pub fn remove(&mut self, number: u32) -> Result<FileDescriptor, Errno> {
+    pub(crate) fn remove(&mut self, number: u32) -> Result<FileDescriptor, Errno> {
         let slot = self.0.get_mut(number as usize);
         slot.and_then(Option::take).ok_or(Errno::BadDescriptor)
     }
 
     /// Moves descriptor `from` to `to`, and returns the one it replaces.
-    pub fn renumber(&mut self, from: u32, to: u32) -> Result<FileDescriptor, Errno> {
+    pub(crate) fn renumber(&mut self, from: u32, to: u32) -> Result<FileDescriptor, Errno> {
         let closed = self.get(to)?;
         let moved = self.remove(from)?;
         *self.get_mut(to)? = moved;

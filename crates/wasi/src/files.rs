@@ -17,8 +17,8 @@ const REGULAR_FILE: u8 = 4;
 const SOCKET: u8 = 6;
 const SYMBOLIC_LINK: u8 = 7;
 
-pub const MAY_READ: u64 = 1 << 1;
-pub const MAY_WRITE: u64 = 1 << 6;
+pub(crate) const MAY_READ: u64 = 1 << 1;
+pub(crate) const MAY_WRITE: u64 = 1 << 6;
 const FILE_RIGHTS: u64 = 0x08e0_01bd;
 const DIRECTORY_RIGHTS: u64 = 0x07b7_fe19;
 const SOCKET_RIGHTS: u64 = 0x3820_0008;
@@ -29,7 +29,7 @@ const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
 /// Closes a descriptor; a writable file of a volume is synced first.
-pub fn fd_close(
+pub(crate) fn fd_close(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -47,7 +47,7 @@ pub fn fd_close(
     synced
 }
 
-pub fn fd_renumber(
+pub(crate) fn fd_renumber(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -61,7 +61,7 @@ pub fn fd_renumber(
     Ok(())
 }
 
-pub fn fd_fdstat_get(
+pub(crate) fn fd_fdstat_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -91,7 +91,7 @@ pub fn fd_fdstat_get(
     Ok(guest.set(call.int(1), &bytes)?)
 }
 
-pub fn fd_fdstat_set_flags(
+pub(crate) fn fd_fdstat_set_flags(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -119,7 +119,7 @@ fn writable_file(wasi: &WasiContext, number: u32) -> Result<InodeId, Errno> {
     }
 }
 
-pub fn fd_advise(
+pub(crate) fn fd_advise(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -131,7 +131,7 @@ pub fn fd_advise(
     }
 }
 
-pub fn fd_sync(
+pub(crate) fn fd_sync(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -140,7 +140,7 @@ pub fn fd_sync(
     wasi.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
 }
 
-pub fn fd_allocate(
+pub(crate) fn fd_allocate(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -158,7 +158,7 @@ pub fn fd_allocate(
     Ok(())
 }
 
-pub fn fd_filestat_set_size(
+pub(crate) fn fd_filestat_set_size(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -168,7 +168,7 @@ pub fn fd_filestat_set_size(
     Ok(wasi.files.set_size(node, call.long(1), now)?)
 }
 
-pub fn fd_filestat_get(
+pub(crate) fn fd_filestat_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -189,7 +189,7 @@ pub fn fd_filestat_get(
     }
 }
 
-pub fn write_stat(
+pub(crate) fn write_stat(
     files: &MountTable,
     id: InodeId,
     guest: &mut LinearMemory<'_>,
@@ -222,7 +222,7 @@ const fn kind(node: &Inode) -> u8 {
     }
 }
 
-pub fn fd_filestat_set_times(
+pub(crate) fn fd_filestat_set_times(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -237,7 +237,7 @@ pub fn fd_filestat_set_times(
     )?)
 }
 
-pub fn set_times(
+pub(crate) fn set_times(
     wasi: &mut WasiContext,
     node: InodeId,
     (accessed, modified): (u64, u64),
@@ -266,7 +266,7 @@ pub fn set_times(
     Ok(())
 }
 
-pub fn fd_pread(
+pub(crate) fn fd_pread(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -284,7 +284,7 @@ pub fn fd_pread(
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn fd_pwrite(
+pub(crate) fn fd_pwrite(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -300,7 +300,7 @@ pub fn fd_pwrite(
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn fd_seek(
+pub(crate) fn fd_seek(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -319,7 +319,7 @@ pub fn fd_seek(
     Ok(guest.set_u64(call.int(3), offset)?)
 }
 
-pub fn fd_tell(
+pub(crate) fn fd_tell(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -329,7 +329,7 @@ pub fn fd_tell(
 }
 
 /// Writes the entries from the cookie on; the last one is truncated at the end of the buffer.
-pub fn fd_readdir(
+pub(crate) fn fd_readdir(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -367,7 +367,7 @@ const PREOPEN_DIRECTORY: u8 = 0;
 /// Not a defined preopen type; libraries skip it and go on to the directories after it.
 const PREOPEN_PORT: u8 = 1;
 
-pub fn fd_prestat_get(
+pub(crate) fn fd_prestat_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -386,7 +386,7 @@ pub fn fd_prestat_get(
     Ok(guest.set(call.int(1), &bytes)?)
 }
 
-pub fn fd_prestat_dir_name(
+pub(crate) fn fd_prestat_dir_name(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,

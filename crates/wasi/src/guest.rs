@@ -6,7 +6,7 @@ pub struct LinearMemory<'a>(pub &'a mut [u8]);
 
 /// A buffer in the guest's memory.
 #[derive(Clone, Copy)]
-pub struct IoVec {
+pub(crate) struct IoVec {
     at: u32,
     length: u32,
 }
@@ -23,7 +23,7 @@ impl LinearMemory<'_> {
         bytes.ok_or(Errno::Fault)
     }
 
-    pub fn bytes_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8], Errno> {
+    pub(crate) fn bytes_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8], Errno> {
         let (start, length) = (at as usize, length as usize);
         let rest = self.0.get_mut(start..);
         let bytes = rest.and_then(|rest| rest.get_mut(..length));
@@ -34,7 +34,7 @@ impl LinearMemory<'_> {
         core::str::from_utf8(self.bytes(at, length)?).map_err(|_| Errno::IllegalBytes)
     }
 
-    pub fn u32(&self, at: u32) -> Result<u32, Errno> {
+    pub(crate) fn u32(&self, at: u32) -> Result<u32, Errno> {
         let bytes = self.bytes(at, 4)?.try_into();
         bytes.map(u32::from_le_bytes).map_err(|_| Errno::Fault)
     }
@@ -50,11 +50,11 @@ impl LinearMemory<'_> {
         Ok(())
     }
 
-    pub fn set_u32(&mut self, at: u32, value: u32) -> Result<(), Errno> {
+    pub(crate) fn set_u32(&mut self, at: u32, value: u32) -> Result<(), Errno> {
         self.set(at, &value.to_le_bytes())
     }
 
-    pub fn set_u64(&mut self, at: u32, value: u64) -> Result<(), Errno> {
+    pub(crate) fn set_u64(&mut self, at: u32, value: u64) -> Result<(), Errno> {
         self.set(at, &value.to_le_bytes())
     }
 
@@ -71,7 +71,7 @@ impl LinearMemory<'_> {
     }
 
     /// Passes each buffer to `take`, stopping at a short count. Returns the total bytes taken.
-    pub fn gather(
+    pub(crate) fn gather(
         &self,
         (list, count): (u32, u32),
         mut take: impl FnMut(&[u8]) -> Result<usize, Errno>,
@@ -90,7 +90,7 @@ impl LinearMemory<'_> {
     }
 
     /// Passes each buffer to `fill`, stopping at a short count. Returns the total bytes filled.
-    pub fn scatter(
+    pub(crate) fn scatter(
         &mut self,
         (list, count): (u32, u32),
         mut fill: impl FnMut(&mut [u8]) -> Result<usize, Errno>,

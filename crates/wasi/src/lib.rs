@@ -4,6 +4,7 @@
 //! function that blocks is simply called again.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 
@@ -51,11 +52,11 @@ impl WasiArguments {
         arguments
     }
 
-    pub const fn int(&self, index: usize) -> u32 {
+    pub(crate) const fn int(&self, index: usize) -> u32 {
         self.0[index] as u32
     }
 
-    pub const fn long(&self, index: usize) -> u64 {
+    pub(crate) const fn long(&self, index: usize) -> u64 {
         self.0[index]
     }
 }

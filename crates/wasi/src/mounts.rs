@@ -25,7 +25,7 @@ pub struct MountTable {
 }
 
 impl MountTable {
-    pub fn new(bytes_max: usize, mounts: Vec<Mount>) -> Self {
+    pub(crate) fn new(bytes_max: usize, mounts: Vec<Mount>) -> Self {
         Self {
             own: FileTree::new(0, bytes_max),
             bytes_max: usize::MAX,
@@ -44,7 +44,7 @@ impl MountTable {
     }
 
     /// The path of a preopened directory.
-    pub fn name_of(&self, id: InodeId) -> &str {
+    pub(crate) fn name_of(&self, id: InodeId) -> &str {
         let mut mounts = self.mounts.iter();
         let mount = mounts.find(|mount| mount.number == id.tree());
         mount.map_or("/", |mount| &mount.path)
@@ -59,7 +59,7 @@ impl MountTable {
         found.map(|(_, tree)| &**tree).ok_or(Errno::BadDescriptor)
     }
 
-    pub fn tree_mut(&mut self, id: InodeId) -> Result<&mut FileTree, Errno> {
+    pub(crate) fn tree_mut(&mut self, id: InodeId) -> Result<&mut FileTree, Errno> {
         let lent = self.lent.iter_mut().map(|(_, tree)| &mut **tree);
         let (mut found, mut allowance) = (None, self.bytes_max);
         for tree in lent.chain([&mut self.own]) {
@@ -73,7 +73,7 @@ impl MountTable {
         Ok(tree)
     }
 
-    pub fn node(&self, id: InodeId) -> Result<&Inode, Errno> {
+    pub(crate) fn node(&self, id: InodeId) -> Result<&Inode, Errno> {
         self.tree(id)?.node(id)
     }
 
@@ -96,7 +96,7 @@ impl MountTable {
             .create(directory, name, content, now)
     }
 
-    pub fn link(
+    pub(crate) fn link(
         &mut self,
         directory: InodeId,
         name: &str,
@@ -106,15 +106,15 @@ impl MountTable {
         self.tree_mut(directory)?.link(directory, name, id, now)
     }
 
-    pub fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
+    pub(crate) fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
         self.tree_mut(directory)?.unlink(directory, name, now)
     }
 
-    pub fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
+    pub(crate) fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
         self.tree_mut(id)?.hold(id)
     }
 
-    pub fn release(&mut self, id: InodeId) {
+    pub(crate) fn release(&mut self, id: InodeId) {
         if let Ok(tree) = self.tree_mut(id) {
             tree.release(id);
         }
@@ -128,7 +128,7 @@ impl MountTable {
         self.tree_mut(id)?.write(id, offset, bytes, now)
     }
 
-    pub fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
+    pub(crate) fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
         self.tree_mut(id)?.set_size(id, size, now)
     }
 }

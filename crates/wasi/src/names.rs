@@ -32,7 +32,7 @@ fn lookup(
     find(&wasi.files, node, guest.text(at, length)?, follow_links)
 }
 
-pub fn path_create_directory(
+pub(crate) fn path_create_directory(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -44,7 +44,7 @@ pub fn path_create_directory(
     Ok(())
 }
 
-pub fn path_filestat_get(
+pub(crate) fn path_filestat_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -55,7 +55,7 @@ pub fn path_filestat_get(
     Ok(write_stat(&wasi.files, node, guest, call.int(4))?)
 }
 
-pub fn path_filestat_set_times(
+pub(crate) fn path_filestat_set_times(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -71,7 +71,7 @@ pub fn path_filestat_set_times(
     )?)
 }
 
-pub fn path_link(
+pub(crate) fn path_link(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -101,7 +101,7 @@ pub fn path_link(
     Ok(wasi.files.link(new.directory, name, node, now)?)
 }
 
-pub fn path_open(
+pub(crate) fn path_open(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -156,7 +156,7 @@ pub fn path_open(
     Ok(guest.set_u32(call.int(8), number)?)
 }
 
-pub fn path_readlink(
+pub(crate) fn path_readlink(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -171,7 +171,7 @@ pub fn path_readlink(
     Ok(guest.set_u32(call.int(5), count as u32)?)
 }
 
-pub fn path_remove_directory(
+pub(crate) fn path_remove_directory(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -187,7 +187,7 @@ pub fn path_remove_directory(
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub fn path_unlink_file(
+pub(crate) fn path_unlink_file(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -203,7 +203,7 @@ pub fn path_unlink_file(
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub fn path_symlink(
+pub(crate) fn path_symlink(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -222,7 +222,7 @@ pub fn path_symlink(
     Ok(())
 }
 
-pub fn path_rename(
+pub(crate) fn path_rename(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,

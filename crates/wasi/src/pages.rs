@@ -57,7 +57,7 @@ impl DirtyPageScanner {
     }
 
     /// Continues the scan; at the end of memory it wraps to a new pass.
-    pub fn next_batch(&mut self, memory: &[u8]) -> PageBatch {
+    pub(crate) fn next_batch(&mut self, memory: &[u8]) -> PageBatch {
         let pages = memory.as_chunks().0;
         self.hashes.resize(pages.len(), self.hash(&[0; PAGE_BYTES]));
         let mut batch = PageBatch {

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 const LINKS_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 4_096;
 
-pub struct ResolvedPath {
+pub(crate) struct ResolvedPath {
     pub directory: InodeId,
     /// The name in `directory`; `.` if the path resolves to the starting directory or ends in `..`.
     pub name: Box<str>,
@@ -21,12 +21,12 @@ pub struct ResolvedPath {
 }
 
 impl ResolvedPath {
-    pub fn existing(&self) -> Result<InodeId, Errno> {
+    pub(crate) fn existing(&self) -> Result<InodeId, Errno> {
         self.node.ok_or(Errno::NoEntry)
     }
 
     /// The name for a new entry; fails if it exists.
-    pub fn new_name(&self) -> Result<&str, Errno> {
+    pub(crate) fn new_name(&self) -> Result<&str, Errno> {
         match self.node {
             Some(_) => Err(Errno::Exists),
             None => Ok(&self.name),
@@ -35,7 +35,7 @@ impl ResolvedPath {
 }
 
 /// Resolves a path. A symbolic link in the last component is followed only if `follow_links` is set.
-pub fn find(
+pub(crate) fn find(
     mounts: &MountTable,
     base: InodeId,
     path: &str,

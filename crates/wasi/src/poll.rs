@@ -46,7 +46,7 @@ impl Event {
     }
 }
 
-pub fn poll_oneoff(
+pub(crate) fn poll_oneoff(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,

@@ -9,7 +9,7 @@ use alloc::string::String;
 const REALTIME: u32 = 0;
 const MONOTONIC: u32 = 1;
 
-pub fn args_get(
+pub(crate) fn args_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -17,7 +17,7 @@ pub fn args_get(
     list(&wasi.arguments, guest, call)
 }
 
-pub fn args_sizes_get(
+pub(crate) fn args_sizes_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -25,7 +25,7 @@ pub fn args_sizes_get(
     sizes(&wasi.arguments, guest, call)
 }
 
-pub fn environ_get(
+pub(crate) fn environ_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -33,7 +33,7 @@ pub fn environ_get(
     list(&wasi.environment, guest, call)
 }
 
-pub fn environ_sizes_get(
+pub(crate) fn environ_sizes_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -61,7 +61,7 @@ fn sizes(texts: &[String], guest: &mut LinearMemory<'_>, call: &WasiArguments) -
     Ok(())
 }
 
-pub fn clock_res_get(
+pub(crate) fn clock_res_get(
     _: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -72,7 +72,7 @@ pub fn clock_res_get(
     }
 }
 
-pub fn clock_time_get(
+pub(crate) fn clock_time_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -86,7 +86,7 @@ pub fn clock_time_get(
     Ok(guest.set_u64(call.int(2), time)?)
 }
 
-pub fn random_get(
+pub(crate) fn random_get(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -94,7 +94,7 @@ pub fn random_get(
     wasi.fill_random(guest.bytes_mut(call.int(0), call.int(1))?)
 }
 
-pub fn proc_exit(
+pub(crate) fn proc_exit(
     _: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -102,11 +102,15 @@ pub fn proc_exit(
     Err(WasiStop::Exit(call.int(0)))
 }
 
-pub fn sched_yield(_: &mut WasiContext, _: &mut LinearMemory<'_>, _: &WasiArguments) -> WasiResult {
+pub(crate) fn sched_yield(
+    _: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    _: &WasiArguments,
+) -> WasiResult {
     Ok(())
 }
 
-pub fn not_supported(
+pub(crate) fn not_supported(
     _: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     _: &WasiArguments,

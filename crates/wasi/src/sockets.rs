@@ -20,7 +20,7 @@ const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
 const HOST_BYTES_MAX: u32 = 256;
 
-pub fn sock_open(
+pub(crate) fn sock_open(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -49,7 +49,7 @@ fn socket(wasi: &mut WasiContext, number: u32) -> Result<(usize, &mut WasiConnec
     }
 }
 
-pub fn sock_connect(
+pub(crate) fn sock_connect(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -78,7 +78,7 @@ pub fn sock_connect(
     })
 }
 
-pub fn sock_getsockopt(
+pub(crate) fn sock_getsockopt(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -94,7 +94,7 @@ pub fn sock_getsockopt(
 }
 
 /// Writes one address into the first entry of a list that the program has allocated.
-pub fn sock_getaddrinfo(
+pub(crate) fn sock_getaddrinfo(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,

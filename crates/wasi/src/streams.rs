@@ -9,7 +9,7 @@ use crate::guest::LinearMemory;
 const RECV_PEEK: u32 = 1;
 const SHUTDOWN_WRITE: u32 = 2;
 
-pub fn fd_read(
+pub(crate) fn fd_read(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -51,7 +51,7 @@ fn read(
     }
 }
 
-pub fn fd_write(
+pub(crate) fn fd_write(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -112,7 +112,7 @@ const fn wait(descriptor: FileDescriptor) -> WasiStop {
     }
 }
 
-pub fn sock_accept(
+pub(crate) fn sock_accept(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -134,7 +134,7 @@ pub fn sock_accept(
     Ok(guest.set_u32(call.int(2), number)?)
 }
 
-pub fn sock_recv(
+pub(crate) fn sock_recv(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -164,7 +164,7 @@ pub fn sock_recv(
     Ok(guest.set(call.int(5), &[0, 0])?)
 }
 
-pub fn sock_send(
+pub(crate) fn sock_send(
     wasi: &mut WasiContext,
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
@@ -177,7 +177,7 @@ pub fn sock_send(
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn sock_shutdown(
+pub(crate) fn sock_shutdown(
     wasi: &mut WasiContext,
     _: &mut LinearMemory<'_>,
     call: &WasiArguments,

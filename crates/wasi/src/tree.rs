@@ -100,7 +100,7 @@ impl Inode {
         self.content.bytes() as u64
     }
 
-    pub const fn link_count(&self) -> u32 {
+    pub(crate) const fn link_count(&self) -> u32 {
         self.link_count
     }
 
@@ -151,7 +151,7 @@ impl FileTree {
         node.and_then(Option::as_ref).ok_or(Errno::BadDescriptor)
     }
 
-    pub fn node_mut(&mut self, id: InodeId) -> Result<&mut Inode, Errno> {
+    pub(crate) fn node_mut(&mut self, id: InodeId) -> Result<&mut Inode, Errno> {
         let node = self.nodes.get_mut(id.index as usize);
         node.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
@@ -219,7 +219,7 @@ impl FileTree {
     }
 
     /// Adds a directory entry for a node.
-    pub fn link(
+    pub(crate) fn link(
         &mut self,
         directory: InodeId,
         name: &str,
@@ -260,7 +260,7 @@ impl FileTree {
     }
 
     /// Removes a directory entry of any type.
-    pub fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
+    pub(crate) fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
         let id = self
             .entries_mut(directory)?
             .remove(name)
@@ -285,7 +285,7 @@ impl FileTree {
         self.number
     }
 
-    pub const fn used_bytes(&self) -> usize {
+    pub(crate) const fn used_bytes(&self) -> usize {
         self.used
     }
 
@@ -302,7 +302,7 @@ impl FileTree {
 
     /// Polls a node's durability: `Ok` if it is saved or the tree has no disk; the error if the failure count has risen
     /// above `failures`; otherwise requests write-back and returns `None`.
-    pub fn sync(&mut self, id: InodeId, failures: u64) -> Option<Result<(), Errno>> {
+    pub(crate) fn sync(&mut self, id: InodeId, failures: u64) -> Option<Result<(), Errno>> {
         let version = self.node(id).map_or(0, |node| node.version);
         match &mut self.writeback {
             Some(writeback) if version <= writeback.saved => Some(Ok(())),
@@ -318,7 +318,7 @@ impl FileTree {
     }
 
     /// Records an open descriptor for a node.
-    pub fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
+    pub(crate) fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
         self.node_mut(id)?.open_count += 1;
         Ok(())
     }
@@ -368,7 +368,7 @@ impl FileTree {
         self.touch(id, now)
     }
 
-    pub fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
+    pub(crate) fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
         let size = usize::try_from(size).map_err(|_| Errno::FileTooBig)?;
         let old = self.file(id)?.len();
         if size > old {

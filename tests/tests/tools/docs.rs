@@ -343,7 +343,7 @@ fn the_diagram_shows_the_layers_that_lint_checks() {
     let rules = Document::read("xtask/lint/src/layers.rs").text;
     let layers = rules
         .lines()
-        .filter(|line| line.trim().starts_with("Floor::"));
+        .filter(|line| line.trim().starts_with("Layer::"));
     let page = Document::read("docs/architecture.md").text;
     for layer in layers {
         let mut quoted = layer.split('"').skip(1).step_by(2);

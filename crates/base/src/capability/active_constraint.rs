@@ -16,29 +16,29 @@ const BURST_BYTES_MIN: u64 = 128 * 1024;
 /// Kinds of constraints; a right has each at most once.
 const KINDS: usize = 3;
 
-pub enum ActiveConstraint {
+pub(crate) enum ActiveConstraint {
     Ports(PortRange),
     Bandwidth(TokenBucket),
     Concurrency { max: u32, used: u32 },
 }
 
 /// The constraints of one right.
-pub type ConstraintHandles = Vec<Handle, KINDS>;
+pub(crate) type ConstraintHandles = Vec<Handle, KINDS>;
 
 /// The properties of an operation that constraints are checked against.
 #[derive(Clone, Copy)]
-pub struct ResourceDemand {
+pub(crate) struct ResourceDemand {
     pub is_net: bool,
     pub port: Option<u16>,
     pub bytes: u64,
 }
 
 #[derive(Default)]
-pub struct ActiveConstraints(Pool<ActiveConstraint, CONSTRAINTS_MAX>);
+pub(crate) struct ActiveConstraints(Pool<ActiveConstraint, CONSTRAINTS_MAX>);
 
 impl ActiveConstraints {
     /// Adds all of them, or none.
-    pub fn add(&mut self, constraints: &Constraints) -> Result<ConstraintHandles, Full> {
+    pub(crate) fn add(&mut self, constraints: &Constraints) -> Result<ConstraintHandles, Full> {
         self.0.check_capacity(constraints.count())?;
         let mut handles = ConstraintHandles::new();
         let bandwidth = constraints.bandwidth_bytes_per_s.map(|rate| {
@@ -58,14 +58,14 @@ impl ActiveConstraints {
         Ok(handles)
     }
 
-    pub fn remove(&mut self, handles: &ConstraintHandles) {
+    pub(crate) fn remove(&mut self, handles: &ConstraintHandles) {
         for handle in handles {
             self.0.remove(*handle);
         }
     }
 
     /// Checks whether the constraint allows the operation now.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         now: Instant,
         handle: Handle,
@@ -88,7 +88,7 @@ impl ActiveConstraints {
     }
 
     /// Charges an operation that `check` allowed. Returns true if a slot must be released when it ends.
-    pub fn charge(&mut self, now: Instant, handle: Handle, demand: ResourceDemand) -> bool {
+    pub(crate) fn charge(&mut self, now: Instant, handle: Handle, demand: ResourceDemand) -> bool {
         match self.0.get_mut(handle) {
             Some(ActiveConstraint::Bandwidth(bucket)) => {
                 let taken = bucket.take(now, demand.bytes);
@@ -104,14 +104,14 @@ impl ActiveConstraints {
     }
 
     /// Refunds the bandwidth of an operation that was not carried out.
-    pub fn refund_bytes(&mut self, handle: Handle, bytes: u64) {
+    pub(crate) fn refund_bytes(&mut self, handle: Handle, bytes: u64) {
         if let Some(ActiveConstraint::Bandwidth(bucket)) = self.0.get_mut(handle) {
             bucket.refund(bytes);
         }
     }
 
     /// Releases the concurrency slot of an operation; does nothing if the constraint was removed.
-    pub fn release_slot(&mut self, handle: Handle) {
+    pub(crate) fn release_slot(&mut self, handle: Handle) {
         if let Some(ActiveConstraint::Concurrency { used, .. }) = self.0.get_mut(handle) {
             crate::invariant!(*used > 0, "a place was given back that nobody took");
             *used -= 1;
@@ -119,14 +119,14 @@ impl ActiveConstraints {
     }
 
     /// Operations in flight, if the constraint counts them.
-    pub fn in_flight(&self, handle: Handle) -> Option<u32> {
+    pub(crate) fn in_flight(&self, handle: Handle) -> Option<u32> {
         match self.0.get(handle)? {
             ActiveConstraint::Concurrency { used, .. } => Some(*used),
             _ => None,
         }
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.0.usage("CONSTRAINTS_MAX")
     }
 }

@@ -19,12 +19,12 @@ use core::sync::atomic::{AtomicU64, Ordering};
 const CACHED: CapabilitySet = CapabilitySet::from_bits(0xff);
 const CONSTRAINED_SHIFT: u32 = 16;
 
-pub struct CapabilityCache {
+pub(crate) struct CapabilityCache {
     words: [AtomicU64; SUBJECTS_MAX],
 }
 
 impl CapabilityCache {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             words: [const { AtomicU64::new(0) }; SUBJECTS_MAX],
         }
@@ -32,14 +32,14 @@ impl CapabilityCache {
 
     /// Whether the subject holds all of `needed` without constraints.
     #[inline]
-    pub fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
+    pub(crate) fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
         word & needed.bits() as u64 == needed.bits() as u64
     }
 
     /// Whether a full check could succeed. False if the subject does not hold the capability at all, so that a flood of
     /// denied operations causes no searches.
-    pub fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
+    pub(crate) fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
         let either = CapabilitySet::from_bits((word | word >> CONSTRAINED_SHIFT) as u16);
         !CACHED.contains(capability) || either.contains(capability)

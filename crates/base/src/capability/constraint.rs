@@ -20,11 +20,11 @@ impl PortRange {
         }
     }
 
-    pub const fn contains(self, port: u16) -> bool {
+    pub(crate) const fn contains(self, port: u16) -> bool {
         self.low <= port && port <= self.high
     }
 
-    pub const fn contains_all(self, others: Self) -> bool {
+    pub(crate) const fn contains_all(self, others: Self) -> bool {
         self.low <= others.low && others.high <= self.high
     }
 }
@@ -64,7 +64,7 @@ impl Constraints {
     }
 
     /// The capabilities that any of these constraints applies to.
-    pub fn constrained(&self, capabilities: CapabilitySet) -> CapabilitySet {
+    pub(crate) fn constrained(&self, capabilities: CapabilitySet) -> CapabilitySet {
         let net = match self.ports {
             Some(_) => CapabilitySet::of(Capability::Net),
             None => CapabilitySet::NONE,
@@ -76,7 +76,7 @@ impl Constraints {
     }
 
     /// The effective constraints of a delegation: its own, and the source's where it has none.
-    pub fn within(self, source: Self) -> Self {
+    pub(crate) fn within(self, source: Self) -> Self {
         Self {
             ports: self.ports.or(source.ports),
             bandwidth_bytes_per_s: self.bandwidth_bytes_per_s.or(source.bandwidth_bytes_per_s),
@@ -85,7 +85,7 @@ impl Constraints {
     }
 
     /// Whether any constraint is looser than the source's.
-    pub fn is_looser_than(&self, source: &Self) -> bool {
+    pub(crate) fn is_looser_than(&self, source: &Self) -> bool {
         fn exceeds<T: PartialOrd>(own: Option<T>, source: Option<T>) -> bool {
             own.zip(source).is_some_and(|(own, source)| own > source)
         }

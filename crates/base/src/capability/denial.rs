@@ -20,7 +20,7 @@ pub enum CapabilityDenial {
 
 impl CapabilityDenial {
     /// Returns the denial that came closer to success.
-    pub fn nearer(self, other: Self) -> Self {
+    pub(crate) fn nearer(self, other: Self) -> Self {
         match (self, other) {
             (Self::Bandwidth { ready_at: own }, Self::Bandwidth { ready_at: others }) => {
                 let ready_at = match (own, others) {

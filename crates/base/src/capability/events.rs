@@ -65,7 +65,7 @@ pub struct CapabilityEvent {
     pub count: u64,
 }
 
-pub struct CapabilityEventLog {
+pub(crate) struct CapabilityEventLog {
     ring: VecDeque<CapabilityEvent>,
     dropped: u64,
     /// The number of the latest check of each subject, capability and result, plus one.
@@ -74,7 +74,7 @@ pub struct CapabilityEventLog {
 }
 
 impl CapabilityEventLog {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             ring: VecDeque::with_capacity(CAPABILITY_EVENTS_MAX),
             dropped: 0,
@@ -83,7 +83,7 @@ impl CapabilityEventLog {
         }
     }
 
-    pub fn push(&mut self, event: CapabilityEvent) {
+    pub(crate) fn push(&mut self, event: CapabilityEvent) {
         self.counts[event.kind as usize] += event.count;
         if self.ring.len() == CAPABILITY_EVENTS_MAX {
             self.ring.pop_front();
@@ -93,7 +93,7 @@ impl CapabilityEventLog {
     }
 
     /// Records a check; merges it with the previous equal one if that is recent.
-    pub fn on_check(
+    pub(crate) fn on_check(
         &mut self,
         at: Instant,
         subject: Subject,
@@ -131,20 +131,20 @@ impl CapabilityEventLog {
     }
 
     /// Oldest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
         self.ring.iter()
     }
 
-    pub const fn dropped(&self) -> u64 {
+    pub(crate) const fn dropped(&self) -> u64 {
         self.dropped
     }
 
     /// Events of a kind since boot, including merged ones.
-    pub const fn count(&self, kind: CapabilityEventKind) -> u64 {
+    pub(crate) const fn count(&self, kind: CapabilityEventKind) -> u64 {
         self.counts[kind as usize]
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(CAPABILITY_EVENTS_MAX, used: self.ring.len()).ring()
     }
 }

@@ -112,7 +112,7 @@ impl Grants {
     }
 
     /// Delegates a part of a right on behalf of its holder.
-    pub fn delegate(
+    pub(crate) fn delegate(
         &mut self,
         now: Instant,
         by: Subject,

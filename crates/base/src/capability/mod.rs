@@ -118,7 +118,7 @@ impl CapabilitySet {
         self.0 & 1 << capability.index() != 0
     }
 
-    pub const fn contains_all(self, others: Self) -> bool {
+    pub(crate) const fn contains_all(self, others: Self) -> bool {
         self.0 & others.0 == others.0
     }
 

@@ -36,17 +36,17 @@ pub struct Right {
 
 impl Right {
     /// The capabilities that constraints apply to.
-    pub fn constrained(&self) -> CapabilitySet {
+    pub(crate) fn constrained(&self) -> CapabilitySet {
         self.effective.constrained(self.capabilities)
     }
 
-    pub fn covers(&self, subject: Subject, capability: Capability) -> bool {
+    pub(crate) fn covers(&self, subject: Subject, capability: Capability) -> bool {
         self.to == subject && self.capabilities.contains(capability)
     }
 }
 
 #[derive(Default)]
-pub struct Rights {
+pub(crate) struct Rights {
     grants: Table<Right, GRANTS_MAX>,
     delegations: Table<Right, DELEGATIONS_MAX>,
 }
@@ -58,7 +58,7 @@ fn position(rights: &[Right], number: u64) -> Option<usize> {
 
 impl Rights {
     /// Checks the capacity for a grant (`None`) or a delegation; a failure is counted.
-    pub fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
+    pub(crate) fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
         match source {
             None => self.grants.check_capacity(),
             Some(_) => self.delegations.check_capacity(),
@@ -66,7 +66,7 @@ impl Rights {
     }
 
     /// Appends a right. The caller has checked the capacity, and the number is the largest so far.
-    pub fn push(&mut self, right: Right) {
+    pub(crate) fn push(&mut self, right: Right) {
         let pushed = match right.source {
             None => self.grants.push(right),
             Some(_) => self.delegations.push(right),
@@ -77,7 +77,7 @@ impl Rights {
         );
     }
 
-    pub fn find(&self, number: u64) -> Option<&Right> {
+    pub(crate) fn find(&self, number: u64) -> Option<&Right> {
         match position(&self.grants, number) {
             Some(position) => self.grants.get(position),
             None => self.delegations.get(position(&self.delegations, number)?),
@@ -94,18 +94,18 @@ impl Rights {
     }
 
     /// The right, its source, and so on up to the grant.
-    pub fn chain(&self, number: u64) -> impl Iterator<Item = &Right> {
+    pub(crate) fn chain(&self, number: u64) -> impl Iterator<Item = &Right> {
         let first = self.find(number);
         core::iter::successors(first, |right| self.find(right.source?))
     }
 
     /// Grants, then delegations, each oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Right> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Right> {
         self.grants.iter().chain(self.delegations.iter())
     }
 
     /// Removes a right and everything delegated from it, sources first.
-    pub fn remove_tree(&mut self, number: u64, on_removed: &mut dyn FnMut(&Right)) {
+    pub(crate) fn remove_tree(&mut self, number: u64, on_removed: &mut dyn FnMut(&Right)) {
         if let Some(right) = self.remove(number) {
             on_removed(&right);
         }
@@ -121,17 +121,17 @@ impl Rights {
     }
 
     /// The number of an expired right, if any; a source comes before its delegations.
-    pub fn find_expired(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn find_expired(&self, now: Instant) -> Option<u64> {
         let mut rights = self.iter();
         let right = rights.find(|right| right.expires_at <= now)?;
         Some(right.number)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.iter().map(|right| right.expires_at).min()
     }
 
-    pub fn usages(&self) -> [Usage; 2] {
+    pub(crate) fn usages(&self) -> [Usage; 2] {
         [
             self.grants.usage("GRANTS_MAX"),
             self.delegations.usage("DELEGATIONS_MAX"),

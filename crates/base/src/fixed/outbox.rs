@@ -29,10 +29,6 @@ impl<T, const N: usize> Outbox<T, N> {
         self.items.pop()
     }
 
-    pub fn space(&self) -> usize {
-        self.items.space()
-    }
-
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }

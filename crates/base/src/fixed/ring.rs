@@ -36,10 +36,6 @@ impl<T, const N: usize> Ring<T, N> {
         self.items.iter()
     }
 
-    pub fn get(&self, index: usize) -> Option<&T> {
-        self.items.iter().nth(index)
-    }
-
     pub fn newest(&self) -> Option<&T> {
         self.items.back()
     }
@@ -55,10 +51,6 @@ impl<T, const N: usize> Ring<T, N> {
     /// The number of items evicted by newer ones.
     pub const fn dropped(&self) -> u64 {
         self.dropped
-    }
-
-    pub fn clear(&mut self) {
-        self.items.clear();
     }
 }
 

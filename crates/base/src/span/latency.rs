@@ -16,7 +16,7 @@ pub struct SpanLatency {
 }
 
 impl SpanLatency {
-    pub fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str) -> Self {
         Self {
             name,
             times: Histogram::default(),
@@ -26,7 +26,7 @@ impl SpanLatency {
     }
 
     /// Records a duration; returns whether it is slow compared with earlier ones.
-    pub fn add(&mut self, duration: Duration) -> bool {
+    pub(crate) fn add(&mut self, duration: Duration) -> bool {
         let is_slow = self
             .slow_threshold
             .is_some_and(|threshold| duration > threshold);
@@ -36,11 +36,6 @@ impl SpanLatency {
             self.slow_threshold = self.times.per_mille(SLOW_PER_MILLE);
         }
         is_slow
-    }
-
-    /// The duration above which a span is slow; `None` until there are enough samples.
-    pub const fn slow_threshold(&self) -> Option<Duration> {
-        self.slow_threshold
     }
 }
 

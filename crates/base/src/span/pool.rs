@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
 
 /// The slot of a span that is not recorded.
-pub const NO_SLOT: u32 = u32::MAX;
+pub(crate) const NO_SLOT: u32 = u32::MAX;
 
-pub struct SpanPool {
+pub(crate) struct SpanPool {
     spans: Vec<(Span, bool)>,
     free: Vec<u32>,
     /// Oldest first.
@@ -39,7 +39,7 @@ impl Default for SpanPool {
 
 impl SpanPool {
     /// Stores a live span and returns its slot, or `NO_SLOT` if the pool is full.
-    pub fn begin(&mut self, open: &OpenSpan) -> u32 {
+    pub(crate) fn begin(&mut self, open: &OpenSpan) -> u32 {
         if self.is_full() {
             self.refused += 1;
             return NO_SLOT;
@@ -62,24 +62,24 @@ impl SpanPool {
         slot
     }
 
-    pub const fn is_full(&self) -> bool {
+    pub(crate) const fn is_full(&self) -> bool {
         self.live == SPANS_MAX
     }
 
     /// Returns the span if it is still live.
-    pub fn get_mut(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+    pub(crate) fn get_mut(&mut self, open: &OpenSpan) -> Option<&mut Span> {
         let (span, is_live) = self.spans.get_mut(open.slot as usize)?;
         (*is_live && span.context.span == open.context.span).then_some(span)
     }
 
     /// Ends a span and appends it to the ended spans.
-    pub fn end(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+    pub(crate) fn end(&mut self, open: &OpenSpan) -> Option<&mut Span> {
         self.get_mut(open)?;
         Some(self.end_at(open.slot))
     }
 
     /// Ends the first live span that matches; for spans whose handle was lost.
-    pub fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
+    pub(crate) fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
         let mut spans = self.spans.iter();
         let slot = spans.position(|(span, is_live)| *is_live && predicate(span))?;
         Some(self.end_at(slot as u32))
@@ -92,7 +92,7 @@ impl SpanPool {
     }
 
     /// Adds an ended span that was not recorded while it was live.
-    pub fn add(&mut self, open: &OpenSpan, retention: RetentionReason) -> &mut Span {
+    pub(crate) fn add(&mut self, open: &OpenSpan, retention: RetentionReason) -> &mut Span {
         let slot = self.allocate(open, retention);
         self.push_ended(slot)
     }
@@ -105,17 +105,17 @@ impl SpanPool {
         &mut self.spans[slot as usize].0
     }
 
-    pub fn live(&self) -> impl Iterator<Item = &Span> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Span> {
         let live = self.spans.iter().filter(|(_, is_live)| *is_live);
         live.map(|(span, _)| span)
     }
 
-    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> + ExactSizeIterator {
+    pub(crate) fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> + ExactSizeIterator {
         let slots = self.ended.iter();
         slots.map(|slot| &self.spans[*slot as usize].0)
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let live = Usage::of("SPANS_MAX", SPANS_MAX).used(self.live as u64);
         visit(
             &live

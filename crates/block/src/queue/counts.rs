@@ -50,7 +50,12 @@ counters! {
 }
 
 impl Counts {
-    pub fn on_completed(&mut self, operation: DiskOperation, sectors: u64, latency: Duration) {
+    pub(crate) fn on_completed(
+        &mut self,
+        operation: DiskOperation,
+        sectors: u64,
+        latency: Duration,
+    ) {
         let bytes = sectors * SECTOR_BYTES as u64;
         match operation {
             DiskOperation::Read => {
@@ -68,7 +73,7 @@ impl Counts {
     }
 
     /// The latency of all requests.
-    pub fn latency(&self) -> Histogram {
+    pub(crate) fn latency(&self) -> Histogram {
         let transfers = self.read_latency.clone().merged(&self.write_latency);
         transfers.merged(&self.flush_latency)
     }

@@ -12,7 +12,7 @@ use rayos_base::time::Instant;
 
 impl BlockQueue {
     /// Sends one flush for all waiting flush requests.
-    pub fn maybe_flush(&mut self, now: Instant, disk: &mut dyn Disk) {
+    pub(crate) fn maybe_flush(&mut self, now: Instant, disk: &mut dyn Disk) {
         if self.is_flushing {
             return;
         }
@@ -71,7 +71,7 @@ impl BlockQueue {
 
     /// Records the result of a flush. Its requesters see a failure now; the other writers that it covered see one at
     /// their next flush.
-    pub fn on_flushed(&mut self, result: Result<(), DiskError>) {
+    pub(crate) fn on_flushed(&mut self, result: Result<(), DiskError>) {
         self.is_flushing = false;
         let others = self.also_flushing.take();
         if result.is_err() {

@@ -25,12 +25,8 @@ impl IoThrottle {
         self.due_at = Some(now);
     }
 
-    pub fn get(&self, tenant: Tenant) -> Option<u64> {
-        Some(self.buckets[tenant.index()].as_ref()?.rate_per_s())
-    }
-
     /// Admits a new request, or counts it as throttled and returns false.
-    pub fn try_admit(&mut self, now: Instant, request: &IoRequest) -> bool {
+    pub(crate) fn try_admit(&mut self, now: Instant, request: &IoRequest) -> bool {
         let index = request.tenant.index();
         if self.throttled[index] == 0 && self.take(now, request).is_ok() {
             return true;
@@ -40,12 +36,12 @@ impl IoThrottle {
         false
     }
 
-    pub fn is_throttled(&self, tenant: Tenant) -> bool {
+    pub(crate) fn is_throttled(&self, tenant: Tenant) -> bool {
         self.throttled[tenant.index()] > 0
     }
 
     /// Tries again to admit a throttled request.
-    pub fn try_admit_throttled(&mut self, now: Instant, request: &IoRequest) -> bool {
+    pub(crate) fn try_admit_throttled(&mut self, now: Instant, request: &IoRequest) -> bool {
         match self.take(now, request) {
             Ok(()) => self.release(request.tenant),
             Err(at) => {
@@ -57,12 +53,12 @@ impl IoThrottle {
     }
 
     /// Cancels the timer once nothing is throttled.
-    pub const fn disarm(&mut self) {
+    pub(crate) const fn disarm(&mut self) {
         self.due_at = None;
     }
 
     /// Stops counting one of the tenant's requests as throttled.
-    pub fn release(&mut self, tenant: Tenant) {
+    pub(crate) fn release(&mut self, tenant: Tenant) {
         self.throttled[tenant.index()] -= 1;
     }
 
@@ -71,11 +67,11 @@ impl IoThrottle {
     }
 
     /// Clears the timer and returns true if it has expired. Requests that stay throttled arm it again.
-    pub fn take_due(&mut self, now: Instant) -> bool {
+    pub(crate) fn take_due(&mut self, now: Instant) -> bool {
         self.due_at.take_if(|at| *at <= now).is_some()
     }
 
-    pub const fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.due_at
     }
 

@@ -37,11 +37,11 @@ use transfer::{BlockTransfer, SpareLists};
 use writers::WriterSet;
 
 /// A request that has waited this long goes before all others.
-pub const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The interval between checks for overdue requests.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts before a disk error is reported to the caller.
-pub const TRIES_MAX: u8 = 3;
+pub(crate) const TRIES_MAX: u8 = 3;
 /// The retry delay when a disk rejects a request with none in flight.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
@@ -230,18 +230,18 @@ impl BlockQueue {
     }
 
     /// Switches the scheduler, moving all waiting requests to the new one.
-    pub fn set_scheduler(&mut self, now: Instant, scheduler: Box<dyn IoScheduler>) {
+    pub(crate) fn set_scheduler(&mut self, now: Instant, scheduler: Box<dyn IoScheduler>) {
         let mut old = core::mem::replace(&mut self.scheduler, scheduler);
         while let Some(waiting) = old.drain() {
             self.scheduler.add(now, waiting);
         }
     }
 
-    pub fn set_depth(&mut self, depth: usize) {
+    pub(crate) fn set_depth(&mut self, depth: usize) {
         self.depth = depth.clamp(1, BLOCK_REQUESTS_MAX);
     }
 
-    pub const fn limits_mut(&mut self) -> &mut IoThrottle {
+    pub(crate) const fn limits_mut(&mut self) -> &mut IoThrottle {
         &mut self.limits
     }
 

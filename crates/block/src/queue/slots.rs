@@ -9,7 +9,7 @@ use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 /// One request in the queue.
-pub struct QueuedIo {
+pub(crate) struct QueuedIo {
     pub request: IoRequest,
     pub arrived: Instant,
     /// The time at which the request passed its tenant's throttle.
@@ -26,7 +26,7 @@ pub struct QueuedIo {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum IoStage {
+pub(crate) enum IoStage {
     /// The tenant has used up its bandwidth.
     Throttled,
     /// A flush, which bypasses the scheduler.
@@ -38,7 +38,7 @@ pub enum IoStage {
     Completed(Result<(), IoError>),
 }
 
-pub struct IoSlots {
+pub(crate) struct IoSlots {
     queued: Box<[Option<QueuedIo>]>,
     free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>>,
     /// The merge index: the scheduler's requests, sorted by first sector.
@@ -47,7 +47,7 @@ pub struct IoSlots {
 
 impl IoSlots {
     #[inline(never)]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let queued = (0..IO_REQUESTS_MAX).map(|_| None).collect();
         let mut free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>> = Box::default();
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
@@ -61,16 +61,16 @@ impl IoSlots {
         }
     }
 
-    pub fn space(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         self.free.len()
     }
 
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         IO_REQUESTS_MAX - self.free.len()
     }
 
     /// Returns the request as the error if there is no free slot.
-    pub fn insert(&mut self, queued: QueuedIo) -> Result<SlotIndex, IoRequest> {
+    pub(crate) fn insert(&mut self, queued: QueuedIo) -> Result<SlotIndex, IoRequest> {
         let Some(slot) = self.free.pop() else {
             return Err(queued.request);
         };
@@ -78,22 +78,22 @@ impl IoSlots {
         Ok(slot)
     }
 
-    pub fn remove(&mut self, slot: SlotIndex) -> Option<QueuedIo> {
+    pub(crate) fn remove(&mut self, slot: SlotIndex) -> Option<QueuedIo> {
         let queued = self.queued[usize::from(slot.0)].take()?;
         let inserted = self.free.push(slot);
         invariant!(inserted.is_ok(), "more free slots than slots");
         Some(queued)
     }
 
-    pub fn get(&self, slot: SlotIndex) -> Option<&QueuedIo> {
+    pub(crate) fn get(&self, slot: SlotIndex) -> Option<&QueuedIo> {
         self.queued[usize::from(slot.0)].as_ref()
     }
 
-    pub fn get_mut(&mut self, slot: SlotIndex) -> Option<&mut QueuedIo> {
+    pub(crate) fn get_mut(&mut self, slot: SlotIndex) -> Option<&mut QueuedIo> {
         self.queued[usize::from(slot.0)].as_mut()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (SlotIndex, &QueuedIo)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SlotIndex, &QueuedIo)> {
         let slots = self.queued.iter().enumerate();
         let queued =
             slots.filter_map(|(index, queued)| Some((SlotIndex(index as u16), queued.as_ref()?)));
@@ -102,14 +102,14 @@ impl IoSlots {
     }
 
     /// The slots of all requests at `stage`.
-    pub fn at_stage(&self, stage: IoStage) -> impl Iterator<Item = SlotIndex> {
+    pub(crate) fn at_stage(&self, stage: IoStage) -> impl Iterator<Item = SlotIndex> {
         self.iter()
             .filter(move |(_, queued)| queued.stage == stage)
             .map(|(slot, _)| slot)
     }
 
     /// The scheduler's view of a request.
-    pub fn waiting(&self, slot: SlotIndex) -> Option<WaitingIo> {
+    pub(crate) fn waiting(&self, slot: SlotIndex) -> Option<WaitingIo> {
         let queued = self.get(slot)?;
         let request = &queued.request;
         Some(WaitingIo {
@@ -125,7 +125,7 @@ impl IoSlots {
     }
 
     /// Adds a request to the merge index.
-    pub fn add_to_index(&mut self, sector: u64, slot: SlotIndex) {
+    pub(crate) fn add_to_index(&mut self, sector: u64, slot: SlotIndex) {
         let at = self
             .by_sector
             .partition_point(|each| *each < (sector, slot));
@@ -133,14 +133,14 @@ impl IoSlots {
         invariant!(inserted.is_ok(), "more requests have a place than wait");
     }
 
-    pub fn remove_from_index(&mut self, sector: u64, slot: SlotIndex) {
+    pub(crate) fn remove_from_index(&mut self, sector: u64, slot: SlotIndex) {
         if let Ok(at) = self.by_sector.binary_search(&(sector, slot)) {
             self.by_sector.remove(at);
         }
     }
 
     /// A waiting request with the same operation that starts at `sector`.
-    pub fn beginning_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
+    pub(crate) fn beginning_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let here = self.by_sector[at..].iter();
         here.take_while(|(first, _)| *first == sector)
@@ -149,7 +149,7 @@ impl IoSlots {
     }
 
     /// A waiting request with the same operation that ends just before `sector`.
-    pub fn ending_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
+    pub(crate) fn ending_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let (_, slot) = *self.by_sector[..at].last()?;
         let request = &self.get(slot)?.request;

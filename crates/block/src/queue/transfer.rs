@@ -11,11 +11,11 @@ use rayos_base::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX, IO_PIECES_MAX};
 use rayos_base::time::Instant;
 
 /// Unused scatter-gather lists.
-pub type SpareLists = Vec<Box<DiskSegments>, IO_MERGES_MAX>;
+pub(crate) type SpareLists = Vec<Box<DiskSegments>, IO_MERGES_MAX>;
 
 /// Requests in sector order, linked by `QueuedIo::next`.
 #[derive(Clone, Copy)]
-pub struct BlockTransfer {
+pub(crate) struct BlockTransfer {
     pub first: SlotIndex,
     last: SlotIndex,
     pub members: usize,
@@ -27,7 +27,7 @@ pub struct BlockTransfer {
 
 impl BlockTransfer {
     /// A transfer of one request.
-    pub fn of(slots: &IoSlots, slot: SlotIndex) -> Option<Self> {
+    pub(crate) fn of(slots: &IoSlots, slot: SlotIndex) -> Option<Self> {
         let request = &slots.get(slot)?.request;
         Some(Self {
             first: slot,
@@ -41,7 +41,7 @@ impl BlockTransfer {
     }
 
     /// Merges adjacent waiting requests, up to the limits of one transfer.
-    pub fn merge_adjacent(
+    pub(crate) fn merge_adjacent(
         &mut self,
         now: Instant,
         facts: &DiskInfo,
@@ -91,7 +91,7 @@ impl BlockTransfer {
     }
 
     /// Moves the requests' buffers into a payload; `None` if no scatter-gather list is free.
-    pub fn load(&self, slots: &mut IoSlots, spare: &mut SpareLists) -> Option<DiskPayload> {
+    pub(crate) fn load(&self, slots: &mut IoSlots, spare: &mut SpareLists) -> Option<DiskPayload> {
         if self.members == 1 {
             let queued = slots.get_mut(self.first)?;
             return Some(queued.request.data.take().into());
@@ -108,7 +108,7 @@ impl BlockTransfer {
     }
 
     /// Returns each buffer to its request.
-    pub fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
+    pub(crate) fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
         match payload {
             DiskPayload::Many(mut segments) => {
                 // They were pushed in the order of the chain; reversed, `pop` keeps it.
@@ -135,7 +135,7 @@ impl BlockTransfer {
         }
     }
 
-    pub const fn request(&self, tag: u64, data: DiskPayload) -> DiskRequest {
+    pub(crate) const fn request(&self, tag: u64, data: DiskPayload) -> DiskRequest {
         DiskRequest {
             tag,
             operation: self.operation,
@@ -148,7 +148,7 @@ impl BlockTransfer {
 
 /// Whether a retry would fail in the same way. In a merged transfer, one request may be out of range while the others
 /// are not.
-pub const fn is_permanent(error: DiskError, members: usize) -> bool {
+pub(crate) const fn is_permanent(error: DiskError, members: usize) -> bool {
     match error {
         DiskError::OutOfRange { .. } => members == 1,
         DiskError::ReadOnly | DiskError::Unsupported => true,

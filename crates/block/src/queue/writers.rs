@@ -5,7 +5,7 @@ use crate::{IoOwner, IoTag};
 /// A set of writers. All logs share one owner, but each must see errors separately; the top byte of the tag number
 /// identifies the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct WriterSet {
+pub(crate) struct WriterSet {
     /// A bit for each owner that is not the logs.
     owners: u64,
     /// A bit for each log.
@@ -13,12 +13,12 @@ pub struct WriterSet {
 }
 
 impl WriterSet {
-    pub const NONE: Self = Self {
+    pub(crate) const NONE: Self = Self {
         owners: 0,
         logs: [0; 4],
     };
 
-    pub const fn of(tag: IoTag) -> Self {
+    pub(crate) const fn of(tag: IoTag) -> Self {
         let mut it = Self::NONE;
         match tag.owner {
             IoOwner::Log => {
@@ -30,26 +30,26 @@ impl WriterSet {
         it
     }
 
-    pub fn add(&mut self, others: Self) {
+    pub(crate) fn add(&mut self, others: Self) {
         self.owners |= others.owners;
         let logs = self.logs.iter_mut().zip(others.logs);
         logs.for_each(|(own, others)| *own |= others);
     }
 
-    pub fn remove(&mut self, others: Self) {
+    pub(crate) fn remove(&mut self, others: Self) {
         self.owners &= !others.owners;
         let logs = self.logs.iter_mut().zip(others.logs);
         logs.for_each(|(own, others)| *own &= !others);
     }
 
-    pub fn has(&self, tag: IoTag) -> bool {
+    pub(crate) fn has(&self, tag: IoTag) -> bool {
         let mut both = Self::of(tag);
         both.remove(*self);
         both == Self::NONE
     }
 
     /// Returns the set and leaves it empty.
-    pub const fn take(&mut self) -> Self {
+    pub(crate) const fn take(&mut self) -> Self {
         core::mem::replace(self, Self::NONE)
     }
 }

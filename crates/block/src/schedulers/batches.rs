@@ -25,7 +25,7 @@ pub(super) enum Direction {
 
 impl Direction {
     /// Any operation that changes the disk counts as a write.
-    pub const fn of(operation: DiskOperation) -> Self {
+    pub(crate) const fn of(operation: DiskOperation) -> Self {
         match operation {
             DiskOperation::Read => Self::Read,
             _ => Self::Write,
@@ -45,26 +45,26 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub fn add(&mut self, waiting: &WaitingIo) {
+    pub(crate) fn add(&mut self, waiting: &WaitingIo) {
         let (group, expiry) = keys(waiting);
         self.by_sector.insert(group, waiting.sector, waiting.slot);
         self.by_expiry
             .insert(group, expiry.as_nanos(), waiting.slot);
     }
 
-    pub fn remove(&mut self, waiting: &WaitingIo) {
+    pub(crate) fn remove(&mut self, waiting: &WaitingIo) {
         let (group, expiry) = keys(waiting);
         self.by_sector.remove(group, waiting.sector, waiting.slot);
         self.by_expiry
             .remove(group, expiry.as_nanos(), waiting.slot);
     }
 
-    pub fn has(&self, direction: Direction) -> bool {
+    pub(crate) fn has(&self, direction: Direction) -> bool {
         self.by_sector.has(direction as u16)
     }
 
     /// Picks the next slot, which the caller removes. Skips writes unless `may_write`.
-    pub fn pick(
+    pub(crate) fn pick(
         &mut self,
         now: Instant,
         may_write: bool,

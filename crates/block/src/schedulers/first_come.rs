@@ -13,11 +13,11 @@ pub struct FirstCome {
 }
 
 impl FirstCome {
-    pub fn fcfs() -> Self {
+    pub(crate) fn fcfs() -> Self {
         Self::new(false)
     }
 
-    pub fn noop() -> Self {
+    pub(crate) fn noop() -> Self {
         Self::new(true)
     }
 

@@ -33,7 +33,7 @@ pub(super) struct AccessPattern {
 }
 
 impl AccessPattern {
-    pub fn on_add(&mut self, now: Instant, waiting: &WaitingIo) {
+    pub(crate) fn on_add(&mut self, now: Instant, waiting: &WaitingIo) {
         let is_ahead = (self.end..=self.end.saturating_add(GAP_SECTORS)).contains(&waiting.sector);
         self.is_reading = waiting.operation == DiskOperation::Read;
         self.run = match is_ahead {
@@ -49,7 +49,7 @@ impl AccessPattern {
         }
     }
 
-    pub fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
+    pub(crate) fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         // Flushes bypass the scheduler.
         if finished.operation != DiskOperation::Flush {
             self.in_flight = self.in_flight.saturating_sub(1);
@@ -58,12 +58,12 @@ impl AccessPattern {
     }
 
     /// Whether access is sequential, so that a longer turn saves seeks.
-    pub const fn is_sequential(&self) -> bool {
+    pub(crate) const fn is_sequential(&self) -> bool {
         self.run >= SEQUENTIAL_RUN
     }
 
     /// The time until which to idle for the flow's next request, if at all.
-    pub fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
+    pub(crate) fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
         if !self.is_sequential() || !self.is_reading || self.think_time >= IDLE_MAX {
             return None;
         }

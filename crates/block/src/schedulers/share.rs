@@ -25,12 +25,12 @@ pub(super) const FLOWS: usize = IoPriority::COUNT * TENANTS_MAX;
 pub(super) struct IoFlow(pub u16);
 
 impl IoFlow {
-    pub const fn of(tenant: Tenant, priority: IoPriority) -> Self {
+    pub(crate) const fn of(tenant: Tenant, priority: IoPriority) -> Self {
         Self((priority.index() * TENANTS_MAX + tenant.index()) as u16)
     }
 
     /// The table index, ordered by tenant so that tables stay short while few tenants are in use.
-    pub const fn index(self) -> usize {
+    pub(crate) const fn index(self) -> usize {
         self.0 as usize % TENANTS_MAX * IoPriority::COUNT + self.priority_index()
     }
 
@@ -38,14 +38,14 @@ impl IoFlow {
         self.0 as usize / TENANTS_MAX
     }
 
-    pub const fn weight(self) -> u64 {
+    pub(crate) const fn weight(self) -> u64 {
         match IoPriority::new(self.priority_index()) {
             Some(priority) => priority.weight() as u64,
             None => 1,
         }
     }
 
-    pub const fn class(self) -> u16 {
+    pub(crate) const fn class(self) -> u16 {
         match self.priority_index() {
             0 => 0,
             1..=8 => 1,
@@ -64,7 +64,7 @@ pub(super) struct IoFlows {
 }
 
 impl IoFlows {
-    pub fn add(&mut self, now: Instant, waiting: WaitingIo) -> IoFlow {
+    pub(crate) fn add(&mut self, now: Instant, waiting: WaitingIo) -> IoFlow {
         let flow = IoFlow::of(waiting.tenant, waiting.priority);
         self.table.add(waiting);
         self.by_sector.insert(flow.0, waiting.sector, waiting.slot);
@@ -74,7 +74,7 @@ impl IoFlows {
     }
 
     /// Removes a request for dispatch.
-    pub fn take(&mut self, slot: SlotIndex) -> Option<(IoFlow, WaitingIo)> {
+    pub(crate) fn take(&mut self, slot: SlotIndex) -> Option<(IoFlow, WaitingIo)> {
         let (waiting, _) = self.table.remove(slot)?;
         let flow = IoFlow::of(waiting.tenant, waiting.priority);
         self.by_sector.remove(flow.0, waiting.sector, slot);
@@ -85,40 +85,40 @@ impl IoFlows {
         Some((flow, waiting))
     }
 
-    pub fn drain(&mut self) -> Option<WaitingIo> {
+    pub(crate) fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(slot).map(|(_, waiting)| waiting)
     }
 
-    pub fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
+    pub(crate) fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let flow = IoFlow::of(finished.tenant, finished.priority);
         self.patterns[flow.index()].on_done(now, finished);
     }
 
     /// The next request in the flow's own sweep over the disk.
-    pub fn pick(&self, flow: IoFlow) -> Option<SlotIndex> {
+    pub(crate) fn pick(&self, flow: IoFlow) -> Option<SlotIndex> {
         let position = self.patterns[flow.index()].position;
         let ahead = self.by_sector.at_or_above(flow.0, position);
         let found = ahead.or_else(|| self.by_sector.first(flow.0));
         found.map(|(_, slot)| slot)
     }
 
-    pub fn has(&self, flow: IoFlow) -> bool {
+    pub(crate) fn has(&self, flow: IoFlow) -> bool {
         self.by_sector.has(flow.0)
     }
 
     /// The highest class with a waiting request.
-    pub fn class(&self) -> Option<u16> {
+    pub(crate) fn class(&self) -> Option<u16> {
         self.starvation.class()
     }
 
     /// A starved request to serve instead of `class`, if one is due.
-    pub fn starved(&mut self, now: Instant, class: u16) -> Option<SlotIndex> {
+    pub(crate) fn starved(&mut self, now: Instant, class: u16) -> Option<SlotIndex> {
         self.starvation.due(now, class, CLASSES as u16)
     }
 
     /// The backlogged flow of `class` that follows `after`, wrapping around.
-    pub fn next_of_class(&self, class: u16, after: Option<IoFlow>) -> Option<IoFlow> {
+    pub(crate) fn next_of_class(&self, class: u16, after: Option<IoFlow>) -> Option<IoFlow> {
         let next = after.and_then(|flow| self.by_sector.group_from(flow.0 + 1));
         let is_in_class = |group: &u16| IoFlow(*group).class() == class;
         let found = next.filter(is_in_class);
@@ -128,7 +128,7 @@ impl IoFlows {
     }
 
     /// All backlogged flows of a class.
-    pub fn waiting(&self, class: u16) -> impl Iterator<Item = IoFlow> {
+    pub(crate) fn waiting(&self, class: u16) -> impl Iterator<Item = IoFlow> {
         let mut from = match class {
             0 => 0,
             1 => TENANTS_MAX,
@@ -142,17 +142,22 @@ impl IoFlows {
         })
     }
 
-    pub fn is_sequential(&self, flow: IoFlow) -> bool {
+    pub(crate) fn is_sequential(&self, flow: IoFlow) -> bool {
         self.patterns[flow.index()].is_sequential()
     }
 
     /// The time until which to idle for this empty flow, if at all.
-    pub fn idle_until(&self, now: Instant, flow: IoFlow, turn_end: Instant) -> Option<Instant> {
+    pub(crate) fn idle_until(
+        &self,
+        now: Instant,
+        flow: IoFlow,
+        turn_end: Instant,
+    ) -> Option<Instant> {
         self.patterns[flow.index()].idle_until(now, turn_end)
     }
 
     /// Resets the in-flight counts when the disk is idle; requests that were picked but never sent leave them too high.
-    pub fn resync(&mut self, disk: DispatchState) {
+    pub(crate) fn resync(&mut self, disk: DispatchState) {
         if disk.in_flight == 0 {
             self.patterns
                 .entries_mut()
@@ -161,7 +166,7 @@ impl IoFlows {
         }
     }
 
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.table.len()
     }
 }

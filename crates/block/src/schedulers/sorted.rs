@@ -28,7 +28,7 @@ impl Default for SortedSlots {
 }
 
 impl SortedSlots {
-    pub fn insert(&mut self, group: u16, key: u64, slot: SlotIndex) {
+    pub(crate) fn insert(&mut self, group: u16, key: u64, slot: SlotIndex) {
         invariant!(
             self.entries.len() < IO_REQUESTS_MAX,
             "more requests wait than the queue has places"
@@ -38,7 +38,7 @@ impl SortedSlots {
         self.entries.insert(position, entry);
     }
 
-    pub fn remove(&mut self, group: u16, key: u64, slot: SlotIndex) {
+    pub(crate) fn remove(&mut self, group: u16, key: u64, slot: SlotIndex) {
         let found = self.entries.binary_search(&Entry { group, key, slot });
         invariant!(found.is_ok(), "slot {} is not where it was put", slot.0);
         if let Ok(position) = found {
@@ -46,28 +46,28 @@ impl SortedSlots {
         }
     }
 
-    pub fn first(&self, group: u16) -> Option<(u64, SlotIndex)> {
+    pub(crate) fn first(&self, group: u16) -> Option<(u64, SlotIndex)> {
         self.at_or_above(group, 0)
     }
 
     /// The lowest of the group's keys that are not below this one.
-    pub fn at_or_above(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
+    pub(crate) fn at_or_above(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
         self.in_group(group, self.entries.get(self.position(group, key)))
     }
 
     /// The highest of the group's keys that are below this one.
-    pub fn below(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
+    pub(crate) fn below(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
         let before = self.position(group, key).checked_sub(1)?;
         self.in_group(group, self.entries.get(before))
     }
 
     /// The first group from this one on that is not empty.
-    pub fn group_from(&self, group: u16) -> Option<u16> {
+    pub(crate) fn group_from(&self, group: u16) -> Option<u16> {
         let entry = self.entries.get(self.position(group, 0))?;
         Some(entry.group)
     }
 
-    pub fn has(&self, group: u16) -> bool {
+    pub(crate) fn has(&self, group: u16) -> bool {
         self.first(group).is_some()
     }
 

@@ -17,23 +17,23 @@ pub(super) struct StarvationGuard {
 }
 
 impl StarvationGuard {
-    pub fn add(&mut self, class: u16, waiting: &WaitingIo) {
+    pub(crate) fn add(&mut self, class: u16, waiting: &WaitingIo) {
         let arrived = waiting.arrived.as_nanos();
         self.by_arrival.insert(class, arrived, waiting.slot);
     }
 
-    pub fn remove(&mut self, class: u16, waiting: &WaitingIo) {
+    pub(crate) fn remove(&mut self, class: u16, waiting: &WaitingIo) {
         let arrived = waiting.arrived.as_nanos();
         self.by_arrival.remove(class, arrived, waiting.slot);
     }
 
     /// The highest class (lowest number) with a waiting request.
-    pub fn class(&self) -> Option<u16> {
+    pub(crate) fn class(&self) -> Option<u16> {
         self.by_arrival.group_from(0)
     }
 
     /// A starved request of a lower class to serve instead of `class`, if one is due.
-    pub fn due(&mut self, now: Instant, class: u16, classes: u16) -> Option<SlotIndex> {
+    pub(crate) fn due(&mut self, now: Instant, class: u16, classes: u16) -> Option<SlotIndex> {
         let lower = (class + 1..classes).filter_map(|class| self.by_arrival.first(class));
         let (arrived, slot) = lower.min()?;
         if now.since(Instant::from_nanos(arrived)) < STARVED_AFTER {

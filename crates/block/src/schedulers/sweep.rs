@@ -36,11 +36,11 @@ enum Position {
 }
 
 impl Elevator {
-    pub fn scan() -> Self {
+    pub(crate) fn scan() -> Self {
         Self::new(Turns::AtEdge, false)
     }
 
-    pub fn c_scan() -> Self {
+    pub(crate) fn c_scan() -> Self {
         Self::new(Turns::AtEdge, true)
     }
 
@@ -48,7 +48,7 @@ impl Elevator {
         Self::new(Turns::AtLast, false)
     }
 
-    pub fn c_look() -> Self {
+    pub(crate) fn c_look() -> Self {
         Self::new(Turns::AtLast, true)
     }
 

@@ -30,7 +30,7 @@ impl Default for WaitingTable {
 
 impl WaitingTable {
     /// Stores a request and returns its arrival sequence number.
-    pub fn add(&mut self, waiting: WaitingIo) -> u64 {
+    pub(crate) fn add(&mut self, waiting: WaitingIo) -> u64 {
         let entry = self.entries.get_mut(usize::from(waiting.slot.0));
         let is_free = entry.as_ref().is_some_and(|entry| entry.is_none());
         invariant!(is_free, "slot {} is taken or beyond", waiting.slot.0);
@@ -43,26 +43,26 @@ impl WaitingTable {
         arrival
     }
 
-    pub fn get(&self, slot: SlotIndex) -> Option<&WaitingIo> {
+    pub(crate) fn get(&self, slot: SlotIndex) -> Option<&WaitingIo> {
         let entry = self.entries.get(usize::from(slot.0))?.as_ref()?;
         Some(&entry.waiting)
     }
 
     /// Removes a request and returns it with its arrival sequence number.
-    pub fn remove(&mut self, slot: SlotIndex) -> Option<(WaitingIo, u64)> {
+    pub(crate) fn remove(&mut self, slot: SlotIndex) -> Option<(WaitingIo, u64)> {
         let entry = self.entries.get_mut(usize::from(slot.0))?.take()?;
         self.len -= 1;
         Some((entry.waiting, entry.arrival))
     }
 
     /// The oldest request. A linear scan, used only when the scheduler is switched.
-    pub fn oldest(&self) -> Option<SlotIndex> {
+    pub(crate) fn oldest(&self) -> Option<SlotIndex> {
         let all = self.entries.iter().flatten();
         let oldest = all.min_by_key(|entry| entry.arrival)?;
         Some(oldest.waiting.slot)
     }
 
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.len
     }
 }

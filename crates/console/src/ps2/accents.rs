@@ -8,7 +8,7 @@ const ACCENTS: [(char, &str, &str); 4] = [
     ('¨', "aeiouyAEIOU", "äëïöüÿÄËÏÖÜ"),
 ];
 
-pub fn compose(accent: char, letter: char) -> Option<char> {
+pub(crate) fn compose(accent: char, letter: char) -> Option<char> {
     let (_, letters, results) = ACCENTS.iter().find(|(sign, _, _)| *sign == accent)?;
     let index = letters.chars().position(|plain| plain == letter)?;
     results.chars().nth(index)

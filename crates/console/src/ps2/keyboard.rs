@@ -78,7 +78,7 @@ pub struct Keyboard {
 
 impl Keyboard {
     /// Num Lock starts on, as PC firmware leaves it.
-    pub fn new(set: ScancodeSet, keymap: Keymap) -> Self {
+    pub(crate) fn new(set: ScancodeSet, keymap: Keymap) -> Self {
         let mut lights = Lights::new();
         lights.set(false, true);
         Self {
@@ -93,29 +93,29 @@ impl Keyboard {
         }
     }
 
-    pub fn set_scancode_set(&mut self, set: ScancodeSet) {
+    pub(crate) fn set_scancode_set(&mut self, set: ScancodeSet) {
         self.decoder = Decoder::new(set);
     }
 
-    pub fn set_keymap(&mut self, keymap: Keymap) {
+    pub(crate) fn set_keymap(&mut self, keymap: Keymap) {
         self.layout = Layout::of(keymap);
     }
 
-    pub fn scancodes_ignored(&self) -> u64 {
+    pub(crate) fn scancodes_ignored(&self) -> u64 {
         self.scancodes_ignored
     }
 
     /// The next byte to send to the keyboard.
-    pub fn take_command(&mut self) -> Option<u8> {
+    pub(crate) fn take_command(&mut self) -> Option<u8> {
         self.lights.take_command()
     }
 
     /// The LEDs, if they have changed, for keyboards that set them in one request.
-    pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
+    pub(crate) fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.lights.take_all()
     }
 
-    pub fn feed(&mut self, byte: u8) -> Option<Key> {
+    pub(crate) fn feed(&mut self, byte: u8) -> Option<Key> {
         match byte {
             ACKNOWLEDGE => self.lights.on_acknowledge(),
             RESEND => self.lights.on_resend(),

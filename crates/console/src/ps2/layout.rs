@@ -13,13 +13,13 @@ const ALT_GR: usize = 2;
 
 /// The modifiers that choose a character.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Shifts {
+pub(crate) struct Shifts {
     pub is_shift: bool,
     pub is_alt_gr: bool,
     pub is_caps_lock: bool,
 }
 
-pub struct Layout {
+pub(crate) struct Layout {
     levels: [&'static str; 3],
     /// The dead keys of each row.
     dead: [&'static str; 3],
@@ -31,13 +31,13 @@ pub struct Layout {
 
 /// The character of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KeySymbol {
+pub(crate) struct KeySymbol {
     pub character: char,
     pub is_dead: bool,
 }
 
 impl Layout {
-    pub fn of(keymap: Keymap) -> &'static Self {
+    pub(crate) fn of(keymap: Keymap) -> &'static Self {
         match keymap {
             Keymap::Us => &US,
             Keymap::De => &DE,
@@ -46,7 +46,7 @@ impl Layout {
     }
 
     /// The character of a key; `None` for keys that print nothing.
-    pub fn symbol(&self, key: KeyCode, shifts: Shifts) -> Option<KeySymbol> {
+    pub(crate) fn symbol(&self, key: KeyCode, shifts: Shifts) -> Option<KeySymbol> {
         let position = position(key)?;
         // AltGr is ignored if the key has no character for it.
         if shifts.is_alt_gr

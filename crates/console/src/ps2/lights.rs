@@ -17,7 +17,7 @@ enum State {
     ValueSent(u8),
 }
 
-pub struct Lights {
+pub(crate) struct Lights {
     state: State,
     wanted: u8,
     /// The LED state that the keyboard has acknowledged; `None` before the first time.
@@ -26,7 +26,7 @@ pub struct Lights {
 }
 
 impl Lights {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             state: State::Idle,
             wanted: 0,
@@ -35,7 +35,7 @@ impl Lights {
         }
     }
 
-    pub fn set(&mut self, is_caps_lock: bool, is_num_lock: bool) {
+    pub(crate) fn set(&mut self, is_caps_lock: bool, is_num_lock: bool) {
         let caps = if is_caps_lock { CAPS_LOCK } else { 0 };
         let num = if is_num_lock { NUM_LOCK } else { 0 };
         if self.wanted != caps | num {
@@ -48,13 +48,13 @@ impl Lights {
     }
 
     /// The keyboard was plugged in again and has lost its LED state.
-    pub fn on_keyboard_reset(&mut self) {
+    pub(crate) fn on_keyboard_reset(&mut self) {
         self.lit = None;
         self.attempts = 0;
         self.state = State::Idle;
     }
 
-    pub fn on_acknowledge(&mut self) {
+    pub(crate) fn on_acknowledge(&mut self) {
         match self.state {
             State::CommandSent => self.state = State::CommandAcknowledged,
             State::ValueSent(value) => {
@@ -66,12 +66,12 @@ impl Lights {
     }
 
     /// The keyboard asked for a resend.
-    pub fn on_resend(&mut self) {
+    pub(crate) fn on_resend(&mut self) {
         self.state = State::Idle;
     }
 
     /// Like `take_command`, for keyboards that set the LEDs in one request.
-    pub fn take_all(&mut self) -> Option<KeyboardLeds> {
+    pub(crate) fn take_all(&mut self) -> Option<KeyboardLeds> {
         if self.lit == Some(self.wanted) {
             return None;
         }
@@ -82,7 +82,7 @@ impl Lights {
         })
     }
 
-    pub fn take_command(&mut self) -> Option<u8> {
+    pub(crate) fn take_command(&mut self) -> Option<u8> {
         match self.state {
             State::Idle if self.lit != Some(self.wanted) && self.attempts < ATTEMPTS_MAX => {
                 self.attempts += 1;

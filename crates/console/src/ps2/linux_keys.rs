@@ -5,7 +5,7 @@
 use rayos_base::fixed::Vec;
 
 /// The scan codes of one event.
-pub type Scancodes = Vec<u8, 2>;
+pub(crate) type Scancodes = Vec<u8, 2>;
 
 /// The last key with the same number in both.
 const LAST_SAME: u16 = 88;
@@ -36,7 +36,7 @@ const EXTENDED_KEYS: [(u16, u8); 17] = [
 ];
 
 /// The scan codes of a key; empty for keys that an AT keyboard does not have.
-pub fn scancodes(key: u16, is_down: bool) -> Scancodes {
+pub(crate) fn scancodes(key: u16, is_down: bool) -> Scancodes {
     let released = if is_down { 0 } else { RELEASED };
     let mut codes = Scancodes::new();
     let found = EXTENDED_KEYS.iter().find(|(code, _)| *code == key);

@@ -4,7 +4,7 @@ use pc_keyboard::KeyCode;
 
 /// The form of an escape sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EscapeForm {
+pub(crate) enum EscapeForm {
     /// ESC [ letter, and with modifiers ESC [ 1 ; n letter.
     Letter(char),
     /// ESC O letter, and with modifiers ESC [ 1 ; n letter.
@@ -13,7 +13,7 @@ pub enum EscapeForm {
     Number(u8),
 }
 
-pub fn escape_form(key: KeyCode) -> Option<EscapeForm> {
+pub(crate) fn escape_form(key: KeyCode) -> Option<EscapeForm> {
     use EscapeForm::{Function, Letter, Number};
     Some(match key {
         KeyCode::ArrowUp => Letter('A'),
@@ -43,7 +43,7 @@ pub fn escape_form(key: KeyCode) -> Option<EscapeForm> {
 }
 
 /// The keypad with Num Lock off.
-pub fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
+pub(crate) fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
     Some(match key {
         KeyCode::Numpad0 => KeyCode::Insert,
         KeyCode::Numpad1 => KeyCode::End,
@@ -60,7 +60,7 @@ pub fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
 }
 
 /// The keypad with Num Lock on.
-pub fn keypad_character(key: KeyCode, decimal: char) -> Option<char> {
+pub(crate) fn keypad_character(key: KeyCode, decimal: char) -> Option<char> {
     Some(match key {
         KeyCode::Numpad0 => '0',
         KeyCode::Numpad1 => '1',

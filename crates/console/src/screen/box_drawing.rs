@@ -3,7 +3,7 @@
 //! They must join their neighbours without a gap, which the glyphs of a font do not.
 
 /// A glyph bitmap: one coverage byte per pixel.
-pub struct Canvas<'a> {
+pub(crate) struct Canvas<'a> {
     pub width: usize,
     pub height: usize,
     pub pixels: &'a mut [u8],
@@ -38,7 +38,7 @@ enum Stroke {
 }
 
 /// Draws the character; false if it has no rule.
-pub fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
+pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
     if let Some(arms) = arms(character) {
         canvas.clear();
         draw_arms(arms, canvas);
@@ -48,7 +48,7 @@ pub fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
 }
 
 /// A hollow box for missing characters.
-pub fn draw_missing(canvas: &mut Canvas<'_>) {
+pub(crate) fn draw_missing(canvas: &mut Canvas<'_>) {
     canvas.clear();
     let (left, top) = (1, canvas.height / 5);
     let width = canvas.width.saturating_sub(2);

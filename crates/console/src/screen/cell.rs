@@ -4,7 +4,7 @@ use super::palette::{BACKGROUND, Colour, FOREGROUND};
 
 /// The style of the characters written next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Style {
+pub(crate) struct Style {
     pub foreground: Colour,
     pub background: Colour,
     pub is_bold: bool,
@@ -13,7 +13,7 @@ pub struct Style {
 }
 
 impl Style {
-    pub const PLAIN: Self = Self {
+    pub(crate) const PLAIN: Self = Self {
         foreground: FOREGROUND,
         background: BACKGROUND,
         is_bold: false,
@@ -24,7 +24,7 @@ impl Style {
 
 /// Bits 0-20 the character, 21-24 foreground, 25-28 background, 29 bold, 30 underlined, 31 under the cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cell(u32);
+pub(crate) struct Cell(u32);
 
 const CHARACTER: u32 = (1 << 21) - 1;
 const FOREGROUND_SHIFT: u32 = 21;
@@ -35,9 +35,9 @@ const CURSOR: u32 = 1 << 31;
 
 impl Cell {
     /// Differs from every real cell, so it is always painted.
-    pub const UNPAINTED: Self = Self(u32::MAX);
+    pub(crate) const UNPAINTED: Self = Self(u32::MAX);
 
-    pub fn new(character: char, style: Style) -> Self {
+    pub(crate) fn new(character: char, style: Style) -> Self {
         let (foreground, background) = if style.is_inverse {
             (style.background, style.foreground)
         } else {
@@ -56,7 +56,7 @@ impl Cell {
     }
 
     /// An erased cell: a blank with the current background.
-    pub fn blank(style: Style) -> Self {
+    pub(crate) fn blank(style: Style) -> Self {
         Self::new(
             ' ',
             Style {
@@ -70,37 +70,37 @@ impl Cell {
     }
 
     /// Whether the cell is invisible.
-    pub const fn is_blank(self) -> bool {
+    pub(crate) const fn is_blank(self) -> bool {
         let is_plain = self.0 & (UNDERLINED | CURSOR) == 0;
         let background = (self.0 >> BACKGROUND_SHIFT) as Colour & 15;
         is_plain && background == BACKGROUND && self.0 & CHARACTER == ' ' as u32
     }
 
-    pub fn under_cursor(self) -> Self {
+    pub(crate) fn under_cursor(self) -> Self {
         Self(self.0 | CURSOR)
     }
 
-    pub fn character(self) -> char {
+    pub(crate) fn character(self) -> char {
         char::from_u32(self.0 & CHARACTER).unwrap_or(char::REPLACEMENT_CHARACTER)
     }
 
-    pub fn foreground(self) -> Colour {
+    pub(crate) fn foreground(self) -> Colour {
         (self.0 >> FOREGROUND_SHIFT) as Colour & 15
     }
 
-    pub fn background(self) -> Colour {
+    pub(crate) fn background(self) -> Colour {
         (self.0 >> BACKGROUND_SHIFT) as Colour & 15
     }
 
-    pub fn is_bold(self) -> bool {
+    pub(crate) fn is_bold(self) -> bool {
         self.0 & BOLD != 0
     }
 
-    pub fn is_underlined(self) -> bool {
+    pub(crate) fn is_underlined(self) -> bool {
         self.0 & UNDERLINED != 0
     }
 
-    pub fn is_under_cursor(self) -> bool {
+    pub(crate) fn is_under_cursor(self) -> bool {
         self.0 & CURSOR != 0
     }
 }

@@ -35,7 +35,7 @@ impl Rectangle {
 }
 
 impl DirtyRectangles {
-    pub fn add(&mut self, is_panel: bool, rectangle: Rectangle) {
+    pub(crate) fn add(&mut self, is_panel: bool, rectangle: Rectangle) {
         if rectangle.width == 0 || rectangle.height == 0 {
             return;
         }
@@ -49,7 +49,7 @@ impl DirtyRectangles {
         });
     }
 
-    pub fn add_all(&mut self, width: usize, height: usize) {
+    pub(crate) fn add_all(&mut self, width: usize, height: usize) {
         let all = Rectangle {
             x: 0,
             y: 0,

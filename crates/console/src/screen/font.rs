@@ -7,7 +7,7 @@ use super::box_drawing::{self, Canvas};
 use noto_sans_mono_bitmap::{FontWeight, RasterHeight, get_raster, get_raster_width};
 
 /// The number of pixels of the largest glyph.
-pub const GLYPH_PIXELS_MAX: usize = 24 * 16;
+pub(crate) const GLYPH_PIXELS_MAX: usize = 24 * 16;
 
 /// Missing characters, and the ones to overlay instead.
 const COMPOSED: [(char, &str); 11] = [
@@ -25,7 +25,7 @@ const COMPOSED: [(char, &str); 11] = [
 ];
 
 #[derive(Clone, Copy, Debug)]
-pub struct Font {
+pub(crate) struct Font {
     raster: RasterHeight,
     /// Display pixels per font pixel, in each direction.
     scale: usize,
@@ -33,7 +33,7 @@ pub struct Font {
 
 impl Font {
     /// The size that suits the display.
-    pub fn for_display(width: usize, height: usize) -> Self {
+    pub(crate) fn for_display(width: usize, height: usize) -> Self {
         let raster = match width {
             ..1024 => RasterHeight::Size16,
             1024..1600 => RasterHeight::Size20,
@@ -43,28 +43,28 @@ impl Font {
         Self { raster, scale }
     }
 
-    pub fn glyph_width(&self) -> usize {
+    pub(crate) fn glyph_width(&self) -> usize {
         get_raster_width(FontWeight::Regular, self.raster)
     }
 
-    pub fn glyph_height(&self) -> usize {
+    pub(crate) fn glyph_height(&self) -> usize {
         self.raster.val()
     }
 
-    pub fn scale(&self) -> usize {
+    pub(crate) fn scale(&self) -> usize {
         self.scale
     }
 
-    pub fn cell_width(&self) -> usize {
+    pub(crate) fn cell_width(&self) -> usize {
         self.glyph_width() * self.scale
     }
 
-    pub fn cell_height(&self) -> usize {
+    pub(crate) fn cell_height(&self) -> usize {
         self.glyph_height() * self.scale
     }
 
     /// The coverage of each pixel, line by line from the top.
-    pub fn draw<'a>(
+    pub(crate) fn draw<'a>(
         &self,
         character: char,
         is_bold: bool,
@@ -119,7 +119,7 @@ impl Font {
 }
 
 /// The largest useful scale.
-pub const SCALE_MAX: usize = 4;
+pub(crate) const SCALE_MAX: usize = 4;
 
 /// Widens each stroke by most of a pixel.
 fn embolden(pixels: &mut [u8], width: usize) {

@@ -72,21 +72,21 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
         }
     }
 
-    pub fn into_memory(self) -> M {
+    pub(crate) fn into_memory(self) -> M {
         self.memory
     }
 
-    pub fn geometry(&self) -> &Geometry {
+    pub(crate) fn geometry(&self) -> &Geometry {
         &self.geometry
     }
 
-    pub fn encode(&self, colour: Rgb) -> Pixel {
+    pub(crate) fn encode(&self, colour: Rgb) -> Pixel {
         let geometry = &self.geometry;
         geometry.format.encode(geometry.bytes_per_pixel, colour)
     }
 
     /// Writes encoded pixels to a line, clipped to the picture.
-    pub fn write_run(&mut self, x: usize, y: usize, pixels: &[u8]) {
+    pub(crate) fn write_run(&mut self, x: usize, y: usize, pixels: &[u8]) {
         let Geometry {
             width,
             height,
@@ -103,7 +103,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
     }
 
     /// Fills a rectangle, clipped to the picture.
-    pub fn fill(&mut self, x: usize, y: usize, width: usize, height: usize, colour: Rgb) {
+    pub(crate) fn fill(&mut self, x: usize, y: usize, width: usize, height: usize, colour: Rgb) {
         const RUN_PIXELS: usize = 64;
         let bytes_per_pixel = self.geometry.bytes_per_pixel;
         let pixel = self.encode(colour);

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::limits::SCREEN_SCROLL_BACK_LINES;
 
-pub struct Grid {
+pub(crate) struct Grid {
     columns: usize,
     rows: usize,
     /// `rows + SCREEN_SCROLL_BACK_LINES` lines, one after the other.
@@ -25,7 +25,7 @@ pub struct Grid {
 }
 
 impl Grid {
-    pub fn new(columns: usize, rows: usize, blank: Cell) -> Self {
+    pub(crate) fn new(columns: usize, rows: usize, blank: Cell) -> Self {
         Self {
             columns,
             rows,
@@ -37,19 +37,19 @@ impl Grid {
         }
     }
 
-    pub fn columns(&self) -> usize {
+    pub(crate) fn columns(&self) -> usize {
         self.columns
     }
 
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.rows
     }
 
-    pub fn history(&self) -> usize {
+    pub(crate) fn history(&self) -> usize {
         self.history
     }
 
-    pub fn view_back(&self) -> usize {
+    pub(crate) fn view_back(&self) -> usize {
         self.view_back
     }
 
@@ -71,7 +71,7 @@ impl Grid {
     }
 
     /// Sets a cell; ignored outside of the screen.
-    pub fn set(&mut self, row: usize, column: usize, cell: Cell) {
+    pub(crate) fn set(&mut self, row: usize, column: usize, cell: Cell) {
         if row < self.rows && column < self.columns {
             let line = self.line(row as isize);
             self.cells[line.start + column] = cell;
@@ -80,7 +80,7 @@ impl Grid {
     }
 
     /// Blanks the columns of a row of the screen.
-    pub fn clear(&mut self, row: usize, columns: Range<usize>, blank: Cell) {
+    pub(crate) fn clear(&mut self, row: usize, columns: Range<usize>, blank: Cell) {
         let end = columns.end.min(self.columns);
         if row < self.rows && columns.start < end {
             let line = self.line(row as isize).start;
@@ -90,7 +90,7 @@ impl Grid {
     }
 
     /// Scrolls up by one line; the top row becomes scroll-back.
-    pub fn scroll_up(&mut self, blank: Cell) {
+    pub(crate) fn scroll_up(&mut self, blank: Cell) {
         self.top = (self.top + 1) % self.lines();
         self.history = (self.history + 1).min(SCREEN_SCROLL_BACK_LINES);
         let bottom = self.line(self.rows as isize - 1);
@@ -102,13 +102,13 @@ impl Grid {
         self.mark_all();
     }
 
-    pub fn clear_history(&mut self) {
+    pub(crate) fn clear_history(&mut self) {
         self.history = 0;
         self.view_to_bottom();
     }
 
     /// Scrolls the view back; forward if negative.
-    pub fn move_view(&mut self, lines_back: isize) {
+    pub(crate) fn move_view(&mut self, lines_back: isize) {
         let view_back = self
             .view_back
             .saturating_add_signed(lines_back)
@@ -119,47 +119,47 @@ impl Grid {
         }
     }
 
-    pub fn view_to_bottom(&mut self) {
+    pub(crate) fn view_to_bottom(&mut self) {
         self.move_view(isize::MIN);
     }
 
     /// The line `down` lines below the top of the screen; negative for scroll-back.
-    pub fn line_cells(&self, down: isize) -> &[Cell] {
+    pub(crate) fn line_cells(&self, down: isize) -> &[Cell] {
         &self.cells[self.line(down)]
     }
 
     /// A row of the view.
-    pub fn visible_row(&self, row: usize) -> &[Cell] {
+    pub(crate) fn visible_row(&self, row: usize) -> &[Cell] {
         &self.cells[self.line(row as isize - self.view_back as isize)]
     }
 
     /// The row of the view that shows a row of the screen, if any.
-    pub fn view_row(&self, row: usize) -> Option<usize> {
+    pub(crate) fn view_row(&self, row: usize) -> Option<usize> {
         let row = row + self.view_back;
         (row < self.rows).then_some(row)
     }
 
     /// Marks a row of the screen as changed.
-    pub fn mark(&mut self, row: usize) {
+    pub(crate) fn mark(&mut self, row: usize) {
         if let Some(row) = self.view_row(row) {
             self.changed[row] = true;
         }
     }
 
     /// Marks the whole view as changed.
-    pub fn mark_all(&mut self) {
+    pub(crate) fn mark_all(&mut self) {
         self.changed.fill(true);
     }
 
-    pub fn is_changed(&self, view_row: usize) -> bool {
+    pub(crate) fn is_changed(&self, view_row: usize) -> bool {
         self.changed[view_row]
     }
 
-    pub fn mark_painted(&mut self, view_row: usize) {
+    pub(crate) fn mark_painted(&mut self, view_row: usize) {
         self.changed[view_row] = false;
     }
 
-    pub fn changed_rows(&self) -> usize {
+    pub(crate) fn changed_rows(&self) -> usize {
         self.changed.iter().filter(|&&changed| changed).count()
     }
 }

@@ -5,17 +5,17 @@
 
 mod box_drawing;
 mod cell;
-pub mod console;
+pub(crate) mod console;
 pub mod dirty;
 mod font;
-pub mod framebuffer;
+pub(crate) mod framebuffer;
 mod grid;
-pub mod painter;
+pub(crate) mod painter;
 mod palette;
 mod panel;
 mod panic;
 mod parser;
-pub mod pixel;
+pub(crate) mod pixel;
 mod reflow;
 mod terminal;
 mod text_console;

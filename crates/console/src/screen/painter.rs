@@ -88,11 +88,11 @@ impl<M: AsMut<[u8]>> Painter<M> {
         self.rows
     }
 
-    pub fn cells_painted(&self) -> u64 {
+    pub(crate) fn cells_painted(&self) -> u64 {
         self.cells_painted
     }
 
-    pub fn framebuffer(&self) -> &Framebuffer<M> {
+    pub(crate) fn framebuffer(&self) -> &Framebuffer<M> {
         &self.framebuffer
     }
 

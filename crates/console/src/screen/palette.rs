@@ -2,16 +2,16 @@
 
 /// Red, green and blue, 0 to 255 each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rgb(pub u8, pub u8, pub u8);
+pub(crate) struct Rgb(pub u8, pub u8, pub u8);
 
 /// An index into the palette (0 to 15), as in escape sequences.
-pub type Colour = u8;
+pub(crate) type Colour = u8;
 
-pub const BACKGROUND: Colour = 0;
-pub const FOREGROUND: Colour = 7;
+pub(crate) const BACKGROUND: Colour = 0;
+pub(crate) const FOREGROUND: Colour = 7;
 
 /// The colour of the cursor.
-pub const CURSOR: Rgb = Rgb(0xe6, 0xb4, 0x50);
+pub(crate) const CURSOR: Rgb = Rgb(0xe6, 0xb4, 0x50);
 
 const COLOURS: [Rgb; 16] = [
     Rgb(0x12, 0x17, 0x1f),
@@ -32,13 +32,13 @@ const COLOURS: [Rgb; 16] = [
     Rgb(0xf2, 0xf5, 0xf8),
 ];
 
-pub fn rgb(colour: Colour) -> Rgb {
+pub(crate) fn rgb(colour: Colour) -> Rgb {
     COLOURS[usize::from(colour & 15)]
 }
 
 /// The background of a cell. Bright backgrounds are dimmed behind bright letters, which
 /// would otherwise be illegible.
-pub fn cell_background(background: Colour, foreground: Colour) -> Rgb {
+pub(crate) fn cell_background(background: Colour, foreground: Colour) -> Rgb {
     let is_bright = |colour: Colour| rgb(colour).grey() > 100;
     let cell_background = rgb(background);
     if background != foreground && is_bright(background) && is_bright(foreground) {
@@ -50,7 +50,7 @@ pub fn cell_background(background: Colour, foreground: Colour) -> Rgb {
 
 impl Rgb {
     /// Interpolates between two colours.
-    pub fn blend(self, other: Self, step: u32, steps: u32) -> Self {
+    pub(crate) fn blend(self, other: Self, step: u32, steps: u32) -> Self {
         let mix = |from: u8, to: u8| {
             ((u32::from(from) * (steps - step) + u32::from(to) * step) / steps) as u8
         };
@@ -62,7 +62,7 @@ impl Rgb {
     }
 
     /// The perceived brightness (ITU-R BT.601).
-    pub fn grey(self) -> u8 {
+    pub(crate) fn grey(self) -> u8 {
         ((u32::from(self.0) * 77 + u32::from(self.1) * 150 + u32::from(self.2) * 29) >> 8) as u8
     }
 }

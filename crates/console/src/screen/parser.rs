@@ -14,7 +14,7 @@ const SUBSTITUTE: u8 = 0x1a;
 
 /// An action for the terminal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
+pub(crate) enum Action {
     Print(char),
     /// A C0 control character.
     Control(u8),
@@ -25,7 +25,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sequence {
+pub(crate) struct Sequence {
     /// The private marker (one of `<=>?`); 0 if there is none.
     pub marker: u8,
     pub letter: u8,
@@ -42,12 +42,12 @@ impl Sequence {
     };
 
     /// At least one parameter; the default is 0.
-    pub fn numbers(&self) -> &[u16] {
+    pub(crate) fn numbers(&self) -> &[u16] {
         &self.numbers[..self.count.max(1)]
     }
 
     /// Parameter `index` as a count; the default is 1.
-    pub fn count_at(&self, index: usize) -> usize {
+    pub(crate) fn count_at(&self, index: usize) -> usize {
         match self.numbers().get(index) {
             Some(&number) if number > 0 => usize::from(number),
             _ => 1,
@@ -87,7 +87,7 @@ enum State {
 }
 
 #[derive(Clone, Debug)]
-pub struct Parser {
+pub(crate) struct Parser {
     state: State,
     utf8: Utf8Decoder,
     sequence: Sequence,
@@ -95,7 +95,7 @@ pub struct Parser {
 }
 
 impl Parser {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             state: State::Ground,
             utf8: Utf8Decoder::new(),
@@ -105,15 +105,15 @@ impl Parser {
     }
 
     /// The number of skipped sequences.
-    pub fn ignored(&self) -> u64 {
+    pub(crate) fn ignored(&self) -> u64 {
         self.ignored
     }
 
-    pub fn count_ignored(&mut self) {
+    pub(crate) fn count_ignored(&mut self) {
         self.ignored += 1;
     }
 
-    pub fn feed(&mut self, byte: u8, mut act: impl FnMut(Action)) {
+    pub(crate) fn feed(&mut self, byte: u8, mut act: impl FnMut(Action)) {
         if matches!(self.state, State::Ground) {
             return self.on_ground(byte, act);
         }

@@ -2,7 +2,7 @@
 
 use super::palette::Rgb;
 
-pub const PIXEL_BYTES_MAX: usize = 4;
+pub(crate) const PIXEL_BYTES_MAX: usize = 4;
 
 /// The layout of a pixel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,10 +22,10 @@ pub enum PixelFormat {
 }
 
 /// A pixel's bytes in memory order; those beyond the format's size are unused.
-pub type Pixel = [u8; PIXEL_BYTES_MAX];
+pub(crate) type Pixel = [u8; PIXEL_BYTES_MAX];
 
 impl PixelFormat {
-    pub fn encode(self, bytes_per_pixel: usize, colour: Rgb) -> Pixel {
+    pub(crate) fn encode(self, bytes_per_pixel: usize, colour: Rgb) -> Pixel {
         match (self, bytes_per_pixel) {
             (Self::U8, _) | (_, 1) => [colour.grey(); PIXEL_BYTES_MAX],
             (Self::Rgb, 2) => sixteen_bits(colour, 0, 5, 11),

@@ -8,7 +8,7 @@ use super::grid::Grid;
 ///
 /// Lines that are too long are wrapped. Lines that were wrapped before stay so, because the
 /// wrapping is not recorded.
-pub fn reflow(
+pub(crate) fn reflow(
     old: &Grid,
     cursor: (usize, usize),
     columns: usize,

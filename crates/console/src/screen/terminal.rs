@@ -45,7 +45,7 @@ struct Page {
 }
 
 impl Terminal {
-    pub fn new(columns: usize, rows: usize) -> Self {
+    pub(crate) fn new(columns: usize, rows: usize) -> Self {
         Self {
             parser: Parser::new(),
             page: Page {
@@ -72,7 +72,7 @@ impl Terminal {
 
     /// Reflows the text if the size has changed, and repaints everything; the cursor stays on
     /// its character.
-    pub fn resize(&mut self, columns: usize, rows: usize) {
+    pub(crate) fn resize(&mut self, columns: usize, rows: usize) {
         let page = &mut self.page;
         if (page.grid.columns(), page.grid.rows()) == (columns, rows) {
             return page.grid.mark_all();
@@ -92,16 +92,16 @@ impl Terminal {
         self.page.saved = (HOME, Style::PLAIN);
     }
 
-    pub fn grid(&self) -> &Grid {
+    pub(crate) fn grid(&self) -> &Grid {
         &self.page.grid
     }
 
-    pub fn grid_mut(&mut self) -> &mut Grid {
+    pub(crate) fn grid_mut(&mut self) -> &mut Grid {
         &mut self.page.grid
     }
 
     /// The position of the cursor in the view: row and column.
-    pub fn visible_cursor(&self) -> Option<(usize, usize)> {
+    pub(crate) fn visible_cursor(&self) -> Option<(usize, usize)> {
         let page = &self.page;
         if !page.is_cursor_shown {
             return None;
@@ -110,11 +110,11 @@ impl Terminal {
     }
 
     /// The position of the cursor: row and column.
-    pub fn cursor(&self) -> (usize, usize) {
+    pub(crate) fn cursor(&self) -> (usize, usize) {
         (self.page.cursor.row, self.page.cursor.column)
     }
 
-    pub fn sequences_ignored(&self) -> u64 {
+    pub(crate) fn sequences_ignored(&self) -> u64 {
         self.parser.ignored()
     }
 }

@@ -34,7 +34,7 @@ impl TextConsole {
         }
     }
 
-    pub fn set_scancode_set(&mut self, set: ScancodeSet) {
+    pub(crate) fn set_scancode_set(&mut self, set: ScancodeSet) {
         self.keyboard.set_scancode_set(set);
     }
 
@@ -52,7 +52,7 @@ impl TextConsole {
     }
 
     /// Handles a byte from the keyboard.
-    pub fn feed_scancode(&mut self, byte: u8) {
+    pub(crate) fn feed_scancode(&mut self, byte: u8) {
         match self.keyboard.feed(byte) {
             Some(Key::Bytes(bytes)) => {
                 self.terminal.grid_mut().view_to_bottom();
@@ -89,11 +89,11 @@ impl TextConsole {
     }
 
     /// The next byte to send to a PS/2 keyboard, when the controller accepts one.
-    pub fn take_keyboard_command(&mut self) -> Option<u8> {
+    pub(crate) fn take_keyboard_command(&mut self) -> Option<u8> {
         self.keyboard.take_command()
     }
 
-    pub fn scancodes_ignored(&self) -> u64 {
+    pub(crate) fn scancodes_ignored(&self) -> u64 {
         self.keyboard.scancodes_ignored()
     }
 }

@@ -2,7 +2,7 @@
 
 /// The state of an incomplete character.
 #[derive(Clone, Copy, Debug)]
-pub struct Utf8Decoder {
+pub(crate) struct Utf8Decoder {
     value: u32,
     bytes_left: u8,
     /// The valid range of the next byte, which excludes overlong forms, surrogates and values
@@ -13,7 +13,7 @@ pub struct Utf8Decoder {
 
 /// The result of one byte.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Utf8Step {
+pub(crate) enum Utf8Step {
     Character(char),
     /// The character is incomplete.
     Unfinished,
@@ -24,7 +24,7 @@ pub enum Utf8Step {
 }
 
 impl Utf8Decoder {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             value: 0,
             bytes_left: 0,
@@ -33,7 +33,7 @@ impl Utf8Decoder {
         }
     }
 
-    pub fn feed(&mut self, byte: u8) -> Utf8Step {
+    pub(crate) fn feed(&mut self, byte: u8) -> Utf8Step {
         if self.bytes_left == 0 {
             return self.begin(byte);
         }

@@ -1,5 +1,6 @@
 //! Parsing and writing of the wire format.
 
+use crate::wire::MESSAGE_BYTES_MIN;
 use crate::*;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;

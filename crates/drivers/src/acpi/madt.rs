@@ -6,7 +6,7 @@ use super::{Acpi, IoApic, IrqOverride};
 const ENTRIES: usize = 44;
 const ENABLED: u32 = 1;
 
-pub fn parse(table: &Table, acpi: &mut Acpi) {
+pub(crate) fn parse(table: &Table, acpi: &mut Acpi) {
     acpi.local_apic = u64::from(table.u32_at(36).unwrap_or(0));
     for (offset, entry) in table.entries(ENTRIES) {
         // `None` for a truncated entry, which is skipped.

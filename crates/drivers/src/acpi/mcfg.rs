@@ -15,7 +15,7 @@ pub struct PciMemory {
 }
 
 /// Parses the entry of segment 0; other segments are not supported.
-pub fn parse(table: &Table) -> Option<PciMemory> {
+pub(crate) fn parse(table: &Table) -> Option<PciMemory> {
     let count = table.bytes().len().saturating_sub(ENTRIES) / ENTRY_BYTES;
     (0..count).find_map(|index| {
         let at = ENTRIES + index * ENTRY_BYTES;

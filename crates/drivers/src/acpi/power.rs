@@ -48,7 +48,7 @@ pub struct PowerButton {
 }
 
 /// First port of the status registers, and of the equally sized enable registers that follow.
-pub type EventBlock = (u16, u16);
+pub(crate) type EventBlock = (u16, u16);
 
 const BUTTON_NEEDS_AML: u32 = 1 << 4;
 const SLEEP_ENABLE: u16 = 1 << 13;
@@ -57,7 +57,7 @@ const HARDWARE_REDUCED: u32 = 1 << 20;
 const HAS_RESET: u32 = 1 << 10;
 const HAS_KEYBOARD_CONTROLLER: u16 = 1 << 1;
 
-pub fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
+pub(crate) fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
     let flags = table.u32_at(112).unwrap_or(0);
     if flags & HAS_RESET != 0
         && let Some(register) = register_at(table, 116)

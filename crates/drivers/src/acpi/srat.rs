@@ -6,7 +6,7 @@ use rayos_base::numa::NumaTopology;
 const ENTRIES: usize = 48;
 const ENABLED: u32 = 1;
 
-pub fn parse(table: &Table) -> NumaTopology {
+pub(crate) fn parse(table: &Table) -> NumaTopology {
     let mut topology = NumaTopology::default();
     for (offset, entry) in table.entries(ENTRIES) {
         // `None` for an entry that is disabled, unknown or over the limit.

@@ -1,19 +1,19 @@
 //! Raw ACPI tables: root pointer, table list, headers, checksums.
 
 /// Reads `length` bytes of physical memory; `None` if it is not RAM.
-pub type Reader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
+pub(crate) type Reader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
 
 const HEADER_BYTES: usize = 36;
 /// Longer tables are considered damaged.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 
 /// A complete table with a valid checksum.
-pub struct Table<'a> {
+pub(crate) struct Table<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> Table<'a> {
-    pub fn read(address: u64, read: Reader<'_, 'a>) -> Option<Self> {
+    pub(crate) fn read(address: u64, read: Reader<'_, 'a>) -> Option<Self> {
         let header = read(address, HEADER_BYTES)?;
         let length = u32_at(header, 4)? as usize;
         if !(HEADER_BYTES..=TABLE_BYTES_MAX).contains(&length) {
@@ -23,16 +23,16 @@ impl<'a> Table<'a> {
         is_checksum_valid(bytes).then_some(Self { bytes })
     }
 
-    pub fn signature(&self) -> &[u8; 4] {
+    pub(crate) fn signature(&self) -> &[u8; 4] {
         self.bytes.first_chunk().unwrap_or(b"????")
     }
 
-    pub fn bytes(&self) -> &'a [u8] {
+    pub(crate) fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
     /// Iterates over entries that begin with a type and a length, as (offset, (type, length)).
-    pub fn entries(&self, mut next: usize) -> impl Iterator<Item = (usize, (u8, usize))> {
+    pub(crate) fn entries(&self, mut next: usize) -> impl Iterator<Item = (usize, (u8, usize))> {
         core::iter::from_fn(move || {
             let (offset, length) = (next, usize::from(self.u8_at(next + 1)?));
             next += length;
@@ -41,32 +41,32 @@ impl<'a> Table<'a> {
         })
     }
 
-    pub fn u8_at(&self, offset: usize) -> Option<u8> {
+    pub(crate) fn u8_at(&self, offset: usize) -> Option<u8> {
         self.bytes.get(offset).copied()
     }
 
-    pub fn u16_at(&self, offset: usize) -> Option<u16> {
+    pub(crate) fn u16_at(&self, offset: usize) -> Option<u16> {
         let bytes = self.bytes.get(offset..offset + 2)?;
         bytes.try_into().ok().map(u16::from_le_bytes)
     }
 
-    pub fn u32_at(&self, offset: usize) -> Option<u32> {
+    pub(crate) fn u32_at(&self, offset: usize) -> Option<u32> {
         u32_at(self.bytes, offset)
     }
 
-    pub fn u64_at(&self, offset: usize) -> Option<u64> {
+    pub(crate) fn u64_at(&self, offset: usize) -> Option<u64> {
         u64_at(self.bytes, offset)
     }
 }
 
 /// The RSDT (32-bit) or XSDT (64-bit addresses).
-pub struct List<'a> {
+pub(crate) struct List<'a> {
     table: Table<'a>,
     entry_bytes: usize,
 }
 
 impl List<'_> {
-    pub fn addresses(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = u64> {
         let entries = self.table.bytes[HEADER_BYTES..].chunks_exact(self.entry_bytes);
         entries.map(|entry| match entry.len() {
             4 => u64::from(u32_at(entry, 0).unwrap_or(0)),
@@ -76,7 +76,7 @@ impl List<'_> {
 }
 
 /// Reads the table list from the root pointer (ACPI 6.5, 5.2.5).
-pub fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
+pub(crate) fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
     let pointer = read(root, 20)?;
     if !pointer.starts_with(b"RSD PTR ") || !is_checksum_valid(pointer) {
         return None;
@@ -103,7 +103,7 @@ pub fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
 }
 
 /// Searches for the root pointer where BIOSes keep it (5.2.5.1).
-pub fn search_root(read: Reader<'_, '_>) -> Option<u64> {
+pub(crate) fn search_root(read: Reader<'_, '_>) -> Option<u64> {
     let is_root = |address: &u64| {
         read(*address, 20)
             .is_some_and(|bytes| bytes.starts_with(b"RSD PTR ") && is_checksum_valid(bytes))

@@ -11,7 +11,7 @@ const LOG_BYTES_AT: usize = 64;
 const LOG_ADDRESS_AT: usize = 68;
 
 /// `None` if the table ends before the start method.
-pub fn parse(table: &Table) -> Option<TpmTable> {
+pub(crate) fn parse(table: &Table) -> Option<TpmTable> {
     let interface = match table.u32_at(START_METHOD_AT)? {
         6 => Ok(TpmInterface::Tis),
         7 => Ok(TpmInterface::Crb),

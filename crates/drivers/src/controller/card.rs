@@ -18,13 +18,13 @@ use rayos_base::network_port::{FRAME_START, Frame, NetworkPort, NicCounters, Nic
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory;
 
-pub const MTU: usize = 1500;
+pub(crate) const MTU: usize = 1500;
 /// Maximum bytes that a card may write to a buffer. Buffers are whole pages, so this fits.
-pub const RECEIVE_BYTES: usize = 2048;
-pub const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
-pub const SEND_ENTRIES: usize = 1024;
+pub(crate) const RECEIVE_BYTES: usize = 2048;
+pub(crate) const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
+pub(crate) const SEND_ENTRIES: usize = 1024;
 /// Bytes per descriptor that all cards support.
-pub const FRAGMENT_BYTES: usize = 4096;
+pub(crate) const FRAGMENT_BYTES: usize = 4096;
 const SEGMENTS_BYTES_MAX: usize = 65_535;
 /// Descriptors of the largest frame, one for its offloads, and the gap before the ring's head.
 const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(FRAGMENT_BYTES) + 2;
@@ -35,7 +35,7 @@ const SEND_POLL: Duration = Duration::from_micros(200);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The descriptor rings of a type of card. Positions count from the card's start and do not wrap.
-pub trait NicRings {
+pub(crate) trait NicRings {
     /// Whether the card supports checksum offload and TCP segmentation offload.
     fn has_offloads(&self) -> bool {
         true
@@ -63,7 +63,7 @@ pub struct PendingCard(Box<dyn NicRings>, [u8; 6]);
 
 impl Host {
     /// Registers a card. `low` and `high` are the values of its MAC address registers.
-    pub fn register_card(&self, rings: Box<dyn NicRings>, low: u32, high: u32) -> Result {
+    pub(crate) fn register_card(&self, rings: Box<dyn NicRings>, low: u32, high: u32) -> Result {
         let number = u64::from(high & 0xffff) << 32 | u64::from(low);
         if number == 0 || number & 1 != 0 {
             return invalid("hardware address", number);
@@ -78,7 +78,7 @@ impl Host {
 
 /// Header offsets of a TCP segment whose checksum is offloaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct TcpOffload {
+pub(crate) struct TcpOffload {
     pub is_ipv6: bool,
     pub ip: u32,
     pub tcp: u32,
@@ -87,7 +87,7 @@ pub struct TcpOffload {
     pub segment_bytes: u32,
 }
 
-pub struct Card {
+pub(crate) struct Card {
     facts: NicInfo,
     frames: FramePools,
     counters: NicCounters,
@@ -117,7 +117,7 @@ struct Session {
 }
 
 impl Card {
-    pub fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str) -> Self {
         Self {
             facts: NicInfo {
                 name,
@@ -133,7 +133,11 @@ impl Card {
         }
     }
 
-    pub fn attach(&mut self, host: Rc<Host>, PendingCard(rings, address): PendingCard) -> Result {
+    pub(crate) fn attach(
+        &mut self,
+        host: Rc<Host>,
+        PendingCard(rings, address): PendingCard,
+    ) -> Result {
         let plan = BufferPlan {
             packet_bytes: RECEIVE_BYTES,
             receives_large: false,
@@ -175,7 +179,7 @@ impl Card {
     }
 
     /// Reclaims all buffers. The card's DMA must be disabled.
-    pub fn detach(&mut self) {
+    pub(crate) fn detach(&mut self) {
         if let Some(session) = self.session.take() {
             session
                 .buffers
@@ -190,7 +194,7 @@ impl Card {
     }
 
     /// Called before the loop sleeps. Returns true if work is pending.
-    pub fn prepare_sleep(&mut self, now: Instant) -> Result<bool> {
+    pub(crate) fn prepare_sleep(&mut self, now: Instant) -> Result<bool> {
         self.reclaim_sent();
         self.refill();
         let Some(session) = &mut self.session else {

@@ -20,7 +20,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
 
 /// A command that has not completed after this long is considered lost.
-pub const COMMAND_TIMEOUT_MILLIS: u64 = 60_000;
+pub(crate) const COMMAND_TIMEOUT_MILLIS: u64 = 60_000;
 /// Blocks that one command discards or zeroes: ATA and NVMe count them in 16 bits.
 const RANGE_BLOCKS_MAX: u64 = 0x8000;
 const SECTOR: u64 = SECTOR_BYTES as u64;
@@ -44,7 +44,7 @@ pub struct Geometry {
 }
 
 #[derive(Clone, Copy)]
-pub struct Command {
+pub(crate) struct Command {
     pub slot: usize,
     pub operation: DiskOperation,
     pub block: u64,
@@ -52,7 +52,7 @@ pub struct Command {
 }
 
 /// The data segments of a command: device address and length. Each starts on a page boundary.
-pub type ScatterList = Vec<(u64, u32)>;
+pub(crate) type ScatterList = Vec<(u64, u32)>;
 
 pub struct DiskRequests {
     pub geometry: Geometry,
@@ -113,14 +113,14 @@ impl DiskRequests {
     }
 
     /// The operation of the next request.
-    pub fn peek(&self) -> Option<DiskOperation> {
+    pub(crate) fn peek(&self) -> Option<DiskOperation> {
         let state = self.state.borrow();
         let slot = state.slots[*state.waiting.front()?].as_ref()?;
         Some(slot.request.operation)
     }
 
     /// The next command for the device.
-    pub fn take(&self, now: Instant, segments: &mut ScatterList) -> Option<Command> {
+    pub(crate) fn take(&self, now: Instant, segments: &mut ScatterList) -> Option<Command> {
         let mut state = self.state.borrow_mut();
         let index = state.waiting.pop_front()?;
         let slot = state.slots[index].as_mut()?;
@@ -173,7 +173,7 @@ impl DiskRequests {
     }
 
     /// Records the completion of the command in this slot.
-    pub fn complete(&self, index: usize, is_ok: bool) -> Result {
+    pub(crate) fn complete(&self, index: usize, is_ok: bool) -> Result {
         let mut state = self.state.borrow_mut();
         let slot = state.slots.get_mut(index).and_then(Option::as_mut);
         let Some(((bytes, _), slot)) = slot.and_then(|it| Some((it.sent.take()?, it))) else {
@@ -192,7 +192,7 @@ impl DiskRequests {
     }
 
     /// Requeues a command that the device has aborted.
-    pub fn requeue(&self, index: usize) {
+    pub(crate) fn requeue(&self, index: usize) {
         let mut state = self.state.borrow_mut();
         if state.slots[index]
             .as_mut()
@@ -204,7 +204,7 @@ impl DiskRequests {
     }
 
     /// Fails if a command has timed out.
-    pub fn check_timeouts(&self, now: Instant) -> Result {
+    pub(crate) fn check_timeouts(&self, now: Instant) -> Result {
         let mut state = self.state.borrow_mut();
         if now < state.next_check {
             return Ok(());
@@ -234,11 +234,11 @@ impl DiskRequests {
         self.state.borrow_mut().is_removed = true;
     }
 
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.state.borrow().is_removed
     }
 
-    pub fn has_completions(&self) -> bool {
+    pub(crate) fn has_completions(&self) -> bool {
         !self.state.borrow().done.is_empty()
     }
 
@@ -282,7 +282,7 @@ impl DiskRequests {
 }
 
 /// The kernel's handle to the requests that it shares with a driver.
-pub struct SharedDisk(pub Rc<DiskRequests>);
+pub(crate) struct SharedDisk(pub Rc<DiskRequests>);
 
 impl Disk for SharedDisk {
     fn info(&self) -> DiskInfo {

@@ -7,8 +7,8 @@
 //! Invariant: the `Host` owns all DMA memory, so a driver may return at any point. The memory is freed after the
 //! device's DMA has been disabled.
 
-pub mod card;
-pub mod disk;
+pub(crate) mod card;
+pub(crate) mod disk;
 pub mod unit;
 
 use crate::pci::config::SharedRegisters;
@@ -88,7 +88,7 @@ pub struct Host {
 }
 
 /// The error for a field with an invalid value.
-pub fn invalid<T>(name: &'static str, value: impl Into<u64>) -> Result<T> {
+pub(crate) fn invalid<T>(name: &'static str, value: impl Into<u64>) -> Result<T> {
     let value = value.into();
     Err(ProtocolError::Field { name, value }.into())
 }
@@ -104,45 +104,45 @@ impl Host {
         self.bars[0].write_u32(offset, value);
     }
 
-    pub fn write_address(&self, offset: usize, address: u64) {
+    pub(crate) fn write_address(&self, offset: usize, address: u64) {
         self.write(offset, address as u32);
         self.write(offset + 4, (address >> 32) as u32);
     }
 
-    pub fn allocate(&self, bytes: usize) -> Result<SharedMemory> {
+    pub(crate) fn allocate(&self, bytes: usize) -> Result<SharedMemory> {
         let memory = SharedMemory::allocate(bytes)?;
         self.memory.borrow_mut().push(memory.clone());
         Ok(memory)
     }
 
     /// Frees memory that the device no longer uses.
-    pub fn free(&self, memory: &SharedMemory) {
+    pub(crate) fn free(&self, memory: &SharedMemory) {
         let mut allocations = self.memory.borrow_mut();
         allocations.retain(|it| it.device_address() != memory.device_address());
     }
 
     /// Enables bus mastering. Until it is reset, a device may hold addresses of freed memory.
-    pub async fn enable_dma(&self) {
+    pub(crate) async fn enable_dma(&self) {
         self.wants_dma.set(true);
         self.wake();
         self.next_poll().await;
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.due.set(Instant::ZERO);
     }
 
-    pub fn wake_at(&self, at: Instant) {
+    pub(crate) fn wake_at(&self, at: Instant) {
         self.due.set(self.due.get().min(at));
     }
 
     /// Waits for the next poll, which comes within a second.
-    pub async fn next_poll(&self) {
+    pub(crate) async fn next_poll(&self) {
         let mut has_waited = false;
         until(|| core::mem::replace(&mut has_waited, true)).await;
     }
 
-    pub async fn sleep(&self, millis: u64) {
+    pub(crate) async fn sleep(&self, millis: u64) {
         // Refresh `now`, which dates from the start of this poll, so that the sleep is not too short.
         self.wake();
         self.next_poll().await;
@@ -154,7 +154,7 @@ impl Host {
     }
 
     /// Polls, with backoff, for a condition that raises no interrupt.
-    pub async fn wait_for(
+    pub(crate) async fn wait_for(
         &self,
         name: &'static str,
         timeout_millis: u64,
@@ -173,7 +173,7 @@ impl Host {
     }
 
     /// Waits until these bits of a register are zero.
-    pub async fn wait_for_zero(
+    pub(crate) async fn wait_for_zero(
         &self,
         name: &'static str,
         timeout_millis: u64,
@@ -184,7 +184,7 @@ impl Host {
     }
 
     /// Runs `work` while holding `lock`.
-    pub async fn locked<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
+    pub(crate) async fn locked<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
         until(|| !lock.replace(true)).await;
         let result = work().await;
         lock.set(false);
@@ -194,7 +194,7 @@ impl Host {
 }
 
 /// Waits for a condition, which is checked at each poll.
-pub async fn until(mut is_true: impl FnMut() -> bool) {
+pub(crate) async fn until(mut is_true: impl FnMut() -> bool) {
     poll_fn(|_| match is_true() {
         true => Poll::Ready(()),
         false => Poll::Pending,
@@ -203,7 +203,7 @@ pub async fn until(mut is_true: impl FnMut() -> bool) {
 }
 
 /// Runs tasks concurrently until all have finished or one has failed.
-pub async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
+pub(crate) async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
     poll_fn(|context| {
         let mut index = 0;
         while let Some(task) = tasks.get_mut(index) {
@@ -221,7 +221,7 @@ pub async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
 }
 
 /// Runs `work`, and before each of its polls collects the device's events for it.
-pub async fn with_events(
+pub(crate) async fn with_events(
     mut collect: impl FnMut() -> Result,
     work: impl Future<Output = Result>,
 ) -> Result {

@@ -35,16 +35,16 @@ pub struct Unit {
 }
 
 impl Unit {
-    pub fn describe(&self, description: &'static str, model: String) {
+    pub(crate) fn describe(&self, description: &'static str, model: String) {
         let mut info = self.info.borrow_mut();
         (info.description, info.model) = (description, model);
     }
 
-    pub fn set_driven(&self) {
+    pub(crate) fn set_driven(&self) {
         self.state.set(UnitState::Driven);
     }
 
-    pub fn set_idle(&self, reason: String) {
+    pub(crate) fn set_idle(&self, reason: String) {
         self.state.set(UnitState::Idle);
         self.info.borrow_mut().reason = reason;
     }
@@ -91,7 +91,11 @@ impl Host {
     }
 
     /// Registers the unit as a disk. A disk that is unchanged after a reset keeps its name and requests.
-    pub fn register_disk(&self, unit: &Unit, geometry: Geometry) -> Result<Rc<DiskRequests>> {
+    pub(crate) fn register_disk(
+        &self,
+        unit: &Unit,
+        geometry: Geometry,
+    ) -> Result<Rc<DiskRequests>> {
         let known = unit.disk.borrow().clone();
         let disk = match known.filter(|disk| disk.geometry == geometry) {
             Some(disk) => disk,
@@ -107,7 +111,7 @@ impl Host {
     }
 
     /// Removes the unit's disk. None of its requests may be in flight.
-    pub fn remove_disk(&self, unit: &Unit) {
+    pub(crate) fn remove_disk(&self, unit: &Unit) {
         self.has_changes.set(true);
         if let Some(disk) = unit.disk.take() {
             disk.remove();
@@ -115,7 +119,7 @@ impl Host {
     }
 
     /// Handles the error of a stopped unit that can no longer do DMA. Returns whether to restart it.
-    pub fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
+    pub(crate) fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
         if error == Error::Gone {
             self.remove_unit(unit);
             return false;
@@ -141,7 +145,7 @@ impl Host {
     }
 
     /// Removes a unit whose port is empty.
-    pub fn remove_unit(&self, unit: &Unit) {
+    pub(crate) fn remove_unit(&self, unit: &Unit) {
         if unit.state.replace(UnitState::Idle) == UnitState::Driven {
             self.warn(unit, format_args!("was unplugged"));
         }
@@ -161,13 +165,13 @@ impl Host {
     }
 
     /// Whether the driver has probed all attached devices.
-    pub fn is_probed(&self) -> bool {
+    pub(crate) fn is_probed(&self) -> bool {
         let is_starting = |unit: &Rc<Unit>| unit.state.get() == UnitState::Starting;
         self.is_started.get() && !self.units.borrow().iter().any(is_starting)
     }
 
     /// Reclaims all resources. The controller's DMA must be disabled.
-    pub fn reclaim(&self) {
+    pub(crate) fn reclaim(&self) {
         for unit in self.units.borrow().iter() {
             unit.suspend(UnitState::Stale);
             unit.info.borrow_mut().errors = 0;
@@ -180,7 +184,7 @@ impl Host {
     }
 
     /// Removes the units that have not come back after a reset.
-    pub fn remove_stale_units(&self) {
+    pub(crate) fn remove_stale_units(&self) {
         self.units.borrow_mut().retain(|unit| {
             let is_present = unit.state.get() != UnitState::Stale;
             if !is_present {

@@ -26,7 +26,7 @@ const REGISTER_BYTES_MAX: u64 = 1 << 20;
 /// How long power-off waits for disks to flush their caches.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Controller {
+pub(crate) struct Controller {
     entry: usize,
     kind: &'static ControllerKind,
     pub host: Rc<Host>,
@@ -48,7 +48,7 @@ fn task(kind: &'static ControllerKind, host: Rc<Host>) -> Option<Task<'static>> 
 }
 
 impl Controller {
-    pub fn next_deadline(&self, now: Instant) -> Instant {
+    pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let due = self.host.due.get() + self.host.paused.get();
         match self.interrupt {
             Interrupt::Polled => due.clamp(now, now + POLL_INTERVAL),

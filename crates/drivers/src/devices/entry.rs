@@ -15,7 +15,7 @@ use core::fmt;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeviceState {
+pub(crate) enum DeviceState {
     /// No driver is available or needed.
     Idle,
     Driven,
@@ -30,7 +30,7 @@ pub enum DeviceState {
 }
 
 impl DeviceState {
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Idle => "idle",
             Self::Driven => "driven",
@@ -42,7 +42,7 @@ impl DeviceState {
 }
 
 /// How a device signals events.
-pub enum Interrupts {
+pub(crate) enum Interrupts {
     Msix {
         table: MsixTable,
         config: MsiMessage,
@@ -56,12 +56,12 @@ pub enum Interrupts {
 }
 
 /// The resources of a device with a driver.
-pub struct DeviceLink {
+pub(crate) struct DeviceLink {
     pub transport: Box<dyn InterruptTransport>,
     pub interrupts: Interrupts,
 }
 
-pub struct Entry {
+pub(crate) struct Entry {
     pub function: PciFunction,
     pub state: DeviceState,
     pub reason: Reason,
@@ -79,7 +79,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new(function: PciFunction, now: Instant) -> Self {
+    pub(crate) fn new(function: PciFunction, now: Instant) -> Self {
         Self {
             function,
             state: DeviceState::Idle,
@@ -95,25 +95,30 @@ impl Entry {
         }
     }
 
-    pub fn set_state(&mut self, state: DeviceState, now: Instant, reason: fmt::Arguments<'_>) {
+    pub(crate) fn set_state(
+        &mut self,
+        state: DeviceState,
+        now: Instant,
+        reason: fmt::Arguments<'_>,
+    ) {
         self.state = state;
         self.since = now;
         self.reason = Reason::format(reason);
     }
 
     /// Reads and sizes its BARs. The device must not be in use.
-    pub fn size_bars(&mut self, config: &dyn ConfigSpace) {
+    pub(crate) fn size_bars(&mut self, config: &dyn ConfigSpace) {
         self.bars = bars::size(config, &self.function);
     }
 
     /// Whether all BARs that the driver needs have an address.
-    pub fn has_addresses(&self, capabilities: &Capabilities) -> bool {
+    pub(crate) fn has_addresses(&self, capabilities: &Capabilities) -> bool {
         let mut needed = capabilities.needed_bars();
         needed.all(|index| self.bars.iter().any(|bar| bar.index == index))
     }
 
     /// Maps its registers and sets up its interrupts.
-    pub fn link(
+    pub(crate) fn link(
         &mut self,
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
@@ -148,7 +153,7 @@ impl Entry {
     }
 
     /// Releases the interrupts. If the device is still present, also disables its bus mastering and interrupts.
-    pub fn unlink(
+    pub(crate) fn unlink(
         &mut self,
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
@@ -203,7 +208,7 @@ fn connect_msix(
     }
 }
 
-pub fn connect_line(
+pub(crate) fn connect_line(
     function: &PciFunction,
     config: &dyn ConfigSpace,
     platform: &mut dyn Platform,
@@ -214,7 +219,7 @@ pub fn connect_line(
 }
 
 impl Interrupts {
-    pub const fn name(&self) -> &'static str {
+    pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Msix { .. } => "msi-x",
             Self::Line(_) => "intx",

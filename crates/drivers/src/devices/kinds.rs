@@ -26,7 +26,7 @@ static CONTROLLERS: &[ControllerKind] = &[
     vmxnet3::KIND,
 ];
 
-pub fn controller_for(function: &PciFunction) -> Option<&'static ControllerKind> {
+pub(crate) fn controller_for(function: &PciFunction) -> Option<&'static ControllerKind> {
     CONTROLLERS.iter().find(|kind| (kind.matches)(function))
 }
 

@@ -6,7 +6,7 @@
 
 mod access;
 mod controllers;
-pub mod driver;
+pub(crate) mod driver;
 mod entry;
 pub mod kinds;
 mod lifecycle;
@@ -279,7 +279,11 @@ impl Devices {
     }
 
     /// Driver number `instance` of a type, whether it has a device or not.
-    pub fn of_kind(&mut self, kind: u16, instance: usize) -> Option<&mut (dyn Driver + 'static)> {
+    pub(crate) fn of_kind(
+        &mut self,
+        kind: u16,
+        instance: usize,
+    ) -> Option<&mut (dyn Driver + 'static)> {
         let mut slots = self.drivers.iter_mut();
         let slot = slots.find(|slot| slot.kind == kind && slot.instance == instance)?;
         Some(slot.driver.as_mut())

@@ -15,7 +15,7 @@ use rayos_base::limits::PCI_FUNCTIONS_MAX;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 
-pub struct SlotEntry {
+pub(crate) struct SlotEntry {
     pub slot: HotPlugSlot,
     /// `None` if the port has no interrupt; it is then polled once a second.
     pub message: Option<MsiMessage>,
@@ -23,7 +23,7 @@ pub struct SlotEntry {
 
 impl SlotEntry {
     /// `None` if the function has no hot-plug slot.
-    pub fn find(
+    pub(crate) fn find(
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
         function: &PciFunction,
@@ -47,7 +47,7 @@ impl SlotEntry {
     }
 
     /// How the port signals events.
-    pub const fn interrupts(&self) -> &'static str {
+    pub(crate) const fn interrupts(&self) -> &'static str {
         match self.message {
             Some(_) => "message",
             None => "polled",

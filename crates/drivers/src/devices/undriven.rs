@@ -6,7 +6,7 @@ use crate::pci::config::ConfigSpace;
 use crate::pci::function::PciFunction;
 
 /// Describes the functionality lost without a driver; `None` if the device needs none or has nothing attached.
-pub fn impact(
+pub(crate) fn impact(
     function: &PciFunction,
     config: &dyn ConfigSpace,
     platform: &dyn Platform,

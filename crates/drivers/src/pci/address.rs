@@ -12,8 +12,8 @@ pub struct PciAddress {
 }
 
 impl PciAddress {
-    pub const DEVICES: u8 = 32;
-    pub const FUNCTIONS: u8 = 8;
+    pub(crate) const DEVICES: u8 = 32;
+    pub(crate) const FUNCTIONS: u8 = 8;
 
     /// `None` when there is no such device or function on a bus.
     pub const fn new(bus: u8, device: u8, function: u8) -> Option<Self> {
@@ -27,7 +27,7 @@ impl PciAddress {
         })
     }
 
-    pub const fn mmio(number: u8) -> Self {
+    pub(crate) const fn mmio(number: u8) -> Self {
         Self {
             bus: u8::MAX,
             number,
@@ -35,15 +35,15 @@ impl PciAddress {
         }
     }
 
-    pub fn mmio_number(self) -> Option<u8> {
+    pub(crate) fn mmio_number(self) -> Option<u8> {
         self.is_mmio.then_some(self.number)
     }
 
-    pub const fn bus(self) -> u8 {
+    pub(crate) const fn bus(self) -> u8 {
         self.bus
     }
 
-    pub const fn device(self) -> u8 {
+    pub(crate) const fn device(self) -> u8 {
         self.number >> 3
     }
 

@@ -4,10 +4,10 @@ use super::config::ConfigSpace;
 use super::function::{Header, PciFunction, STATUS};
 use rayos_base::fixed::Vec;
 
-pub const MSI: u8 = 0x05;
-pub const VENDOR: u8 = 0x09;
-pub const EXPRESS: u8 = 0x10;
-pub const MSIX: u8 = 0x11;
+pub(crate) const MSI: u8 = 0x05;
+pub(crate) const VENDOR: u8 = 0x09;
+pub(crate) const EXPRESS: u8 = 0x10;
+pub(crate) const MSIX: u8 = 0x11;
 
 const HAS_LIST: u16 = 1 << 4;
 const POINTER: u8 = 0x34;
@@ -79,7 +79,7 @@ impl Capabilities {
     }
 
     /// The BARs with virtio registers or the MSI-X table.
-    pub fn needed_bars(&self) -> impl Iterator<Item = u8> {
+    pub(crate) fn needed_bars(&self) -> impl Iterator<Item = u8> {
         const REGISTERS: core::ops::RangeInclusive<u16> = 1..=4;
         self.iter().filter_map(|capability| match capability.kind {
             VENDOR if REGISTERS.contains(&(capability.head >> 8)) => {

@@ -1,6 +1,6 @@
 //! Names of PCI classes (PCI Code and ID Assignment, 1.11).
 
-pub const fn name(class: u8, subclass: u8) -> &'static str {
+pub(crate) const fn name(class: u8, subclass: u8) -> &'static str {
     match (class, subclass) {
         (0x00, 0x01) => "VGA-compatible device",
         (0x01, 0x00) => "SCSI controller",
@@ -36,7 +36,7 @@ pub const fn name(class: u8, subclass: u8) -> &'static str {
 }
 
 /// The name of a virtio device type (virtio 1.2, 5).
-pub const fn virtio_name(kind: u16) -> &'static str {
+pub(crate) const fn virtio_name(kind: u16) -> &'static str {
     match kind {
         1 => "virtio network card",
         2 => "virtio disk",
@@ -59,6 +59,6 @@ pub const fn virtio_name(kind: u16) -> &'static str {
 }
 
 /// Whether the class needs no driver, because the firmware has set it up or there is nothing to do.
-pub const fn needs_no_driver(class: u8, subclass: u8) -> bool {
+pub(crate) const fn needs_no_driver(class: u8, subclass: u8) -> bool {
     matches!((class, subclass), (0x06, 0x00 | 0x01))
 }

@@ -29,7 +29,7 @@ impl BusRange {
         (is_below && is_reachable).then_some(Self { first, last })
     }
 
-    pub const fn contains(&self, bus: u8) -> bool {
+    pub(crate) const fn contains(&self, bus: u8) -> bool {
         self.first <= bus && bus <= self.last
     }
 }
@@ -40,7 +40,7 @@ pub fn visit_all(config: &dyn ConfigSpace, found: &mut dyn FnMut(PciFunction)) {
 }
 
 /// Calls `found` for every function of a bus and of the buses behind it.
-pub fn visit_bus(
+pub(crate) fn visit_bus(
     config: &dyn ConfigSpace,
     bus: u8,
     devices: u8,

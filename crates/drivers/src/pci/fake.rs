@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 /// A function: its bytes, BAR sizes, and write-one-to-clear bits.
 #[derive(Clone)]
-pub struct FakeFunction {
+pub(crate) struct FakeFunction {
     pub bytes: [u8; 256],
     /// Sizes of the six BARs; a 64-bit BAR's size is stored at the index of its lower half.
     pub sizes: [u64; 6],
@@ -16,7 +16,7 @@ pub struct FakeFunction {
 }
 
 impl FakeFunction {
-    pub fn new(vendor: u16, device: u16, class: u16) -> Self {
+    pub(crate) fn new(vendor: u16, device: u16, class: u16) -> Self {
         let mut function = Self {
             bytes: [0; 256],
             sizes: [0; 6],
@@ -27,17 +27,17 @@ impl FakeFunction {
         function
     }
 
-    pub fn set(&mut self, offset: usize, value: u32) {
+    pub(crate) fn set(&mut self, offset: usize, value: u32) {
         self.bytes[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
     }
 
-    pub fn get(&self, offset: usize) -> u32 {
+    pub(crate) fn get(&self, offset: usize) -> u32 {
         let bytes = self.bytes[offset..].first_chunk();
         bytes.map_or(u32::MAX, |bytes| u32::from_le_bytes(*bytes))
     }
 
     /// Makes it a bridge to the buses `first..=last`.
-    pub fn bridge(mut self, primary: u8, first: u8, last: u8) -> Self {
+    pub(crate) fn bridge(mut self, primary: u8, first: u8, last: u8) -> Self {
         self.bytes[0x0e] = 1;
         let buses = u32::from(primary) | u32::from(first) << 8 | u32::from(last) << 16;
         self.set(0x18, buses);
@@ -45,7 +45,7 @@ impl FakeFunction {
     }
 
     /// Adds a memory BAR.
-    pub fn bar(mut self, index: usize, start: u64, bytes: u64, is_64: bool) -> Self {
+    pub(crate) fn bar(mut self, index: usize, start: u64, bytes: u64, is_64: bool) -> Self {
         self.sizes[index] = bytes;
         let kind = if is_64 { 0b1100 } else { 0 };
         self.set(0x10 + 4 * index, start as u32 | kind);
@@ -56,7 +56,7 @@ impl FakeFunction {
     }
 
     /// Prepends a capability to the list.
-    pub fn capability(mut self, capability_offset: u8, words: &[u32]) -> Self {
+    pub(crate) fn capability(mut self, capability_offset: u8, words: &[u32]) -> Self {
         let next = u32::from(self.bytes[0x34]);
         self.bytes[0x06] |= 1 << 4;
         self.bytes[0x34] = capability_offset;
@@ -100,7 +100,7 @@ impl FakeFunction {
 }
 
 #[derive(Default)]
-pub struct FakeSpace {
+pub(crate) struct FakeSpace {
     pub functions: BTreeMap<usize, FakeFunction>,
     /// A slot: its bridge, the offset of its Express capability, and its secondary bus.
     pub slot: Option<(PciAddress, u8, u8)>,
@@ -109,7 +109,7 @@ pub struct FakeSpace {
 
 impl FakeSpace {
     /// Inserts a card into the slot.
-    pub fn plug(&mut self, card: FakeFunction) {
+    pub(crate) fn plug(&mut self, card: FakeFunction) {
         let Some((bridge, capability_offset, bus)) = self.slot else {
             return;
         };
@@ -118,14 +118,14 @@ impl FakeSpace {
     }
 
     /// Presses the slot's attention button.
-    pub fn press(&mut self) {
+    pub(crate) fn press(&mut self) {
         if let Some((bridge, capability_offset, _)) = self.slot {
             self.change_status(bridge, capability_offset, 1);
         }
     }
 
     /// Removes the card without warning.
-    pub fn surprise_remove(&mut self) {
+    pub(crate) fn surprise_remove(&mut self) {
         if let Some((bridge, capability_offset, bus)) = self.slot {
             self.functions
                 .retain(|index, _| index >> 8 != usize::from(bus));
@@ -164,10 +164,10 @@ impl FakeSpace {
 
 /// A handle; clones share the same space.
 #[derive(Clone, Default)]
-pub struct FakeConfig(Arc<Mutex<FakeSpace>>);
+pub(crate) struct FakeConfig(Arc<Mutex<FakeSpace>>);
 
 impl FakeConfig {
-    pub fn with(functions: impl IntoIterator<Item = (PciAddress, FakeFunction)>) -> Self {
+    pub(crate) fn with(functions: impl IntoIterator<Item = (PciAddress, FakeFunction)>) -> Self {
         let config = Self::default();
         for (address, function) in functions {
             config.space().functions.insert(address.index(), function);
@@ -175,7 +175,7 @@ impl FakeConfig {
         config
     }
 
-    pub fn space(&self) -> MutexGuard<'_, FakeSpace> {
+    pub(crate) fn space(&self) -> MutexGuard<'_, FakeSpace> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,8 +3,8 @@
 use super::address::PciAddress;
 use super::config::ConfigSpace;
 
-pub const COMMAND: u8 = 0x04;
-pub const STATUS: u8 = 0x06;
+pub(crate) const COMMAND: u8 = 0x04;
+pub(crate) const STATUS: u8 = 0x06;
 const CLASS: u8 = 0x08;
 const HEADER: u8 = 0x0c;
 const SUBSYSTEM: u8 = 0x2c;
@@ -12,9 +12,9 @@ const INTERRUPT: u8 = 0x3c;
 
 const VIRTIO: u16 = 0x1af4;
 
-pub const COMMAND_MEMORY: u16 = 1 << 1;
-pub const COMMAND_MASTER: u16 = 1 << 2;
-pub const COMMAND_INTX_DISABLE: u16 = 1 << 10;
+pub(crate) const COMMAND_MEMORY: u16 = 1 << 1;
+pub(crate) const COMMAND_MASTER: u16 = 1 << 2;
+pub(crate) const COMMAND_INTX_DISABLE: u16 = 1 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Header {
@@ -73,7 +73,7 @@ impl PciFunction {
     }
 
     /// Represents a virtio-mmio device in the device table. It has no configuration space.
-    pub const fn mmio(number: u8, kind: u16) -> Self {
+    pub(crate) const fn mmio(number: u8, kind: u16) -> Self {
         Self {
             address: PciAddress::mmio(number),
             vendor: VIRTIO,
@@ -88,7 +88,7 @@ impl PciFunction {
     }
 
     /// The virtio device ID, if it is one (virtio 1.2, 4.1.2).
-    pub const fn virtio_kind(&self) -> Option<u16> {
+    pub(crate) const fn virtio_kind(&self) -> Option<u16> {
         match (self.vendor, self.device) {
             (VIRTIO, 0x1000..=0x103f) => Some(self.subsystem),
             (VIRTIO, 0x1040..=0x107f) => Some(self.device - 0x1040),
@@ -97,7 +97,7 @@ impl PciFunction {
     }
 
     /// The INTx line assigned by the firmware, if it uses one.
-    pub fn interrupt_line(&self, config: &dyn ConfigSpace) -> Option<u8> {
+    pub(crate) fn interrupt_line(&self, config: &dyn ConfigSpace) -> Option<u8> {
         let word = config.read_u32(self.address, INTERRUPT);
         let (line, pin) = (word as u8, (word >> 8) as u8);
         (pin != 0 && (1..16).contains(&line)).then_some(line)
@@ -105,7 +105,7 @@ impl PciFunction {
 
     /// Sets and clears bits of the command register, but writes only if something changes:
     /// under virtualisation every write remaps memory.
-    pub fn command(&self, config: &dyn ConfigSpace, on: u16, off: u16) {
+    pub(crate) fn command(&self, config: &dyn ConfigSpace, on: u16, off: u16) {
         let before = config.read_u16(self.address, COMMAND);
         let command = before & !off | on;
         if command != before {
@@ -114,7 +114,7 @@ impl PciFunction {
     }
 
     /// Whether the same function is still at this address.
-    pub fn is_present(&self, config: &dyn ConfigSpace) -> bool {
+    pub(crate) fn is_present(&self, config: &dyn ConfigSpace) -> bool {
         let identity = u32::from(self.device) << 16 | u32::from(self.vendor);
         config.read_u32(self.address, 0) == identity
     }

@@ -45,7 +45,7 @@ fn port_kind(capabilities: &Capabilities) -> Option<(u8, u16)> {
 }
 
 /// Whether the bridge leads to a point-to-point link, and so to at most one device.
-pub fn is_point_to_point(config: &dyn ConfigSpace, bridge: &PciFunction) -> bool {
+pub(crate) fn is_point_to_point(config: &dyn ConfigSpace, bridge: &PciFunction) -> bool {
     let capabilities = Capabilities::read(config, bridge);
     let kind = port_kind(&capabilities).map(|(_, flags)| flags >> 4 & 0xf);
     matches!(kind, Some(ROOT_PORT | DOWNSTREAM_PORT))
@@ -179,7 +179,7 @@ impl HotPlugSlot {
     }
 
     /// When to check again if there is no interrupt.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match self.state {
             State::PoweringOn { until } => Some(until),
             _ => None,
@@ -217,7 +217,7 @@ impl HotPlugSlot {
     }
 
     /// Powers the card off; it must not be in use. Then it can be removed.
-    pub fn release(&mut self, config: &dyn ConfigSpace) {
+    pub(crate) fn release(&mut self, config: &dyn ConfigSpace) {
         self.state = State::Released;
         self.power_off(config);
     }

@@ -7,11 +7,11 @@ pub mod address;
 pub mod assign;
 pub mod bars;
 pub mod capabilities;
-pub mod class;
+pub(crate) mod class;
 pub mod config;
 pub mod enumerate;
 #[cfg(test)]
-pub mod fake;
+pub(crate) mod fake;
 pub mod function;
 pub mod hot_plug;
 #[cfg(target_os = "none")]

@@ -40,13 +40,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub const BULK_OUT: u8 = 2;
-    pub const BULK_IN: u8 = 6;
-    pub const INTERRUPT_IN: u8 = 7;
+    pub(crate) const BULK_OUT: u8 = 2;
+    pub(crate) const BULK_IN: u8 = 6;
+    pub(crate) const INTERRUPT_IN: u8 = 7;
 }
 
 impl Interface {
-    pub fn endpoint(&self, kind: u8) -> Result<Endpoint> {
+    pub(crate) fn endpoint(&self, kind: u8) -> Result<Endpoint> {
         match self.endpoints.iter().find(|it| it.kind == kind) {
             None => Err(Error::Lacks("an endpoint that its class requires")),
             Some(it) if !(1..16).contains(&(it.address & 0x7f)) => {
@@ -73,7 +73,7 @@ async fn read(device: &UsbDevice<'_>, kind: u8, bytes: &mut [u8]) -> Result {
     }
 }
 
-pub async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
+pub(crate) async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
     let mut bytes = [0; 18];
     // The control packet size varies only at full speed; 8 bytes fit in one packet of any size.
     if device.speed == Speed::FULL {
@@ -107,7 +107,7 @@ async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<String> {
 }
 
 /// The number of the first configuration, and its interfaces.
-pub async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Vec<Interface>)> {
+pub(crate) async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Vec<Interface>)> {
     let mut head = [0; 9];
     read(device, CONFIGURATION, &mut head).await?;
     let total = usize::from(u16::from_le_bytes([head[2], head[3]]));

@@ -11,7 +11,7 @@ use rayos_platform::memory::SharedMemory;
 
 // The device's memory: its context, a buffer for its driver, the input context, rings, and a
 // buffer for control transfers.
-pub const BUFFER_AT: usize = 2048;
+pub(crate) const BUFFER_AT: usize = 2048;
 const INPUT_AT: usize = PAGE_BYTES;
 const RINGS_AT: usize = 2 * PAGE_BYTES;
 const CONTROL_AT: usize = 3 * PAGE_BYTES;
@@ -38,25 +38,25 @@ const CONTROL_TIMEOUT_MILLIS: u64 = 5000;
 
 /// An xHCI speed ID; everything above `HIGH` is USB 3.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Speed(pub u32);
+pub(crate) struct Speed(pub u32);
 
 impl Speed {
-    pub const FULL: Self = Self(1);
-    pub const LOW: Self = Self(2);
-    pub const HIGH: Self = Self(3);
+    pub(crate) const FULL: Self = Self(1);
+    pub(crate) const LOW: Self = Self(2);
+    pub(crate) const HIGH: Self = Self(3);
 }
 
 /// A control request: its type and number, value, and index (USB 2.0, 9.3).
 #[derive(Clone, Copy)]
-pub struct UsbRequest(pub [u8; 2], pub u16, pub u16);
+pub(crate) struct UsbRequest(pub [u8; 2], pub u16, pub u16);
 
-pub struct Pipe {
+pub(crate) struct Pipe {
     ring: Ring,
     /// Device context index (4.5.1).
     index: u8,
 }
 
-pub struct UsbDevice<'a> {
+pub(crate) struct UsbDevice<'a> {
     pub port: &'a UsbPort<'a>,
     pub speed: Speed,
     pub memory: SharedMemory,
@@ -71,7 +71,7 @@ pub struct UsbDevice<'a> {
 
 impl<'a> UsbDevice<'a> {
     /// Enables a slot, which only `release` frees.
-    pub async fn new(port: &'a UsbPort<'a>) -> Result<Self> {
+    pub(crate) async fn new(port: &'a UsbPort<'a>) -> Result<Self> {
         let xhci = port.xhci;
         let memory = xhci.host.allocate(4 * PAGE_BYTES)?;
         let completion = xhci.command(0, ENABLE_SLOT).await?;
@@ -105,7 +105,7 @@ impl<'a> UsbDevice<'a> {
         })
     }
 
-    pub async fn release(self) {
+    pub(crate) async fn release(self) {
         let xhci = self.port.xhci;
         for index in (1..32).filter(|index| self.abandoned.get() & 1 << index != 0) {
             // Fails if an error has already stopped the endpoint.
@@ -119,26 +119,26 @@ impl<'a> UsbDevice<'a> {
         xhci.host.free(&self.memory);
     }
 
-    pub const fn host(&self) -> &'a Host {
+    pub(crate) const fn host(&self) -> &'a Host {
         self.port.xhci.host
     }
 
-    pub fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.failure.get().is_some() || self.port.has_lost_device()
     }
 
-    pub fn is_complete(&self, pipe: &Pipe) -> bool {
+    pub(crate) fn is_complete(&self, pipe: &Pipe) -> bool {
         self.port.xhci.is_complete(&pipe.ring)
     }
 
     /// Records the first error, and wakes all tasks that wait for the device.
-    pub fn fail(&self, error: Error) {
+    pub(crate) fn fail(&self, error: Error) {
         self.failure.update(|first| first.or(Some(error)));
         self.host().wake();
     }
 
     /// The first bytes of the buffer at `BUFFER_AT`, for a transfer.
-    pub const fn buffer(&self, bytes: usize) -> (u64, u32) {
+    pub(crate) const fn buffer(&self, bytes: usize) -> (u64, u32) {
         (
             self.memory.device_address() + BUFFER_AT as u64,
             bytes as u32,
@@ -194,7 +194,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Initialises the slot and assigns the device an address (4.3.3).
-    pub async fn address(&mut self, speed: Speed) -> Result {
+    pub(crate) async fn address(&mut self, speed: Speed) -> Result {
         self.speed = speed;
         let (path, at) = (self.port.path(), self.input(0));
         let route = path[1..].iter().rfold(0, |route, port| route << 4 | port);
@@ -212,18 +212,18 @@ impl<'a> UsbDevice<'a> {
         Ok(())
     }
 
-    pub async fn set_control_packet(&self, bytes: u8) -> Result {
+    pub(crate) async fn set_control_packet(&self, bytes: u8) -> Result {
         self.write_endpoint_context(&self.control, 4, bytes.into());
         self.apply("packet size status", 0b10, EVALUATE).await
     }
 
-    pub async fn set_configuration(&self, value: u8) -> Result {
+    pub(crate) async fn set_configuration(&self, value: u8) -> Result {
         self.request(UsbRequest([0, 9], value.into(), 0), &mut [])
             .await
     }
 
     /// Marks the slot as a hub. Takes effect with `open` (6.2.2).
-    pub fn set_hub(&self, ports: u8, think_time: u8) {
+    pub(crate) fn set_hub(&self, ports: u8, think_time: u8) {
         let at = self.input(0);
         self.memory
             .write_u32(at, self.memory.read_u32(at) | 1 << 26);
@@ -234,7 +234,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Opens all pipes that the device's driver needs (4.3.5).
-    pub async fn open<const COUNT: usize>(
+    pub(crate) async fn open<const COUNT: usize>(
         &self,
         endpoints: [Endpoint; COUNT],
     ) -> Result<[Pipe; COUNT]> {
@@ -305,7 +305,7 @@ impl<'a> UsbDevice<'a> {
 
     /// Runs a control transfer that reads at most a page into `data`, padding it with zeroes. Returns false if the
     /// device stalls the request.
-    pub async fn try_request(
+    pub(crate) async fn try_request(
         &self,
         UsbRequest(code, value, index): UsbRequest,
         data: &mut [u8],
@@ -339,7 +339,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Like `try_request`, but a stall is an error.
-    pub async fn request(&self, request: UsbRequest, data: &mut [u8]) -> Result {
+    pub(crate) async fn request(&self, request: UsbRequest, data: &mut [u8]) -> Result {
         match self.try_request(request, data).await? {
             true => Ok(()),
             false => invalid("refused request", request.0[1]),
@@ -347,7 +347,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Runs a bulk or interrupt transfer. Returns the bytes transferred, or `None` after a stall.
-    pub async fn transfer(
+    pub(crate) async fn transfer(
         &self,
         pipe: &Pipe,
         (address, bytes): (u64, u32),

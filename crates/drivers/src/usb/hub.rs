@@ -20,7 +20,7 @@ const POWER: u16 = 8;
 /// The first of five change flags; each one's feature selector equals its bit number in the status.
 const CONNECTION_CHANGED: u16 = 16;
 
-pub async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
+pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     if unit.path.len() > DEPTH_MAX {
         return Err(Error::Lacks("a place among the first five hubs of a chain"));
     }
@@ -90,19 +90,19 @@ async fn take_changes(hub: &UsbDevice<'_>, port: u8) -> Result<bool> {
     Ok(status & 1 << CONNECTION_CHANGED != 0)
 }
 
-pub async fn port_status(hub: &UsbDevice<'_>, port: u8) -> Result<u32> {
+pub(crate) async fn port_status(hub: &UsbDevice<'_>, port: u8) -> Result<u32> {
     let mut status = [0; 4];
     hub.request(UsbRequest([0xa3, 0], 0, port.into()), &mut status)
         .await?;
     Ok(u32::from_le_bytes(status))
 }
 
-pub async fn reset_port(hub: &UsbDevice<'_>, port: u8) -> Result {
+pub(crate) async fn reset_port(hub: &UsbDevice<'_>, port: u8) -> Result {
     hub.request(UsbRequest(SET, RESET, port.into()), &mut [])
         .await
 }
 
-pub async fn disable_port(hub: &UsbDevice<'_>, port: u8) -> Result {
+pub(crate) async fn disable_port(hub: &UsbDevice<'_>, port: u8) -> Result {
     hub.request(UsbRequest(CLEAR, ENABLE, port.into()), &mut [])
         .await
 }

@@ -31,7 +31,7 @@ struct Keyboard<'a> {
     repeated: Cell<Option<(u8, Instant)>>,
 }
 
-pub async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
+pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = device.open([endpoint]).await?;
     // Select the boot protocol, and reports on change only. A keyboard with no other mode may stall these.

@@ -16,7 +16,7 @@ const CONNECTED: u32 = 1;
 const ENABLED: u32 = 1 << 1;
 const RESETTING: u32 = 1 << 4;
 
-pub struct UsbPort<'a> {
+pub(crate) struct UsbPort<'a> {
     pub xhci: &'a Xhci<'a>,
     pub hub: Option<&'a UsbDevice<'a>>,
     pub number: u8,
@@ -25,7 +25,11 @@ pub struct UsbPort<'a> {
 }
 
 impl<'a> UsbPort<'a> {
-    pub const fn new(xhci: &'a Xhci<'a>, hub: Option<&'a UsbDevice<'a>>, number: u8) -> Self {
+    pub(crate) const fn new(
+        xhci: &'a Xhci<'a>,
+        hub: Option<&'a UsbDevice<'a>>,
+        number: u8,
+    ) -> Self {
         Self {
             xhci,
             hub,
@@ -35,7 +39,7 @@ impl<'a> UsbPort<'a> {
     }
 
     /// The numbers of the ports from the controller to here.
-    pub fn path(&self) -> Vec<u32> {
+    pub(crate) fn path(&self) -> Vec<u32> {
         let mut path = self.hub.map_or_else(Vec::new, |hub| hub.port.path());
         path.push(self.number.into());
         path
@@ -46,7 +50,7 @@ impl<'a> UsbPort<'a> {
             .map_or(self.xhci.host.is_powering_off.get(), UsbDevice::is_gone)
     }
 
-    pub fn has_lost_device(&self) -> bool {
+    pub(crate) fn has_lost_device(&self) -> bool {
         self.has_changed.get() || self.is_closed()
     }
 
@@ -62,7 +66,7 @@ impl<'a> UsbPort<'a> {
     }
 
     /// Serves the port until its hub is gone or the machine powers off.
-    pub async fn run(&self) -> Result {
+    pub(crate) async fn run(&self) -> Result {
         let host = self.xhci.host;
         while !self.is_closed() {
             let unit = host.unit(&self.path());

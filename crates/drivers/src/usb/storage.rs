@@ -29,7 +29,7 @@ struct Transport<'a> {
     tag: u32,
 }
 
-pub async fn run(
+pub(crate) async fn run(
     device: &UsbDevice<'_>,
     unit: &Unit,
     interface: &Interface,

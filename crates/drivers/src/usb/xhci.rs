@@ -55,27 +55,27 @@ const TRANSFER_EVENT: u16 = 32;
 const COMMAND_EVENT: u16 = 33;
 const PORT_EVENT: u16 = 34;
 const CONTROLLER_EVENT: u16 = 37;
-pub const SUCCESS: u8 = 1;
+pub(crate) const SUCCESS: u8 = 1;
 
 const TRB_BYTES: usize = 16;
-pub const RING_BYTES: usize = 1024;
+pub(crate) const RING_BYTES: usize = 1024;
 const EVENT_ENTRIES: usize = PAGE_BYTES / TRB_BYTES;
 // Layout of the controller's page: device context addresses, command ring, event ring segment table.
 const COMMANDS_AT: usize = 2048;
 const SEGMENTS_AT: usize = 3072;
 
 /// A transfer request block: parameter, status, control (4.11.1).
-pub type Trb = (u64, u32, u32);
+pub(crate) type Trb = (u64, u32, u32);
 
 /// A ring that the driver fills. It has one command or transfer at a time, so it is never full.
-pub struct Ring {
+pub(crate) struct Ring {
     memory: SharedMemory,
     start: usize,
     count: Cell<usize>,
 }
 
 #[derive(Clone, Copy)]
-pub struct Completion {
+pub(crate) struct Completion {
     pub code: u8,
     /// Bytes that were not transferred.
     pub residue: u32,
@@ -89,7 +89,7 @@ struct PendingTrb {
     completion: Option<Completion>,
 }
 
-pub struct Xhci<'a> {
+pub(crate) struct Xhci<'a> {
     pub host: &'a Host,
     pub context_bytes: usize,
     pub slots: u8,
@@ -114,7 +114,7 @@ impl Ring {
     /// The last entry links to the first.
     const USABLE: usize = RING_BYTES / TRB_BYTES - 1;
 
-    pub fn new(memory: &SharedMemory, start: usize) -> Self {
+    pub(crate) fn new(memory: &SharedMemory, start: usize) -> Self {
         Self {
             memory: memory.clone(),
             start,
@@ -127,7 +127,7 @@ impl Ring {
     }
 
     /// The address of the next TRB, with its cycle bit.
-    pub fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         let (round, index) = (
             self.count.get() / Self::USABLE,
             self.count.get() % Self::USABLE,
@@ -299,12 +299,12 @@ impl<'a> Xhci<'a> {
         host.wait_for_zero("start", 1000, (status, HALTED)).await
     }
 
-    pub fn port_register(&self, number: u8) -> usize {
+    pub(crate) fn port_register(&self, number: u8) -> usize {
         self.operational + PORTS + 0x10 * (usize::from(number) - 1)
     }
 
     /// Writes a port's status and control register. Other bits are left zero, as writing them back has side effects.
-    pub fn write_port(&self, number: u8, bits: u32) {
+    pub(crate) fn write_port(&self, number: u8, bits: u32) {
         self.host
             .write(self.port_register(number), PORT_POWER | bits);
     }
@@ -384,7 +384,7 @@ impl<'a> Xhci<'a> {
     }
 
     /// Adds TRBs to a ring and rings its doorbell.
-    pub fn submit(&self, ring: &Ring, (slot, endpoint): (u8, u8), trbs: &[Trb]) {
+    pub(crate) fn submit(&self, ring: &Ring, (slot, endpoint): (u8, u8), trbs: &[Trb]) {
         let last = trbs.iter().fold(0, |_, trb| ring.push(*trb));
         self.pending.borrow_mut().push(PendingTrb {
             ring: ring.address(),
@@ -395,7 +395,7 @@ impl<'a> Xhci<'a> {
             .write(self.doorbells + 4 * usize::from(slot), endpoint.into());
     }
 
-    pub fn is_complete(&self, ring: &Ring) -> bool {
+    pub(crate) fn is_complete(&self, ring: &Ring) -> bool {
         let pending = self.pending.borrow();
         pending
             .iter()
@@ -403,13 +403,13 @@ impl<'a> Xhci<'a> {
     }
 
     /// Stops waiting for the TRBs added by `submit`, and returns their completion, if any.
-    pub fn take_completion(&self, ring: &Ring) -> Option<Completion> {
+    pub(crate) fn take_completion(&self, ring: &Ring) -> Option<Completion> {
         let mut pending = self.pending.borrow_mut();
         let index = pending.iter().position(|it| it.ring == ring.address())?;
         pending.swap_remove(index).completion
     }
 
-    pub async fn command(&self, parameter: u64, control: u32) -> Result<Completion> {
+    pub(crate) async fn command(&self, parameter: u64, control: u32) -> Result<Completion> {
         let run = async || {
             self.submit(&self.commands, (0, 0), &[(parameter, 0, control)]);
             let is_complete = || self.is_complete(&self.commands);
@@ -425,7 +425,7 @@ impl<'a> Xhci<'a> {
     }
 
     /// On an error, has the controller reset and never returns.
-    pub async fn reset_on_error(&self, result: Result) {
+    pub(crate) async fn reset_on_error(&self, result: Result) {
         if let Err(error) = result {
             self.failure.set(Some(error));
             self.host.wake();

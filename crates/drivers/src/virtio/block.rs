@@ -26,7 +26,7 @@ mod tests;
 
 use config::Config;
 
-pub const KIND: u16 = 2;
+pub(crate) const KIND: u16 = 2;
 
 pub const NAMES: [&str; DISKS_MAX] = [
     "disk0", "disk1", "disk2", "disk3", "disk4", "disk5", "disk6", "disk7",
@@ -95,7 +95,7 @@ struct Slot {
 
 impl BlockDriver {
     /// `None` if all names are in use.
-    pub fn new(instance: usize) -> Option<Self> {
+    pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             name: NAMES.get(instance)?,
             session: None,

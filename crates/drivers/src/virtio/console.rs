@@ -24,7 +24,7 @@ use rayos_base::limits::{
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: u16 = 3;
+pub(crate) const KIND: u16 = 3;
 
 const SIZE: u64 = 1 << 0;
 const MULTIPORT: u64 = 1 << 1;
@@ -39,7 +39,7 @@ const COLUMNS: core::ops::RangeInclusive<u16> = 20..=1000;
 const _: () = assert!(VIRTIO_CONSOLE_RECEIVE_BYTES >= BUFFER_BYTES);
 const _: () = assert!(VIRTIO_CONSOLE_BUFFERS.is_power_of_two());
 
-pub struct ConsoleDriver {
+pub(crate) struct ConsoleDriver {
     is_for_agent: bool,
     session: Option<Session>,
     input: Box<fixed::Queue<u8, VIRTIO_CONSOLE_RECEIVE_BYTES>>,
@@ -66,9 +66,9 @@ struct Session {
 }
 
 impl ConsoleDriver {
-    pub const NAME: &'static str = "virtio";
+    pub(crate) const NAME: &'static str = "virtio";
 
-    pub fn new(is_for_agent: bool) -> Self {
+    pub(crate) fn new(is_for_agent: bool) -> Self {
         Self {
             is_for_agent,
             session: None,

@@ -14,13 +14,13 @@ use rayos_base::limits::ENTROPY_BYTES;
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: u16 = 4;
+pub(crate) const KIND: u16 = 4;
 
 const QUEUE_ENTRIES: u16 = 2;
 /// The first bytes of each response are compared with those of the previous one; they match by chance once in 2^128.
 const COMPARED_BYTES: usize = 16;
 
-pub struct EntropyDriver {
+pub(crate) struct EntropyDriver {
     session: Option<Session>,
     ready: [u8; ENTROPY_BYTES],
     /// The number of valid bytes at the start of `ready`.
@@ -37,7 +37,7 @@ struct Session {
 }
 
 impl EntropyDriver {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             session: None,
             ready: [0; ENTROPY_BYTES],

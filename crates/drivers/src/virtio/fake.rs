@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::vec::Vec;
 
 /// The state of the device; tests may change all of it.
-pub struct FakeState {
+pub(crate) struct FakeState {
     pub kind: u16,
     pub offered: u64,
     pub accepted: u64,
@@ -27,7 +27,7 @@ pub struct FakeState {
 
 /// A queue as the device sees it.
 #[derive(Clone, Copy, Default)]
-pub struct FakeQueue {
+pub(crate) struct FakeQueue {
     pub size_max: u16,
     pub layout: Option<QueueLayout>,
     pub next_available: u16,
@@ -37,7 +37,7 @@ pub struct FakeQueue {
 
 /// A request that the device has taken from the available ring.
 #[derive(Clone, Debug)]
-pub struct FakeRequest {
+pub(crate) struct FakeRequest {
     pub head: u16,
     /// The device-readable bytes.
     pub readable: Vec<u8>,
@@ -46,11 +46,11 @@ pub struct FakeRequest {
 
 /// A handle to the device; clones share it.
 #[derive(Clone)]
-pub struct FakeDevice(Arc<Mutex<FakeState>>);
+pub(crate) struct FakeDevice(Arc<Mutex<FakeState>>);
 
 impl FakeDevice {
     /// A device that was just reset, with a queue for each size.
-    pub fn new(kind: u16, features: u64, config: &[u8], sizes: &[u16]) -> Self {
+    pub(crate) fn new(kind: u16, features: u64, config: &[u8], sizes: &[u16]) -> Self {
         let queue = |size: &u16| FakeQueue {
             size_max: *size,
             ..FakeQueue::default()
@@ -69,16 +69,16 @@ impl FakeDevice {
         })))
     }
 
-    pub fn state(&self) -> MutexGuard<'_, FakeState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn transport(&self) -> Box<dyn Transport> {
+    pub(crate) fn transport(&self) -> Box<dyn Transport> {
         Box::new(FakeTransport(self.clone()))
     }
 
     /// Resets the device, which forgets its queues.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let mut state = self.state();
         state.status = 0;
         state.accepted = 0;
@@ -91,7 +91,7 @@ impl FakeDevice {
     }
 
     /// Takes the next request off a queue.
-    pub fn take(&self, queue: usize) -> Option<FakeRequest> {
+    pub(crate) fn take(&self, queue: usize) -> Option<FakeRequest> {
         let mut state = self.state();
         let queue = &mut state.queues[queue];
         let layout = queue.layout?;
@@ -129,7 +129,7 @@ impl FakeDevice {
     }
 
     /// Writes `bytes` to the device-writable part and completes the request.
-    pub fn complete(&self, queue: usize, request: &FakeRequest, bytes: &[u8]) {
+    pub(crate) fn complete(&self, queue: usize, request: &FakeRequest, bytes: &[u8]) {
         let mut rest = bytes;
         for region in &request.writable {
             let (now, later) = rest.split_at(rest.len().min(region.bytes as usize));
@@ -141,7 +141,7 @@ impl FakeDevice {
     }
 
     /// Adds an element to the used ring, valid or not.
-    pub fn push_used(&self, queue: usize, id: u32, bytes: u32) {
+    pub(crate) fn push_used(&self, queue: usize, id: u32, bytes: u32) {
         let index = {
             let mut state = self.state();
             let queue = &mut state.queues[queue];
@@ -157,7 +157,7 @@ impl FakeDevice {
     }
 
     /// Sets the index of the used ring, valid or not.
-    pub fn set_used_index(&self, queue: usize, index: u16) {
+    pub(crate) fn set_used_index(&self, queue: usize, index: u16) {
         let mut state = self.state();
         let queue = &mut state.queues[queue];
         queue.used_index = index;
@@ -167,26 +167,26 @@ impl FakeDevice {
     }
 
     /// The driver's used event index.
-    pub fn used_event(&self, queue: usize) -> Option<u16> {
+    pub(crate) fn used_event(&self, queue: usize) -> Option<u16> {
         let layout = self.state().queues[queue].layout?;
         Some(read_u16(layout.available + 4 + 2 * u64::from(layout.size)))
     }
 
     /// Sets the device's available event index.
-    pub fn set_available_event(&self, queue: usize, index: u16) {
+    pub(crate) fn set_available_event(&self, queue: usize, index: u16) {
         if let Some(layout) = self.state().queues[queue].layout {
             let at = layout.used + 4 + 8 * u64::from(layout.size);
             assert!(write_as_device(at, &index.to_le_bytes()));
         }
     }
 
-    pub fn notifications(&self, queue: usize) -> usize {
+    pub(crate) fn notifications(&self, queue: usize) -> usize {
         self.state().queues[queue].notifications
     }
 }
 
 /// An expected completion.
-pub const fn used(token: u32, bytes: u32) -> Option<UsedElement> {
+pub(crate) const fn used(token: u32, bytes: u32) -> Option<UsedElement> {
     Some(UsedElement { token, bytes })
 }
 

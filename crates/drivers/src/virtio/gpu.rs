@@ -32,7 +32,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_console::screen::TextConsole;
 use scanout::{Scanout, ScanoutStep};
 
-pub const KIND: u16 = 16;
+pub(crate) const KIND: u16 = 16;
 
 const CONTROL_QUEUE: u16 = 0;
 /// A command and its response need one entry each.
@@ -55,7 +55,7 @@ const FALLBACK_SIZES: [Size; 2] = [
     },
 ];
 
-pub struct GpuDriver {
+pub(crate) struct GpuDriver {
     text: TextConsole,
     picture: Option<Picture>,
     scanout: Option<Scanout>,
@@ -66,7 +66,7 @@ pub struct GpuDriver {
 }
 
 impl GpuDriver {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             text: TextConsole::new(NAME, COLUMNS, ROWS, Keymap::Us),
             picture: None,

@@ -17,7 +17,7 @@ use rayos_base::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: u16 = 18;
+pub(crate) const KIND: u16 = 18;
 
 const NAMES: [&str; INPUT_DEVICES_MAX] =
     ["input0", "input1", "input2", "input3", "input4", "input5"];
@@ -44,7 +44,7 @@ const DATA_BYTES_MAX: u8 = 128;
 
 const _: () = assert!(VIRTIO_INPUT_EVENTS_MAX.is_power_of_two());
 
-pub struct InputDriver {
+pub(crate) struct InputDriver {
     label: &'static str,
     session: Option<Session>,
     events: fixed::Queue<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
@@ -65,7 +65,7 @@ struct Session {
 }
 
 #[derive(Clone, Default, Debug)]
-pub struct InputView {
+pub(crate) struct InputView {
     /// The device's name, without non-ASCII characters.
     pub name: Text<NAME_MAX>,
     pub keys: u64,
@@ -75,7 +75,7 @@ pub struct InputView {
 
 impl InputDriver {
     /// `None` when no name is left.
-    pub fn new(instance: usize) -> Option<Self> {
+    pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             label: NAMES.get(instance)?,
             session: None,
@@ -86,7 +86,8 @@ impl InputDriver {
         })
     }
 
-    pub const fn view(&self) -> &InputView {
+    #[cfg(test)]
+    pub(crate) const fn view(&self) -> &InputView {
         &self.view
     }
 

@@ -29,14 +29,14 @@ const CONFIG: usize = 0x100;
 const QUEUES_PROBED: u16 = 64;
 
 #[derive(Clone)]
-pub struct MmioTransport {
+pub(crate) struct MmioTransport {
     kind: u16,
     registers: SharedRegisters,
 }
 
 impl MmioTransport {
     /// `None` if there is no device at these registers.
-    pub fn find(registers: SharedRegisters) -> Option<Self> {
+    pub(crate) fn find(registers: SharedRegisters) -> Option<Self> {
         let is_virtio = registers.read_u32(MAGIC) == u32::from_le_bytes(*b"virt");
         let kind = registers.read_u32(KIND);
         (is_virtio && (1..64).contains(&kind)).then_some(Self {
@@ -45,7 +45,7 @@ impl MmioTransport {
         })
     }
 
-    pub fn check_version(&self) -> Result<(), StartError> {
+    pub(crate) fn check_version(&self) -> Result<(), StartError> {
         match self.registers.read_u32(VERSION) {
             2 => Ok(()),
             _ => Err(StartError::Lacks(

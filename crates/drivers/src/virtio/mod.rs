@@ -4,22 +4,22 @@
 //! error ends the session. Drivers never wait; they are polled.
 
 pub mod block;
-pub mod console;
-pub mod entropy;
+pub(crate) mod console;
+pub(crate) mod entropy;
 #[cfg(test)]
-pub mod fake;
-pub mod features;
+pub(crate) mod fake;
+pub(crate) mod features;
 #[cfg(test)]
 mod fuzz;
-pub mod gpu;
-pub mod input;
-pub mod mmio;
-pub mod negotiation;
-pub mod network;
+pub(crate) mod gpu;
+pub(crate) mod input;
+pub(crate) mod mmio;
+pub(crate) mod negotiation;
+pub(crate) mod network;
 pub mod pci;
-pub mod protocol_error;
+pub(crate) mod protocol_error;
 pub mod queue;
-pub mod scsi;
+pub(crate) mod scsi;
 #[cfg(test)]
 mod tests;
-pub mod transport;
+pub(crate) mod transport;

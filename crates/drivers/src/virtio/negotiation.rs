@@ -7,7 +7,7 @@ use super::transport::{StartError, Transport};
 ///
 /// Returns the features that both sides support, out of `wanted` and all of `required`. The
 /// caller sets up the queues next, then calls `finish`.
-pub fn negotiate(
+pub(crate) fn negotiate(
     transport: &mut dyn Transport,
     wanted: u64,
     required: &[(u64, &'static str)],
@@ -42,7 +42,7 @@ pub fn negotiate(
 }
 
 /// Sets DRIVER_OK.
-pub fn finish(transport: &mut dyn Transport) {
+pub(crate) fn finish(transport: &mut dyn Transport) {
     transport
         .set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK | STATUS_DRIVER_OK);
 }

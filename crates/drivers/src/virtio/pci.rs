@@ -38,8 +38,8 @@ const QUEUE_AVAILABLE: usize = 0x28;
 const QUEUE_USED: usize = 0x30;
 
 /// MSI-X entries: one for configuration changes, one for all queues.
-pub const CONFIG_MESSAGE: u16 = 0;
-pub const QUEUES_MESSAGE: u16 = 1;
+pub(crate) const CONFIG_MESSAGE: u16 = 0;
+pub(crate) const QUEUES_MESSAGE: u16 = 1;
 const NO_MESSAGE: u16 = 0xffff;
 
 /// The maximum number of queues that any driver uses.
@@ -107,7 +107,7 @@ impl PciTransport {
     }
 
     /// Sets whether the device uses the two MSI-X entries above.
-    pub const fn set_msix(&mut self, has_msix: bool) {
+    pub(crate) const fn set_msix(&mut self, has_msix: bool) {
         self.has_msix = has_msix;
     }
 

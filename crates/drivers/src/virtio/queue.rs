@@ -144,12 +144,12 @@ impl Virtqueue {
     }
 
     /// For devices that wrongly report read bytes as written.
-    pub fn tolerate_lengths(&mut self) {
+    pub(crate) fn tolerate_lengths(&mut self) {
         self.checks_lengths = false;
     }
 
     /// Sets up the emptied queue in a device that was reset.
-    pub fn restart(&mut self, transport: &mut dyn Transport) -> Result<(), StartError> {
+    pub(crate) fn restart(&mut self, transport: &mut dyn Transport) -> Result<(), StartError> {
         if usable_size(transport, self.index, self.size)? != self.size {
             return Err(StartError::NoQueue(self.index));
         }
@@ -177,16 +177,16 @@ impl Virtqueue {
     }
 
     /// Free descriptors.
-    pub const fn space(&self) -> u16 {
+    pub(crate) const fn space(&self) -> u16 {
         self.free
     }
 
     /// Requests in flight.
-    pub const fn in_flight(&self) -> u16 {
+    pub(crate) const fn in_flight(&self) -> u16 {
         self.in_flight
     }
 
-    pub const fn view(&self) -> QueueView {
+    pub(crate) const fn view(&self) -> QueueView {
         QueueView {
             in_flight: self.in_flight,
             ..self.counts
@@ -268,12 +268,12 @@ impl Virtqueue {
     }
 
     /// Publishes, and notifies the device if it wants that.
-    pub fn flush(&mut self, transport: &mut dyn Transport) {
+    pub(crate) fn flush(&mut self, transport: &mut dyn Transport) {
         self.flush_as(transport, [self.index]);
     }
 
     /// Like `flush`, but notifies each of `queues`.
-    pub fn flush_as(
+    pub(crate) fn flush_as(
         &mut self,
         transport: &mut dyn Transport,
         queues: impl IntoIterator<Item = u16>,
@@ -340,7 +340,7 @@ impl Virtqueue {
 
     /// Enables the interrupt for the next completion; true if one has arrived meanwhile, which
     /// must be popped first.
-    pub fn enable_interrupt(&mut self) -> Result<bool, ProtocolError> {
+    pub(crate) fn enable_interrupt(&mut self) -> Result<bool, ProtocolError> {
         self.wants_interrupts = true;
         match self.has_event_index {
             true => {
@@ -356,7 +356,7 @@ impl Virtqueue {
     }
 
     /// Disables interrupts while the queue is polled anyway.
-    pub fn disable_interrupts(&mut self) {
+    pub(crate) fn disable_interrupts(&mut self) {
         if self.wants_interrupts {
             self.wants_interrupts = false;
             match self.has_event_index {
@@ -404,7 +404,7 @@ impl Virtqueue {
     }
 
     /// Takes back one unfinished request after the device was reset.
-    pub fn drain(&mut self) -> Option<u32> {
+    pub(crate) fn drain(&mut self) -> Option<u32> {
         let head = self.slots.iter().position(|slot| slot.chain > 0)?;
         let token = self.slots[head].token;
         self.release(head as u16);

@@ -20,7 +20,7 @@ use rayos_base::limits::{
 };
 use rayos_platform::memory::SharedMemory;
 
-pub const KIND: ControllerKind = ControllerKind {
+pub(crate) const KIND: ControllerKind = ControllerKind {
     name: "virtio-scsi",
     matches: |it| it.virtio_kind() == Some(8),
     bars: &[],

@@ -46,7 +46,7 @@ pub trait Transport: Send {
 }
 
 /// A transport with the interrupt access that the device table needs.
-pub trait InterruptTransport: Transport {
+pub(crate) trait InterruptTransport: Transport {
     /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
     /// configuration.
     fn take_interrupt_cause(&self) -> u8;
@@ -104,7 +104,7 @@ impl fmt::Display for StartError {
 const TORN_READS_MAX: usize = 8;
 
 /// Reads several fields of the configuration consistently (2.5.1).
-pub fn read_config<T>(
+pub(crate) fn read_config<T>(
     transport: &mut dyn Transport,
     mut read: impl FnMut(&mut dyn Transport) -> T,
 ) -> Result<T, ProtocolError> {

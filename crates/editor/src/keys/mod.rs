@@ -8,7 +8,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 
 /// Idle time after which a sequence ends; a lone ESC is then the Escape key.
-pub const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
+pub(crate) const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Sequences longer than this are not keys; they are still swallowed whole.
 const SEQUENCE_BYTES_MAX: usize = 32;
@@ -144,12 +144,12 @@ impl KeyDecoder {
         keys
     }
 
-    pub const fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
     /// Ends an incomplete sequence on timeout. Call only when no input is pending.
-    pub fn on_time(&mut self, now: Instant) -> Option<Key> {
+    pub(crate) fn on_time(&mut self, now: Instant) -> Option<Key> {
         self.deadline.filter(|deadline| now >= *deadline)?;
         self.deadline = None;
         match core::mem::replace(&mut self.state, State::Ground) {
@@ -163,7 +163,7 @@ impl KeyDecoder {
         }
     }
 
-    pub const fn view(&self) -> KeysView {
+    pub(crate) const fn view(&self) -> KeysView {
         self.view
     }
 

@@ -12,7 +12,7 @@ use rayos_base::width::char_cells;
 const SWAPPED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct LineBuffer {
+pub(crate) struct LineBuffer {
     text: Text<LINE_MAX>,
     cursor: usize,
     cut: Text<LINE_MAX>,
@@ -22,14 +22,14 @@ pub struct LineBuffer {
 
 /// Direction of a deletion or cursor movement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EditDirection {
+pub(crate) enum EditDirection {
     Start,
     End,
 }
 
 /// Extent of a deletion or cursor movement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EditUnit {
+pub(crate) enum EditUnit {
     Cluster,
     /// Letters and digits.
     Word,
@@ -39,7 +39,7 @@ pub enum EditUnit {
 }
 
 impl LineBuffer {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             text: Text::new(),
             cursor: 0,
@@ -48,35 +48,35 @@ impl LineBuffer {
         }
     }
 
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    pub const fn cursor(&self) -> usize {
+    pub(crate) const fn cursor(&self) -> usize {
         self.cursor
     }
 
-    pub fn before_cursor(&self) -> &str {
+    pub(crate) fn before_cursor(&self) -> &str {
         &self.text[..self.cursor]
     }
 
-    pub fn after_cursor(&self) -> &str {
+    pub(crate) fn after_cursor(&self) -> &str {
         &self.text[self.cursor..]
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.text.is_empty()
     }
 
     /// Replaces the whole line; the cursor goes to its end.
-    pub fn set(&mut self, text: &str) {
+    pub(crate) fn set(&mut self, text: &str) {
         self.text.set_truncated(text);
         self.cursor = self.text.len();
         self.is_cutting = false;
     }
 
     /// Puts the cursor before the cluster that holds byte `at`.
-    pub fn set_cursor(&mut self, at: usize) {
+    pub(crate) fn set_cursor(&mut self, at: usize) {
         let mut boundary = 0;
         while boundary < at {
             let next = self.next_boundary(boundary);
@@ -90,7 +90,7 @@ impl LineBuffer {
     }
 
     /// Also returns `Full` for a zero-width character at the start of the line.
-    pub fn insert(&mut self, text: &str) -> Result<(), Full> {
+    pub(crate) fn insert(&mut self, text: &str) -> Result<(), Full> {
         let joins = text.chars().next().is_some_and(|c| char_cells(c) == 0);
         if joins && self.cursor == 0 {
             return Err(Full);
@@ -101,12 +101,12 @@ impl LineBuffer {
         Ok(())
     }
 
-    pub fn insert_char(&mut self, character: char) -> Result<(), Full> {
+    pub(crate) fn insert_char(&mut self, character: char) -> Result<(), Full> {
         self.insert(character.encode_utf8(&mut [0; 4]))
     }
 
     /// Replaces `range`, which precedes the cursor, with `text`; all or nothing.
-    pub fn replace(&mut self, range: Range<usize>, text: &str) -> Result<(), Full> {
+    pub(crate) fn replace(&mut self, range: Range<usize>, text: &str) -> Result<(), Full> {
         if self.text.len() - range.len() + text.len() > LINE_MAX {
             return Err(Full);
         }
@@ -116,7 +116,7 @@ impl LineBuffer {
     }
 
     /// Returns whether the cursor moved.
-    pub fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
+    pub(crate) fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let target = self.target(direction, unit);
         let has_moved = target != self.cursor;
         self.cursor = target;
@@ -125,7 +125,7 @@ impl LineBuffer {
     }
 
     /// Returns whether anything was removed.
-    pub fn remove(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
+    pub(crate) fn remove(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let range = self.range(direction, unit);
         self.cursor = range.start;
         self.is_cutting = false;
@@ -134,7 +134,7 @@ impl LineBuffer {
     }
 
     /// Removes text and saves it for `paste`; consecutive cuts are joined in their original order.
-    pub fn cut(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
+    pub(crate) fn cut(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         if !self.is_cutting {
             self.cut.clear();
         }
@@ -151,7 +151,7 @@ impl LineBuffer {
         !range.is_empty()
     }
 
-    pub fn paste(&mut self) -> Result<(), Full> {
+    pub(crate) fn paste(&mut self) -> Result<(), Full> {
         self.is_cutting = false;
         self.text.insert_str(self.cursor, &self.cut)?;
         self.cursor += self.cut.len();
@@ -159,7 +159,7 @@ impl LineBuffer {
     }
 
     /// Transposes the clusters around the cursor, or the last two. Returns whether it did.
-    pub fn swap(&mut self) -> bool {
+    pub(crate) fn swap(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {
             true => self.previous_boundary(self.cursor),

@@ -12,7 +12,7 @@ const LISTED_CELLS_MAX: usize = 30;
 const LIST_GAP: usize = 2;
 
 /// Maximum output of one listing.
-pub const LIST_BYTES_MAX: usize = CANDIDATES_BYTES
+pub(crate) const LIST_BYTES_MAX: usize = CANDIDATES_BYTES
     + CANDIDATES_MAX * (LISTED_CELLS_MAX + LIST_GAP + "\r\n".len())
     + "... and 18446744073709551615 more\r\n".len();
 
@@ -27,7 +27,7 @@ pub struct Candidates<'p> {
 }
 
 impl<'p> Candidates<'p> {
-    pub const fn new(prefix: &'p str) -> Self {
+    pub(crate) const fn new(prefix: &'p str) -> Self {
         Self {
             prefix,
             common: Text::new(),
@@ -43,7 +43,7 @@ impl<'p> Candidates<'p> {
         self.is_waiting = true;
     }
 
-    pub const fn is_waiting(&self) -> bool {
+    pub(crate) const fn is_waiting(&self) -> bool {
         self.is_waiting
     }
 
@@ -79,7 +79,7 @@ impl<'p> Candidates<'p> {
         self.ends.is_empty() && self.unlisted == 0
     }
 
-    pub fn is_unique(&self) -> bool {
+    pub(crate) fn is_unique(&self) -> bool {
         self.ends.len() == 1 && self.unlisted == 0
     }
 
@@ -98,7 +98,7 @@ impl<'p> Candidates<'p> {
     }
 
     /// Writes the candidates in columns, ending every row. Paths show only their last component.
-    pub fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
+    pub(crate) fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
         let hidden = self.prefix.rfind('/').map_or(0, |end| end + 1);
         let listed = || self.iter().map(|candidate| &candidate[hidden..]);
         let widest = listed().map(text_cells).max().unwrap_or(0);

@@ -19,7 +19,7 @@ pub trait Complete {
 
 /// The result of pressing Tab.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Completion {
+pub(crate) enum Completion {
     Extended,
     /// Several candidates, with no longer common prefix.
     Ambiguous,
@@ -42,7 +42,7 @@ struct CompletionTarget<'s> {
 }
 
 /// Completes the word before the cursor as far as it is unambiguous.
-pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
+pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
     let mut scratch = TokenBuffer::new();
     let Some(target) = find_target(buffer.before_cursor(), &mut scratch) else {
         return Completion::Nothing;
@@ -74,7 +74,11 @@ pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
 }
 
 /// Calls `visit` with the candidates for the word before the cursor, if completion is possible there.
-pub fn with_candidates(before: &str, complete: &dyn Complete, visit: impl FnOnce(&Candidates<'_>)) {
+pub(crate) fn with_candidates(
+    before: &str,
+    complete: &dyn Complete,
+    visit: impl FnOnce(&Candidates<'_>),
+) {
     let mut scratch = TokenBuffer::new();
     if let Some(target) = find_target(before, &mut scratch) {
         let mut candidates = Candidates::new(target.prefix);

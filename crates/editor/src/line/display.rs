@@ -11,9 +11,9 @@ use rayos_base::limits::{LINE_MAX, PROMPT_MAX};
 use rayos_base::width::{char_cells, text_cells};
 
 /// Width assumed for a terminal that does not report its size.
-pub const COLUMNS_ASSUMED: u16 = 80;
+pub(crate) const COLUMNS_ASSUMED: u16 = 80;
 /// Narrower terminals are treated as this wide, so that some text fits.
-pub const COLUMNS_MIN: u16 = 12;
+pub(crate) const COLUMNS_MIN: u16 = 12;
 
 /// Minimum cells for the line; a prompt that leaves fewer is hidden.
 const LINE_CELLS_MIN: usize = 8;
@@ -21,11 +21,11 @@ const LINE_CELLS_MIN: usize = 8;
 const ROW_BYTES_MAX: usize = PROMPT_MAX + LINE_MAX + "<>".len();
 
 /// Maximum output of one `show`.
-pub const SHOW_BYTES_MAX: usize =
+pub(crate) const SHOW_BYTES_MAX: usize =
     "\r".len() + ERASE_BYTES + MOVE_BYTES_MAX + ROW_BYTES_MAX + ERASE_BYTES + MOVE_BYTES_MAX;
 
 #[derive(Debug)]
-pub struct LineDisplay {
+pub(crate) struct LineDisplay {
     columns: u16,
     /// The row as the editor last drew it.
     shown: Row,
@@ -51,7 +51,7 @@ impl Row {
 }
 
 impl LineDisplay {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             columns: COLUMNS_ASSUMED,
             shown: Row::EMPTY,
@@ -60,28 +60,28 @@ impl LineDisplay {
         }
     }
 
-    pub fn set_columns(&mut self, columns: Option<u16>) {
+    pub(crate) fn set_columns(&mut self, columns: Option<u16>) {
         self.columns = columns.unwrap_or(COLUMNS_ASSUMED).max(COLUMNS_MIN);
     }
 
-    pub fn columns(&self) -> usize {
+    pub(crate) fn columns(&self) -> usize {
         self.columns.into()
     }
 
     /// The cursor is on a new empty row.
-    pub fn on_new_row(&mut self) {
+    pub(crate) fn on_new_row(&mut self) {
         self.shown = Row::EMPTY;
         self.is_dirty = false;
         self.window_start = 0;
     }
 
     /// Marks the row's contents as unknown; the next `show` redraws all of it.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.is_dirty = true;
     }
 
     /// Erases the row to make way for other output.
-    pub fn hide(&mut self, writer: &mut TerminalWriter<'_>) {
+    pub(crate) fn hide(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.is_dirty || !self.shown.text.is_empty() {
             writer.text("\r");
             writer.erase_rest_of_row();
@@ -91,12 +91,12 @@ impl LineDisplay {
     }
 
     /// Moves the cursor to the end of the line, so that text can be appended.
-    pub fn move_to_end(&mut self, writer: &mut TerminalWriter<'_>) {
+    pub(crate) fn move_to_end(&mut self, writer: &mut TerminalWriter<'_>) {
         writer.move_cursor(self.shown.cursor, self.shown.cells);
         self.shown.cursor = self.shown.cells;
     }
 
-    pub fn show(
+    pub(crate) fn show(
         &mut self,
         prompt: &str,
         line: &str,

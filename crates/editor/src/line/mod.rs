@@ -137,7 +137,7 @@ impl Default for LineEditor {
 }
 
 impl LineEditor {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             decoder: KeyDecoder::new(),
             prompt: Text::new(),

@@ -9,7 +9,7 @@ use alloc::string::String;
 use rayos_base::limits::PASTE_BYTES_MAX;
 
 #[derive(Debug)]
-pub struct PasteQueue {
+pub(crate) struct PasteQueue {
     /// Each line ends in a line feed.
     text: String,
     /// Number of queued lines.
@@ -22,7 +22,7 @@ pub struct PasteQueue {
 }
 
 impl PasteQueue {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             text: String::new(),
             count: 0,
@@ -33,25 +33,25 @@ impl PasteQueue {
     }
 
     /// Number of lines waiting for Enter.
-    pub const fn held(&self) -> usize {
+    pub(crate) const fn held(&self) -> usize {
         if self.is_running { 0 } else { self.count }
     }
 
     /// Whether a line is ready to run.
-    pub const fn has_next(&self) -> bool {
+    pub(crate) const fn has_next(&self) -> bool {
         self.is_running && self.at < self.text.len()
     }
 
-    pub const fn is_overlong(&self) -> bool {
+    pub(crate) const fn is_overlong(&self) -> bool {
         self.is_overlong
     }
 
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// Queues a line; `is_whole` is false if it was truncated.
-    pub fn push(&mut self, line: &str, is_whole: bool) {
+    pub(crate) fn push(&mut self, line: &str, is_whole: bool) {
         if self.is_running {
             // The previous paste has finished running.
             self.clear();
@@ -67,19 +67,19 @@ impl PasteQueue {
         }
     }
 
-    pub const fn run(&mut self) {
+    pub(crate) const fn run(&mut self) {
         self.is_running = true;
     }
 
     /// Takes the next line to run.
-    pub fn next_line(&mut self) -> Option<&str> {
+    pub(crate) fn next_line(&mut self) -> Option<&str> {
         let rest = self.text.get(self.at..).filter(|_| self.is_running)?;
         let end = self.at + rest.find('\n')?;
         let start = core::mem::replace(&mut self.at, end + 1);
         Some(&self.text[start..end])
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::new();
     }
 }

@@ -4,7 +4,7 @@ use super::LineEditor;
 
 /// The history entry currently replacing the unsaved line.
 #[derive(Debug)]
-pub struct Recall {
+pub(crate) struct Recall {
     age: usize,
     /// Length of the unsaved line's prefix that recalled lines must share.
     prefix: usize,

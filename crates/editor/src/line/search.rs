@@ -6,7 +6,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{PROMPT_MAX, SEARCH_MAX};
 
 #[derive(Debug)]
-pub struct HistorySearch {
+pub(crate) struct HistorySearch {
     query: Text<SEARCH_MAX>,
     /// The age of the line that was found.
     age: usize,
@@ -14,7 +14,7 @@ pub struct HistorySearch {
 }
 
 impl HistorySearch {
-    pub fn prompt(&self) -> Text<PROMPT_MAX> {
+    pub(crate) fn prompt(&self) -> Text<PROMPT_MAX> {
         let label = if self.is_failing {
             "no match"
         } else {

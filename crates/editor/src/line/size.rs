@@ -14,7 +14,7 @@ const QUERIES_MAX: u8 = 2;
 const ENABLE_BRACKETED_PASTE: &str = "\x1b[?2004h";
 
 /// Maximum output of one query.
-pub const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len();
+pub(crate) const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len();
 
 /// Plausible sizes. Row 1 is excluded because Shift-F3 looks like a report from it.
 const ROWS: RangeInclusive<u16> = 2..=1000;
@@ -27,7 +27,7 @@ pub struct TerminalSize {
 }
 
 #[derive(Debug)]
-pub struct SizeDetector {
+pub(crate) struct SizeDetector {
     size: Option<TerminalSize>,
     /// The console supplied the size, so there is no terminal to query.
     is_explicit: bool,
@@ -37,7 +37,7 @@ pub struct SizeDetector {
 }
 
 impl SizeDetector {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             size: None,
             is_explicit: false,
@@ -46,21 +46,21 @@ impl SizeDetector {
         }
     }
 
-    pub const fn size(&self) -> Option<TerminalSize> {
+    pub(crate) const fn size(&self) -> Option<TerminalSize> {
         self.size
     }
 
-    pub const fn set(&mut self, size: TerminalSize) {
+    pub(crate) const fn set(&mut self, size: TerminalSize) {
         self.is_explicit = true;
         self.size = Some(size);
     }
 
-    pub const fn on_byte(&mut self, byte: u8) {
+    pub(crate) const fn on_byte(&mut self, byte: u8) {
         self.has_terminal |= !self.is_explicit && matches!(byte, b'\r' | 0x1b);
     }
 
     /// Returns whether the size changed.
-    pub fn on_response(&mut self, size: TerminalSize) -> bool {
+    pub(crate) fn on_response(&mut self, size: TerminalSize) -> bool {
         if !ROWS.contains(&size.rows) || !COLUMNS.contains(&size.columns) {
             return false;
         }
@@ -69,7 +69,7 @@ impl SizeDetector {
     }
 
     /// Queries the size again, as the window may have been resized.
-    pub fn query(&mut self, writer: &mut TerminalWriter<'_>) {
+    pub(crate) fn query(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.has_terminal && self.unanswered < QUERIES_MAX {
             self.unanswered += 1;
             writer.text(QUERY);
@@ -79,13 +79,13 @@ impl SizeDetector {
     }
 
     /// Resumes querying after a redraw request, which may come from a different terminal.
-    pub const fn retry(&mut self) {
+    pub(crate) const fn retry(&mut self) {
         self.unanswered = 0;
     }
 
     /// Sent repeatedly in case the terminal has changed. The mode stays on while commands run; otherwise text pasted
     /// meanwhile would run without Enter.
-    pub fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
+    pub(crate) fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.size.is_some() && !self.is_explicit {
             writer.text(ENABLE_BRACKETED_PASTE);
         }

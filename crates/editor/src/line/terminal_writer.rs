@@ -14,9 +14,9 @@ pub struct TerminalWriter<'a> {
 }
 
 /// Bytes of the longest cursor movement.
-pub const MOVE_BYTES_MAX: usize = "\x1b[65535G".len();
+pub(crate) const MOVE_BYTES_MAX: usize = "\x1b[65535G".len();
 /// Length of the sequence that erases the rest of a row.
-pub const ERASE_BYTES: usize = "\x1b[K".len();
+pub(crate) const ERASE_BYTES: usize = "\x1b[K".len();
 
 impl<'a> TerminalWriter<'a> {
     pub const fn new(out: &'a mut Output) -> Self {
@@ -33,7 +33,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     /// Writes text, converting LF to CR LF.
-    pub fn lines(&mut self, text: &[u8]) {
+    pub(crate) fn lines(&mut self, text: &[u8]) {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index > 0 {
                 self.new_row();
@@ -42,7 +42,7 @@ impl<'a> TerminalWriter<'a> {
         }
     }
 
-    pub fn blanks(&mut self, count: usize) {
+    pub(crate) fn blanks(&mut self, count: usize) {
         for _ in 0..count {
             self.text(" ");
         }
@@ -53,20 +53,20 @@ impl<'a> TerminalWriter<'a> {
         let _ = write!(self, "{number}");
     }
 
-    pub fn bell(&mut self) {
+    pub(crate) fn bell(&mut self) {
         self.text("\x07");
     }
 
-    pub fn new_row(&mut self) {
+    pub(crate) fn new_row(&mut self) {
         self.text("\r\n");
     }
 
-    pub fn erase_rest_of_row(&mut self) {
+    pub(crate) fn erase_rest_of_row(&mut self) {
         self.text("\x1b[K");
     }
 
     /// Moves the cursor between two zero-based cells of the row.
-    pub fn move_cursor(&mut self, from: usize, to: usize) {
+    pub(crate) fn move_cursor(&mut self, from: usize, to: usize) {
         if to == from {
             return;
         }
@@ -83,7 +83,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     /// How many bytes did not fit.
-    pub const fn lost(&self) -> u64 {
+    pub(crate) const fn lost(&self) -> u64 {
         self.lost
     }
 }

@@ -52,7 +52,7 @@ const HEADINGS: &[(&str, &str)] = &[
 ];
 
 /// The key's entry in `HEADINGS`, or else the key without its unit suffix.
-pub fn name_of_key(key: &str) -> &str {
+pub(crate) fn name_of_key(key: &str) -> &str {
     if let Some((_, heading)) = HEADINGS.iter().find(|(shipped, _)| *shipped == key) {
         return heading;
     }
@@ -63,7 +63,7 @@ pub fn name_of_key(key: &str) -> &str {
 }
 
 /// Displays a key as a heading: no unit, and spaces for underscores.
-pub struct Heading<'a>(pub &'a str);
+pub(crate) struct Heading<'a>(pub &'a str);
 
 impl fmt::Display for Heading<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

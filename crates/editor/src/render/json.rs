@@ -7,7 +7,7 @@ use core::fmt::{self, Write};
 use rayos_base::json::{Escaping, Quoted};
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 
-pub fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
+pub(crate) fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
     match part {
         ReportPart::Start => write_start(report, out),
         ReportPart::Open(index) => write_open(report, index, out),

@@ -8,7 +8,8 @@ mod json;
 mod text;
 mod window;
 
-pub use human::{Escaped, HumanValue, name_of_key};
+pub(crate) use human::name_of_key;
+pub use human::{Escaped, HumanValue};
 
 use rayos_base::report::{BlockKind, Report};
 use text::ColumnLayout;

@@ -25,7 +25,7 @@ struct Column {
 }
 
 /// Column widths of the block being rendered.
-pub struct ColumnLayout {
+pub(crate) struct ColumnLayout {
     columns: Vec<Column, REPORT_COLUMNS_MAX>,
     /// Width of the names, if the table is too wide and is shown as records.
     record_name_width: Option<usize>,
@@ -34,7 +34,7 @@ pub struct ColumnLayout {
 }
 
 impl ColumnLayout {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             columns: Vec::new(),
             record_name_width: None,
@@ -43,7 +43,12 @@ impl ColumnLayout {
     }
 
     /// Measures the block that `part` opens; does nothing inside a block.
-    pub fn prepare(&mut self, report: &Report, part: ReportPart, console_columns: Option<u16>) {
+    pub(crate) fn prepare(
+        &mut self,
+        report: &Report,
+        part: ReportPart,
+        console_columns: Option<u16>,
+    ) {
         self.line_width = console_columns
             .filter(|&columns| columns > 0)
             .map(usize::from);
@@ -142,7 +147,7 @@ fn width_of(item: &impl fmt::Display) -> usize {
     width.0
 }
 
-pub fn write_part(
+pub(crate) fn write_part(
     report: &Report,
     part: ReportPart,
     layout: &ColumnLayout,

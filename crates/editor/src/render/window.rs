@@ -6,14 +6,14 @@ use rayos_base::width::text_cells;
 /// Discards the first `skip` bytes and stores as much of the rest as fits.
 ///
 /// Returns an error once full, so that formatting stops early.
-pub struct Window<'a> {
+pub(crate) struct Window<'a> {
     skip: usize,
     out: &'a mut [u8],
     filled: usize,
 }
 
 impl<'a> Window<'a> {
-    pub fn new(out: &'a mut [u8], skip: usize) -> Self {
+    pub(crate) fn new(out: &'a mut [u8], skip: usize) -> Self {
         Self {
             skip,
             out,
@@ -21,7 +21,7 @@ impl<'a> Window<'a> {
         }
     }
 
-    pub const fn filled(&self) -> usize {
+    pub(crate) const fn filled(&self) -> usize {
         self.filled
     }
 }
@@ -43,7 +43,7 @@ impl fmt::Write for Window<'_> {
 
 /// Measures the width of the written text in cells.
 #[derive(Default)]
-pub struct Width(pub usize);
+pub(crate) struct Width(pub usize);
 
 impl fmt::Write for Width {
     fn write_str(&mut self, text: &str) -> fmt::Result {

@@ -12,12 +12,12 @@ const REVERSE: &str = "\x1b[7m";
 const PLAIN: &str = "\x1b[m";
 
 /// The cell in which the byte `at` of a line is shown.
-pub fn cell_at(line: &str, at: usize) -> usize {
+pub(crate) fn cell_at(line: &str, at: usize) -> usize {
     line[..at].chars().fold(0, next_cell)
 }
 
 /// Byte offset of the character displayed in `cell`, or the line's length.
-pub fn offset_at(line: &str, cell: usize) -> usize {
+pub(crate) fn offset_at(line: &str, cell: usize) -> usize {
     let mut used = 0;
     for (at, character) in line.char_indices() {
         used = next_cell(used, character);
@@ -83,7 +83,7 @@ impl TextEditor {
     }
 
     /// Forces a full redraw.
-    pub fn redraw(&mut self) {
+    pub(crate) fn redraw(&mut self) {
         self.shown.clear();
     }
 

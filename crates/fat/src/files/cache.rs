@@ -10,7 +10,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};
 
 /// Sectors of a line.
-pub const LINE_SECTORS: u64 = (FILE_LINE_BYTES / SECTOR_BYTES) as u64;
+pub(crate) const LINE_SECTORS: u64 = (FILE_LINE_BYTES / SECTOR_BYTES) as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
@@ -29,7 +29,7 @@ struct Line {
 }
 
 #[derive(Default)]
-pub struct SectorCache {
+pub(crate) struct SectorCache {
     lines: Vec<Line, FILE_LINES_MAX>,
     uses: u64,
     pub hits: u64,
@@ -37,7 +37,7 @@ pub struct SectorCache {
 }
 
 impl SectorCache {
-    pub fn add_buffer(&mut self, buffer: Buffer) {
+    pub(crate) fn add_buffer(&mut self, buffer: Buffer) {
         let line = Line {
             buffer: Some(buffer),
             state: State::Empty,
@@ -47,17 +47,17 @@ impl SectorCache {
         let _ = self.lines.push(line);
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.lines.is_full()
     }
 
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         let lines = self.lines.iter();
         lines.filter(|line| line.state != State::Empty).count()
     }
 
     /// Invalidates all lines.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         for line in self.lines.iter_mut() {
             line.state = match line.state {
                 State::Loading(_) | State::Abandoned => State::Abandoned,
@@ -66,19 +66,19 @@ impl SectorCache {
         }
     }
 
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         let mut lines = self.lines.iter();
         lines.any(|line| matches!(line.state, State::Loading(_)))
     }
 
-    pub fn is_loading_sector(&self, sector: u64) -> bool {
+    pub(crate) fn is_loading_sector(&self, sector: u64) -> bool {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter();
         lines.any(|line| line.state == State::Loading(number))
     }
 
     /// The first sector of each line to read ahead; none unless the two preceding lines are cached.
-    pub fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
+    pub(crate) fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
         let number = sector / LINE_SECTORS;
         let holds = |number| {
             self.lines
@@ -95,7 +95,7 @@ impl SectorCache {
     }
 
     /// Returns a sector if it is cached.
-    pub fn sector(&mut self, sector: u64) -> Option<&Sector> {
+    pub(crate) fn sector(&mut self, sector: u64) -> Option<&Sector> {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
         let line = lines.find(|line| line.state == State::Valid(number));
@@ -112,7 +112,7 @@ impl SectorCache {
 
     /// Evicts a line and passes its buffer to `submit` to load `sector`. Does nothing if all buffers are in flight. On
     /// failure, `submit` returns the buffer.
-    pub fn load(
+    pub(crate) fn load(
         &mut self,
         sector: u64,
         submit: impl FnOnce(usize, Buffer) -> Result<(), Option<Buffer>>,
@@ -139,7 +139,7 @@ impl SectorCache {
     }
 
     /// Completes a load, successful or not; returns the line number unless the load was abandoned.
-    pub fn on_loaded(&mut self, slot: usize, buffer: Buffer, is_read: bool) -> Option<u64> {
+    pub(crate) fn on_loaded(&mut self, slot: usize, buffer: Buffer, is_read: bool) -> Option<u64> {
         let line = self.lines.get_mut(slot)?;
         line.buffer = Some(buffer);
         match core::mem::replace(&mut line.state, State::Empty) {
@@ -160,7 +160,7 @@ impl SectorCache {
     }
 
     /// Updates the cached copy of a written sector.
-    pub fn on_written(&mut self, sector: u64, bytes: &Sector) {
+    pub(crate) fn on_written(&mut self, sector: u64, bytes: &Sector) {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
         let line = lines.find(|line| line.state == State::Valid(number));

@@ -16,25 +16,25 @@ use rayos_block::{IoError, SubmitIo};
 
 /// The write buffers; a slot is `None` while its write is in flight.
 #[derive(Default)]
-pub struct WriteBuffers {
+pub(crate) struct WriteBuffers {
     buffers: Vec<Option<Buffer>, FILE_WRITES_MAX>,
 }
 
 impl WriteBuffers {
-    pub fn add_buffer(&mut self, buffer: Buffer) {
+    pub(crate) fn add_buffer(&mut self, buffer: Buffer) {
         // Buffers beyond the capacity are not used.
         let _ = self.buffers.push(Some(buffer));
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.buffers.is_full()
     }
 
-    pub fn in_use(&self) -> usize {
+    pub(crate) fn in_use(&self) -> usize {
         self.buffers.iter().filter(|slot| slot.is_none()).count()
     }
 
-    pub fn release(&mut self, slot: usize, buffer: Buffer) {
+    pub(crate) fn release(&mut self, slot: usize, buffer: Buffer) {
         if let Some(slot) = self.buffers.get_mut(slot) {
             *slot = Some(buffer);
         }
@@ -51,7 +51,7 @@ enum Step {
     Final,
 }
 
-pub struct FatCommit {
+pub(crate) struct FatCommit {
     /// Slots of the overlay in the order in which they are written.
     order: Vec<u8, FILE_CHANGED_SECTORS_MAX>,
     next: usize,
@@ -62,7 +62,7 @@ pub struct FatCommit {
 }
 
 /// The resources that a commit uses.
-pub struct CommitContext<'a> {
+pub(crate) struct CommitContext<'a> {
     pub now: Instant,
     pub io: &'a mut dyn SubmitIo,
     pub volume: &'a mut FatPartition,
@@ -71,7 +71,7 @@ pub struct CommitContext<'a> {
 }
 
 impl FatCommit {
-    pub fn new(overlay: &SectorOverlay) -> Self {
+    pub(crate) fn new(overlay: &SectorOverlay) -> Self {
         let mut order = Vec::new();
         for slot in 0..overlay.slots().len() {
             // Cannot fail: `order` has the capacity of the overlay.
@@ -95,7 +95,7 @@ impl FatCommit {
     }
 
     /// Advances without blocking; returns the result when the commit has finished.
-    pub fn step(&mut self, cx: &mut CommitContext<'_>) -> Option<Result<(), IoError>> {
+    pub(crate) fn step(&mut self, cx: &mut CommitContext<'_>) -> Option<Result<(), IoError>> {
         loop {
             if self.error.is_some() && self.in_flight == 0 {
                 return self.error.map(Err);
@@ -217,12 +217,12 @@ impl FatCommit {
         false
     }
 
-    pub fn on_written(&mut self, result: Result<(), IoError>) {
+    pub(crate) fn on_written(&mut self, result: Result<(), IoError>) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.error = self.error.or(result.err());
     }
 
-    pub fn on_flushed(&mut self, result: Result<(), IoError>, volume: &mut FatPartition) {
+    pub(crate) fn on_flushed(&mut self, result: Result<(), IoError>, volume: &mut FatPartition) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.is_flushing = false;
         volume.needs_flush &= result.is_err();

@@ -5,7 +5,7 @@ use rayos_base::fixed::Text;
 
 /// Kind, size, date, time, and the name's length.
 const HEAD_BYTES: usize = 11;
-pub const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"];
+pub(crate) const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"];
 /// A name of 255 units as text.
 pub type NameText = Text<768>;
 
@@ -18,7 +18,7 @@ pub struct ListingRow<'a> {
 }
 
 /// Appends an entry and returns the new length; `None` if it does not fit.
-pub fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<usize> {
+pub(crate) fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<usize> {
     let name = NameText::format(format_args!("{}", item.name));
     let length = u16::try_from(name.len()).ok()?;
     let mut head = [0; HEAD_BYTES];

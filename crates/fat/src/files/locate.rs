@@ -6,7 +6,7 @@ use crate::{
 use alloc::boxed::Box;
 
 /// The result of resolving a path.
-pub enum ResolvedPath {
+pub(crate) enum ResolvedPath {
     Root,
     Entry {
         name: Box<LongName>,
@@ -18,7 +18,7 @@ pub enum ResolvedPath {
 
 /// The state of a path resolution.
 #[derive(Default)]
-pub struct PathWalk {
+pub(crate) struct PathWalk {
     at: usize,
     /// The directory being searched; `None` for the root.
     directory: Option<u32>,
@@ -29,14 +29,14 @@ pub struct PathWalk {
 
 impl PathWalk {
     /// Resolves the destination of a directory move, which must not be inside `directory`.
-    pub fn avoiding(directory: u32) -> Self {
+    pub(crate) fn avoiding(directory: u32) -> Self {
         Self {
             avoided: directory,
             ..Self::default()
         }
     }
 
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         path: &str,
         sectors: &mut dyn Sectors,

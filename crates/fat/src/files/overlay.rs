@@ -12,10 +12,10 @@ use rayos_base::fixed::Table;
 use rayos_base::limits::FILE_CHANGED_SECTORS_MAX;
 use rayos_base::metric::Usage;
 
-pub const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;
+pub(crate) const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;
 
 #[derive(Default)]
-pub struct SectorOverlay {
+pub(crate) struct SectorOverlay {
     /// `None` before the first mount.
     buffer: Option<Buffer>,
     /// Sector number and commit stage of each buffer slot.
@@ -23,31 +23,31 @@ pub struct SectorOverlay {
 }
 
 impl SectorOverlay {
-    pub fn set_buffer(&mut self, buffer: Buffer) {
+    pub(crate) fn set_buffer(&mut self, buffer: Buffer) {
         self.buffer = Some(buffer);
     }
 
-    pub const fn has_buffer(&self) -> bool {
+    pub(crate) const fn has_buffer(&self) -> bool {
         self.buffer.is_some()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.slots.clear();
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    pub fn slots(&self) -> &[(u64, CommitStage)] {
+    pub(crate) fn slots(&self) -> &[(u64, CommitStage)] {
         &self.slots
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.slots.usage("FILE_CHANGED_SECTORS_MAX")
     }
 
-    pub fn bytes(&self, slot: usize) -> Option<&Sector> {
+    pub(crate) fn bytes(&self, slot: usize) -> Option<&Sector> {
         let bytes = self.buffer.as_ref()?.bytes();
         bytes.get(slot * SECTOR_BYTES..)?.first_chunk()
     }
@@ -80,7 +80,7 @@ impl SectorOverlay {
 }
 
 /// The volume as a transaction sees it: the overlay on top of the cache.
-pub struct OverlayView<'a> {
+pub(crate) struct OverlayView<'a> {
     pub cache: &'a mut SectorCache,
     pub overlay: &'a mut SectorOverlay,
     pub timestamp: FatTimestamp,

@@ -10,7 +10,7 @@ use rayos_block::{IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// The mounted partition and the properties of its disk.
 #[derive(Clone, Copy, Debug)]
-pub struct FatPartition {
+pub(crate) struct FatPartition {
     pub region: DiskRegion,
     /// Incremented on each mount.
     pub mount: u32,
@@ -21,7 +21,7 @@ pub struct FatPartition {
 }
 
 /// A disk request, to be tagged and then submitted.
-pub struct FileIoBuilder {
+pub(crate) struct FileIoBuilder {
     volume: FatPartition,
     operation: DiskOperation,
     sector: u64,
@@ -32,7 +32,7 @@ pub struct FileIoBuilder {
 
 impl FatPartition {
     /// `sector` is relative to the start of the partition.
-    pub const fn request(
+    pub(crate) const fn request(
         &self,
         operation: DiskOperation,
         sector: u64,
@@ -51,12 +51,12 @@ impl FatPartition {
 }
 
 impl FileIoBuilder {
-    pub fn tagged(self, tag: FileIoTag) -> Self {
+    pub(crate) fn tagged(self, tag: FileIoTag) -> Self {
         Self { tag, ..self }
     }
 
     /// Queues the request; returns the buffer on failure.
-    pub fn submit(
+    pub(crate) fn submit(
         self,
         now: Instant,
         io: &mut dyn SubmitIo,

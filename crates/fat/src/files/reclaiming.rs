@@ -11,11 +11,11 @@ use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// The slot of the reclaim operation.
-pub const SLOT: usize = FILE_WORKS_MAX;
+pub(crate) const SLOT: usize = FILE_WORKS_MAX;
 /// How long commands wait for reclaiming after a mount.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
-pub struct ReclaimSchedule {
+pub(crate) struct ReclaimSchedule {
     is_due: bool,
     /// No command has run yet, so none has to finish first.
     is_fresh: bool,
@@ -26,7 +26,7 @@ pub struct ReclaimSchedule {
 }
 
 impl ReclaimSchedule {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             is_due: true,
             is_fresh: true,
@@ -35,7 +35,7 @@ impl ReclaimSchedule {
         }
     }
 
-    pub const fn reschedule(&mut self) {
+    pub(crate) const fn reschedule(&mut self) {
         self.is_due = true;
     }
 }

@@ -13,7 +13,7 @@ use rayos_base::report::{Report, Value};
 const DUMPED_BYTES: usize = 256;
 
 /// Reports the final result of an operation.
-pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut Report) {
+pub(crate) fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut Report) {
     let path = match operation.path() {
         "" => "/",
         path => path,
@@ -66,7 +66,7 @@ pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut R
 }
 
 /// Moves buffered output into the report; ends the operation when the report is full.
-pub fn show(operation: &mut FileOperation, report: &mut Report) {
+pub(crate) fn show(operation: &mut FileOperation, report: &mut Report) {
     if operation.take_stale() {
         report.clear();
     }

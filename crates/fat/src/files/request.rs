@@ -70,7 +70,7 @@ impl FileRequest {
     }
 
     /// Where a copy or a moved file goes.
-    pub fn destination(&self) -> Option<&str> {
+    pub(crate) fn destination(&self) -> Option<&str> {
         match &self.action {
             FileAction::Copy { to } | FileAction::Move { to } => Some(to),
             _ => None,
@@ -78,7 +78,7 @@ impl FileRequest {
     }
 
     /// Whether the request only reads files and directories.
-    pub const fn is_read_only(&self) -> bool {
+    pub(crate) const fn is_read_only(&self) -> bool {
         matches!(
             self.action,
             FileAction::List

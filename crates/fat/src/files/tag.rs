@@ -5,7 +5,7 @@ const SLOT_BITS: u32 = 16;
 const MOUNT_SHIFT: u32 = 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FileIoTag {
+pub(crate) enum FileIoTag {
     /// A line of the cache.
     Line(usize),
     /// A write buffer.
@@ -15,7 +15,7 @@ pub enum FileIoTag {
 
 impl FileIoTag {
     /// `mount` distinguishes requests of earlier mounts.
-    pub const fn number(self, mount: u32) -> u64 {
+    pub(crate) const fn number(self, mount: u32) -> u64 {
         let (kind, slot) = match self {
             Self::Line(slot) => (0, slot),
             Self::Write(slot) => (1, slot),
@@ -25,7 +25,7 @@ impl FileIoTag {
     }
 
     /// Decodes the tag and its mount number; `None` if invalid.
-    pub const fn parse(number: u64) -> Option<(Self, u32)> {
+    pub(crate) const fn parse(number: u64) -> Option<(Self, u32)> {
         let slot = (number & 0xffff) as usize;
         let tag = match number >> SLOT_BITS & 0xff {
             0 => Self::Line(slot),

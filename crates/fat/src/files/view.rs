@@ -45,7 +45,7 @@ pub struct FilesView {
 }
 
 impl FatStats {
-    pub fn label(&self) -> Text<11> {
+    pub(crate) fn label(&self) -> Text<11> {
         let label = core::str::from_utf8(&self.label).unwrap_or_default();
         Text::truncated(label.trim_end())
     }
@@ -58,7 +58,7 @@ impl FatStats {
         Some(u64::from(self.free?) * u64::from(self.cluster_bytes))
     }
 
-    pub fn reclaimed_bytes(&self) -> Option<u64> {
+    pub(crate) fn reclaimed_bytes(&self) -> Option<u64> {
         Some(u64::from(self.reclaimed?) * u64::from(self.cluster_bytes))
     }
 }

@@ -9,45 +9,45 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-pub const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
-pub const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+pub(crate) const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
+pub(crate) const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// A firewall for the smallest machine, which tracks `FLOWS` flows.
-pub fn firewall(seed: u64) -> Firewall {
+pub(crate) fn firewall(seed: u64) -> Firewall {
     Firewall::new(seed, 0)
 }
 
-pub const FLOWS: u32 = 1_024;
+pub(crate) const FLOWS: u32 = 1_024;
 
 /// Checks a packet that belongs to no TCP connection.
-pub fn check(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> Verdict {
+pub(crate) fn check(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> Verdict {
     firewall.check(now, facts, || false)
 }
 
-pub fn at(secs: u64) -> Instant {
+pub(crate) fn at(secs: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(secs)
 }
 
 /// A TCP segment between the ports `remote` and `local`.
-pub fn tcp(direction: Direction, remote: u16, local: u16, tcp_flags: u8) -> PacketFacts {
+pub(crate) fn tcp(direction: Direction, remote: u16, local: u16, tcp_flags: u8) -> PacketFacts {
     PacketFacts {
         tcp_flags,
         ..packet(direction, protocol::TCP, remote, local)
     }
 }
 
-pub fn udp(direction: Direction, remote: u16, local: u16) -> PacketFacts {
+pub(crate) fn udp(direction: Direction, remote: u16, local: u16) -> PacketFacts {
     packet(direction, protocol::UDP, remote, local)
 }
 
-pub fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> PacketFacts {
+pub(crate) fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> PacketFacts {
     PacketFacts {
         icmp_type,
         ..packet(direction, protocol::ICMP, identifier, identifier)
     }
 }
 
-pub fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketFacts {
+pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketFacts {
     let (source, destination) = match direction {
         Direction::In => ((REMOTE, remote), (LOCAL, local)),
         Direction::Out => ((LOCAL, local), (REMOTE, remote)),
@@ -69,7 +69,7 @@ pub fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> Pa
 }
 
 /// The same packet with the numbered test host as its remote address.
-pub fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
+pub(crate) fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
     let remote = IpAddr::V4(Ipv4Addr::from_bits(0xc633_0000 + number));
     match facts.direction {
         Direction::In => PacketFacts {
@@ -83,14 +83,14 @@ pub fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
     }
 }
 
-pub fn add(firewall: &mut Firewall, line: &str) {
+pub(crate) fn add(firewall: &mut Firewall, line: &str) {
     let args: std::vec::Vec<_> = line.split_whitespace().collect();
     let new = parse_rule(&args).unwrap_or_else(|error| panic!("{line}: {error}"));
     firewall.add(new.rule, new.number).unwrap();
 }
 
 /// A random rule. Values come from small sets, so that packets often match.
-pub fn any_rule(prng: &mut Prng) -> Rule {
+pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
     let is_ipv6 = prng.one_in(3);
     // A fifth are rules for all packets of one host, as on a deny list.
     let is_host_rule = prng.one_in(5);
@@ -167,7 +167,7 @@ fn any_port(prng: &mut Prng) -> u16 {
     any_of(prng, &[0, 22, 23, 53, 80, 1_000, 65_533, 65_535])
 }
 
-pub fn any_packet(prng: &mut Prng) -> PacketFacts {
+pub(crate) fn any_packet(prng: &mut Prng) -> PacketFacts {
     let is_ipv6 = prng.one_in(3);
     PacketFacts {
         direction: any_of(prng, &[Direction::In, Direction::Out]),
@@ -185,16 +185,16 @@ pub fn any_packet(prng: &mut Prng) -> PacketFacts {
     }
 }
 
-pub fn any_of<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
+pub(crate) fn any_of<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
-pub fn passes(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> bool {
+pub(crate) fn passes(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> bool {
     check(firewall, now, facts) == Verdict::Allow
 }
 
 /// A firewall with one open TCP port.
-pub fn with_open_port(port: u16) -> Firewall {
+pub(crate) fn with_open_port(port: u16) -> Firewall {
     let mut firewall = firewall(9);
     firewall
         .open_port(Tenant::KERNEL, protocol::TCP, port)
@@ -203,7 +203,7 @@ pub fn with_open_port(port: u16) -> Firewall {
 }
 
 /// Completes an outbound handshake to port 80 of a host.
-pub fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u16) {
+pub(crate) fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u16) {
     for (direction, flags) in [
         (Direction::Out, SYN),
         (Direction::In, SYN | ACK),
@@ -215,7 +215,7 @@ pub fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u1
 }
 
 /// Completes an inbound handshake to port 80, and acknowledges the first data.
-pub fn connect_in(firewall: &mut Firewall, now: Instant, remote: u32, port: u16) {
+pub(crate) fn connect_in(firewall: &mut Firewall, now: Instant, remote: u32, port: u16) {
     for (direction, flags) in [
         (Direction::In, SYN),
         (Direction::Out, SYN | ACK),

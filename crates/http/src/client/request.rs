@@ -12,13 +12,13 @@ pub struct PostBody {
     pub body: Box<[u8]>,
 }
 
-pub struct OutgoingRequest {
+pub(crate) struct OutgoingRequest {
     bytes: Vec<u8>,
     sent: usize,
 }
 
 impl OutgoingRequest {
-    pub fn new(url: &Url, post_body: Option<&PostBody>, headers: &str) -> Self {
+    pub(crate) fn new(url: &Url, post_body: Option<&PostBody>, headers: &str) -> Self {
         let mut head = String::new();
         let method = if post_body.is_some() { "POST" } else { "GET" };
         let (path, host) = (&url.path, Authority(url));
@@ -42,13 +42,13 @@ impl OutgoingRequest {
     }
 
     /// Writes as much as the stream accepts. Returns the number of bytes written.
-    pub fn write(&mut self, stream: StreamId, streams: &mut dyn Streams) -> usize {
+    pub(crate) fn write(&mut self, stream: StreamId, streams: &mut dyn Streams) -> usize {
         let count = streams.write(stream, &self.bytes[self.sent..]);
         self.sent += count;
         count
     }
 
-    pub const fn is_sent(&self) -> bool {
+    pub(crate) const fn is_sent(&self) -> bool {
         self.sent == self.bytes.len()
     }
 }

@@ -70,7 +70,7 @@ pub struct ResponseHead<'a> {
 
 impl ResponseHead<'_> {
     /// Whether the content type is printable on a terminal.
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         let Some(content_type) = self.content_type else {
             return false;
         };

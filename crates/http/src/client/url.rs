@@ -72,7 +72,7 @@ impl Url {
         }
     }
 
-    pub fn tls_mode(&self) -> Protection {
+    pub(crate) fn tls_mode(&self) -> Protection {
         match &self.host {
             _ if !self.is_https => Protection::None,
             Host::Address(address) => Protection::Tls(address.to_string().into()),
@@ -89,7 +89,7 @@ impl Url {
     }
 
     /// Resolves a `Location` header against this URL (RFC 9110, 10.2.2).
-    pub fn join(&self, location: &str) -> Result<Self, &'static str> {
+    pub(crate) fn join(&self, location: &str) -> Result<Self, &'static str> {
         if location.contains("://") {
             let next = Self::parse(location)?;
             return match self.is_https && !next.is_https {
@@ -131,7 +131,7 @@ impl fmt::Display for Host {
 }
 
 /// Formats host and port for the `Host` header.
-pub struct Authority<'a>(pub &'a Url);
+pub(crate) struct Authority<'a>(pub &'a Url);
 
 impl fmt::Display for Authority<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -64,7 +64,7 @@ enum Phase {
 }
 
 /// Resources that a connection borrows for one step.
-pub struct ConnectionContext<'a> {
+pub(crate) struct ConnectionContext<'a> {
     pub now: Instant,
     pub date: &'a str,
     pub streams: &'a mut dyn Streams,
@@ -93,7 +93,7 @@ struct Exchange {
     expects_continue: bool,
 }
 
-pub struct Connection {
+pub(crate) struct Connection {
     stream: StreamId,
     peer: IpAddr,
     /// The local port.
@@ -132,7 +132,7 @@ enum Transition {
 
 /// State of the connection after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionPoll {
+pub(crate) enum ConnectionPoll {
     Pending,
     /// More work is ready.
     More,
@@ -146,7 +146,7 @@ pub enum ConnectionPoll {
 
 impl Connection {
     /// Allocates an unused connection, to be initialised by `begin`.
-    pub fn spare() -> Box<Self> {
+    pub(crate) fn spare() -> Box<Self> {
         Box::new(Self {
             stream: StreamId::INVALID,
             peer: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -169,7 +169,7 @@ impl Connection {
     }
 
     /// Attaches the connection to a stream.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         now: Instant,
         (stream, send_capacity): (StreamId, usize),
@@ -184,40 +184,40 @@ impl Connection {
         self.clear_request();
     }
 
-    pub const fn stream(&self) -> StreamId {
+    pub(crate) const fn stream(&self) -> StreamId {
         self.stream
     }
 
-    pub const fn port(&self) -> u16 {
+    pub(crate) const fn port(&self) -> u16 {
         self.port
     }
 
-    pub const fn client(&self) -> ClientKey {
+    pub(crate) const fn client(&self) -> ClientKey {
         self.client
     }
 
     /// Time of the last progress.
-    pub const fn since(&self) -> Instant {
+    pub(crate) const fn since(&self) -> Instant {
         self.since
     }
 
     /// Whether a complete request is waiting for a worker.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.phase == Phase::Waiting
     }
 
     /// Whether the connection awaits the rest of a request, or the client's close.
-    pub const fn is_incomplete(&self) -> bool {
+    pub(crate) const fn is_incomplete(&self) -> bool {
         matches!(self.phase, Phase::Head | Phase::Body(_) | Phase::Lingering)
     }
 
     /// Whether a job is producing the response.
-    pub const fn has_job(&self) -> bool {
+    pub(crate) const fn has_job(&self) -> bool {
         matches!(self.phase, Phase::Working(..))
     }
 
     /// Whether the client is slow enough to be evicted when others are waiting.
-    pub fn is_slow(&self, now: Instant, is_greedy: bool) -> bool {
+    pub(crate) fn is_slow(&self, now: Instant, is_greedy: bool) -> bool {
         let awaits_client = !matches!(
             self.phase,
             Phase::Idle | Phase::Waiting | Phase::Working(_, None)
@@ -230,7 +230,7 @@ impl Connection {
     }
 
     /// Whether the connection has been blocked on the client alone for `GREEDY_TIME`.
-    pub fn is_stalled(&self, now: Instant) -> bool {
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let needs_only_client = matches!(
             self.phase,
             Phase::Unread | Phase::Head | Phase::Body(_) | Phase::Sending
@@ -240,13 +240,13 @@ impl Connection {
 
     /// Whether the client has half-closed while its job is running. It may still want the response, but other clients
     /// take priority.
-    pub fn is_abandoned(&self, now: Instant, streams: &dyn Streams) -> bool {
+    pub(crate) fn is_abandoned(&self, now: Instant, streams: &dyn Streams) -> bool {
         matches!(self.phase, Phase::Working(_, None))
             && streams.state(self.stream) == StreamState::Ended
             && now.since(self.since) >= SLOW_TIME
     }
 
-    pub fn step(&mut self, cx: &mut ConnectionContext<'_>) -> ConnectionPoll {
+    pub(crate) fn step(&mut self, cx: &mut ConnectionContext<'_>) -> ConnectionPoll {
         for _ in 0..TRANSITIONS_PER_STEP {
             match self.advance(cx) {
                 Transition::Again => {}
@@ -262,7 +262,7 @@ impl Connection {
         ConnectionPoll::More
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let span = match self.phase {
             Phase::Head => HEAD_TIMEOUT,
             Phase::Body(_) => {
@@ -281,7 +281,7 @@ impl Connection {
     }
 
     /// Aborts the connection to free its slot for another.
-    pub fn evict(&mut self, cx: &mut ConnectionContext<'_>) {
+    pub(crate) fn evict(&mut self, cx: &mut ConnectionContext<'_>) {
         if self.phase != Phase::Lingering {
             cx.streams.abort(self.stream);
         }

@@ -15,11 +15,11 @@ use rayos_base::time::Instant;
 use rayos_base::token::redacted;
 use rayos_socket::stream::StreamState;
 
-pub const HEAD_TOO_SLOW: HttpError = HttpError {
+pub(crate) const HEAD_TOO_SLOW: HttpError = HttpError {
     status: StatusCode::REQUEST_TIMEOUT,
     message: "the request's headers took longer than 10 s",
 };
-pub const BODY_TOO_SLOW: HttpError = HttpError {
+pub(crate) const BODY_TOO_SLOW: HttpError = HttpError {
     status: StatusCode::REQUEST_TIMEOUT,
     message: "the request's body arrived too slowly",
 };

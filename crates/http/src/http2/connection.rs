@@ -18,10 +18,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// Memory charged per connection and per stream, excluding buffers.
-pub const CONNECTION_BYTES: usize = 4096;
-pub const STREAM_BYTES: usize = 1024;
+pub(crate) const CONNECTION_BYTES: usize = 4096;
+pub(crate) const STREAM_BYTES: usize = 1024;
 /// A stream's receive window doubles from this size up to `WINDOW_LARGEST` as its data is read.
-pub const WINDOW_INITIAL: usize = 16 * 1024;
+pub(crate) const WINDOW_INITIAL: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
 /// nginx closes a connection after this many requests and drops those in flight.
 const REQUESTS_MAX: u32 = 1000;
@@ -33,12 +33,12 @@ const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
 const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Server { port: u16 },
     Client,
 }
 
-pub struct Stream {
+pub(crate) struct Stream {
     /// 0 until a client has sent the head.
     pub number: u32,
     pub request: RequestTraits,
@@ -57,7 +57,7 @@ pub struct Stream {
     pub failure: Option<&'static str>,
 }
 
-pub struct Connection {
+pub(crate) struct Connection {
     serial: u32,
     pub role: Role,
     pub account: PeerAccount,
@@ -88,7 +88,7 @@ pub struct Connection {
 
 impl Connection {
     /// `CONNECTION_BYTES` have been charged to the account.
-    pub fn new(
+    pub(crate) fn new(
         now: Instant,
         serial: u32,
         role: Role,
@@ -143,22 +143,26 @@ impl Connection {
         }
     }
 
-    pub const fn id(&self, key: u32) -> StreamId {
+    pub(crate) const fn id(&self, key: u32) -> StreamId {
         StreamId::new(self.serial, key)
     }
 
-    pub fn notify(&self, key: u32, shared: &mut Shared) {
+    pub(crate) fn notify(&self, key: u32, shared: &mut Shared) {
         if shared.events.back() != Some(&self.id(key)) {
             shared.events.push_back(self.id(key));
         }
     }
 
-    pub fn accepts_requests(&self) -> bool {
+    pub(crate) fn accepts_requests(&self) -> bool {
         !self.is_draining && self.streams.len() < self.peer_streams_max.max(1)
     }
 
     /// Adds a stream for which `charged` bytes are already reserved, and returns its key.
-    pub fn add_stream(&mut self, account: PeerAccount, charged: usize) -> (u32, &mut Stream) {
+    pub(crate) fn add_stream(
+        &mut self,
+        account: PeerAccount,
+        charged: usize,
+    ) -> (u32, &mut Stream) {
         self.last_key += 1;
         self.is_draining |= self.role == Role::Client && self.last_key >= REQUESTS_MAX;
         let stream = Box::new(Stream {
@@ -185,7 +189,7 @@ impl Connection {
         )
     }
 
-    pub fn state(&self, stream: &Stream) -> StreamState {
+    pub(crate) fn state(&self, stream: &Stream) -> StreamState {
         if stream.failure.is_some() {
             StreamState::Closed
         } else if !self.receiver.has_settings {
@@ -198,7 +202,7 @@ impl Connection {
     }
 
     /// Lets the peer send more once half of the window has been read.
-    pub fn consume(&mut self, key: u32, count: usize, shared: &mut Shared) {
+    pub(crate) fn consume(&mut self, key: u32, count: usize, shared: &mut Shared) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
@@ -228,7 +232,7 @@ impl Connection {
         );
     }
 
-    pub fn close_if_complete(&mut self, key: u32) {
+    pub(crate) fn close_if_complete(&mut self, key: u32) {
         if let Some(stream) = self.streams.get(&key)
             && stream.incoming.has_ended
             && stream.outgoing.has_ended()
@@ -239,7 +243,7 @@ impl Connection {
     }
 
     /// Resets the stream, unless both messages are complete.
-    pub fn abort(&mut self, key: u32, shared: &mut Shared) {
+    pub(crate) fn abort(&mut self, key: u32, shared: &mut Shared) {
         let Some(stream) = self.streams.get(&key) else {
             return;
         };
@@ -259,7 +263,7 @@ impl Connection {
         }
     }
 
-    pub fn reset(&mut self, number: u32, reason: Http2Reason, shared: &mut Shared) {
+    pub(crate) fn reset(&mut self, number: u32, reason: Http2Reason, shared: &mut Shared) {
         reason.count(&mut shared.counters);
         let (code, message) = reason.code_and_message();
         emit(
@@ -276,7 +280,7 @@ impl Connection {
     }
 
     /// Ends the stream without sending anything. A completely received response stays valid.
-    pub fn fail(&mut self, key: u32, message: &'static str, shared: &mut Shared) {
+    pub(crate) fn fail(&mut self, key: u32, message: &'static str, shared: &mut Shared) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
@@ -288,7 +292,7 @@ impl Connection {
         self.notify(key, shared);
     }
 
-    pub fn release(&mut self, key: u32, shared: &mut Shared) {
+    pub(crate) fn release(&mut self, key: u32, shared: &mut Shared) {
         self.finish(key);
         self.abort(key, shared);
         if let Some(stream) = self.streams.remove(&key) {
@@ -300,7 +304,7 @@ impl Connection {
     }
 
     /// Flushes the output, charges for the remaining buffers, and wakes unblocked writers.
-    pub fn end_step(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
+    pub(crate) fn end_step(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
         if self.transport.is_none() {
             return;
         }
@@ -324,7 +328,7 @@ impl Connection {
         }
     }
 
-    pub fn is_expired(&self, now: Instant) -> bool {
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
         let timeout = match self.role {
             _ if !self.receiver.has_settings => SETTINGS_TIMEOUT,
             _ if !self.streams.is_empty() => return false,
@@ -336,7 +340,12 @@ impl Connection {
     }
 
     /// Sends GOAWAY and closes the connection.
-    pub fn go_away(&mut self, reason: Http2Reason, below: &mut dyn Streams, shared: &mut Shared) {
+    pub(crate) fn go_away(
+        &mut self,
+        reason: Http2Reason,
+        below: &mut dyn Streams,
+        shared: &mut Shared,
+    ) {
         reason.count(&mut shared.counters);
         let (code, message) = reason.code_and_message();
         let last = if self.role == Role::Client {
@@ -354,7 +363,12 @@ impl Connection {
         }
     }
 
-    pub fn close(&mut self, message: &'static str, below: &mut dyn Streams, shared: &mut Shared) {
+    pub(crate) fn close(
+        &mut self,
+        message: &'static str,
+        below: &mut dyn Streams,
+        shared: &mut Shared,
+    ) {
         self.flush(below);
         let Some(transport) = self.transport.take() else {
             return;

@@ -3,40 +3,40 @@
 use super::Counters;
 use alloc::vec::Vec;
 
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-pub const HEADER_BYTES: usize = 9;
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const HEADER_BYTES: usize = 9;
 /// The size that every peer must accept; larger frames are neither sent nor allowed.
-pub const PAYLOAD_BYTES_MAX: usize = 16_384;
-pub const WINDOW_DEFAULT: i64 = 65_535;
-pub const WINDOW_MAX: i64 = 0x7fff_ffff;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 16_384;
+pub(crate) const WINDOW_DEFAULT: i64 = 65_535;
+pub(crate) const WINDOW_MAX: i64 = 0x7fff_ffff;
 
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PUSH_PROMISE: u8 = 5;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
-pub const END_STREAM: u8 = 0x01;
-pub const ACK: u8 = 0x01;
-pub const END_HEADERS: u8 = 0x04;
-pub const PADDED: u8 = 0x08;
-pub const HAS_PRIORITY: u8 = 0x20;
+pub(crate) const END_STREAM: u8 = 0x01;
+pub(crate) const ACK: u8 = 0x01;
+pub(crate) const END_HEADERS: u8 = 0x04;
+pub(crate) const PADDED: u8 = 0x08;
+pub(crate) const HAS_PRIORITY: u8 = 0x20;
 
-pub const HEADER_TABLE_SIZE: u16 = 1;
-pub const ENABLE_PUSH: u16 = 2;
-pub const MAX_CONCURRENT_STREAMS: u16 = 3;
-pub const INITIAL_WINDOW_SIZE: u16 = 4;
-pub const MAX_FRAME_SIZE: u16 = 5;
-pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
+pub(crate) const ENABLE_PUSH: u16 = 2;
+pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// Why we end a stream or a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Http2Reason {
+pub(crate) enum Http2Reason {
     Done,
     Cancelled,
     /// The layer above aborted its response.
@@ -59,7 +59,7 @@ pub enum Http2Reason {
 
 impl Http2Reason {
     /// Returns the error code (RFC 9113, 7) and a human-readable message.
-    pub const fn code_and_message(self) -> (u32, &'static str) {
+    pub(crate) const fn code_and_message(self) -> (u32, &'static str) {
         match self {
             Self::Done => (0, "connection closed"),
             Self::Malformed => (1, "malformed HTTP/2 message"),
@@ -80,7 +80,7 @@ impl Http2Reason {
         }
     }
 
-    pub const fn count(self, counters: &mut Counters) {
+    pub(crate) const fn count(self, counters: &mut Counters) {
         *match self {
             Self::Done | Self::Cancelled | Self::Broken => return,
             Self::TooManyStreams => &mut counters.streams_refused,
@@ -99,11 +99,11 @@ impl Http2Reason {
     }
 }
 
-pub const fn require(holds: bool, otherwise: Http2Reason) -> Result<(), Http2Reason> {
+pub(crate) const fn require(holds: bool, otherwise: Http2Reason) -> Result<(), Http2Reason> {
     if holds { Ok(()) } else { Err(otherwise) }
 }
 
-pub struct Http2Frame<'a> {
+pub(crate) struct Http2Frame<'a> {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
@@ -112,7 +112,7 @@ pub struct Http2Frame<'a> {
 
 impl<'a> Http2Frame<'a> {
     /// Parses a frame and validates its length and stream number. Returns `None` while it is incomplete.
-    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Http2Reason> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Http2Reason> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
@@ -142,12 +142,12 @@ impl<'a> Http2Frame<'a> {
         }))
     }
 
-    pub const fn has(&self, flag: u8) -> bool {
+    pub(crate) const fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// The payload of DATA or HEADERS without padding and priority.
-    pub fn content(&self) -> Result<&'a [u8], Http2Reason> {
+    pub(crate) fn content(&self) -> Result<&'a [u8], Http2Reason> {
         let mut content = self.payload;
         if self.has(PADDED) {
             let (padding, rest) = content.split_first().ok_or(Http2Reason::FrameSize)?;
@@ -163,12 +163,12 @@ impl<'a> Http2Frame<'a> {
 }
 
 /// A stream number or a window increment, without the reserved bit.
-pub fn read_u31(bytes: &[u8]) -> u32 {
+pub(crate) fn read_u31(bytes: &[u8]) -> u32 {
     let word = bytes.first_chunk().copied().unwrap_or_default();
     u32::from_be_bytes(word) & 0x7fff_ffff
 }
 
-pub fn emit(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+pub(crate) fn emit(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let [_, high, middle, low] = (payload.len() as u32).to_be_bytes();
     out.reserve(HEADER_BYTES + payload.len());
     out.extend_from_slice(&[high, middle, low, kind, flags]);

@@ -7,7 +7,7 @@ use crate::is_token;
 use alloc::vec::Vec;
 
 /// Headers that HTTP/2 forbids (8.2.2).
-pub const CONNECTION_HEADERS: [&str; 5] = [
+pub(crate) const CONNECTION_HEADERS: [&str; 5] = [
     "connection",
     "keep-alive",
     "proxy-connection",
@@ -17,14 +17,14 @@ pub const CONNECTION_HEADERS: [&str; 5] = [
 
 /// Properties of a request that affect its translation and that of its response.
 #[derive(Clone, Copy, Default)]
-pub struct RequestTraits {
+pub(crate) struct RequestTraits {
     pub is_head: bool,
     pub is_version_1_0: bool,
     /// The request is sent over TLS.
     pub is_https: bool,
 }
 
-pub struct Http1Head {
+pub(crate) struct Http1Head {
     pub text: Vec<u8>,
     /// Expected total length of the DATA frames.
     pub length: Option<u64>,
@@ -78,7 +78,10 @@ fn check<'a, const N: usize>(
     Some(checked)
 }
 
-pub fn request(fields: &HeaderFields, ends_stream: bool) -> Option<(Http1Head, RequestTraits)> {
+pub(crate) fn request(
+    fields: &HeaderFields,
+    ends_stream: bool,
+) -> Option<(Http1Head, RequestTraits)> {
     let checked = check(fields, [":method", ":scheme", ":path", ":authority"])?;
     let [method, scheme, path, authority] = checked.pseudo;
     let method = method.filter(|it| is_token(it))?;
@@ -125,7 +128,7 @@ pub fn request(fields: &HeaderFields, ends_stream: bool) -> Option<(Http1Head, R
     ))
 }
 
-pub fn response(
+pub(crate) fn response(
     fields: &HeaderFields,
     ends_stream: bool,
     request: RequestTraits,
@@ -155,7 +158,7 @@ pub fn response(
 }
 
 /// Formats trailer lines, including the final empty line.
-pub fn trailers(fields: &HeaderFields) -> Option<Vec<u8>> {
+pub(crate) fn trailers(fields: &HeaderFields) -> Option<Vec<u8>> {
     check(fields, []).filter(|it| it.host.is_none() && it.length.is_none())?;
     let mut text = Vec::new();
     write_fields(fields, false, &mut text);
@@ -188,7 +191,7 @@ fn append(text: &mut Vec<u8>, parts: &[&[u8]]) {
     }
 }
 
-pub fn parse_decimal(digits: &[u8]) -> Option<u64> {
+pub(crate) fn parse_decimal(digits: &[u8]) -> Option<u64> {
     let text = core::str::from_utf8(digits).ok()?;
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }

@@ -13,7 +13,7 @@ const TABLE_BYTES_MAX: usize = 4096;
 /// Added to the lengths of name and value in a field's size (4.1).
 const FIELD_OVERHEAD: usize = 32;
 /// Sets the size of the dynamic table to 0 (6.3).
-pub const NO_TABLE: u8 = 0x20;
+pub(crate) const NO_TABLE: u8 = 0x20;
 
 /// Appendix A.
 static STATIC_TABLE: [(&str, &str); 61] = [
@@ -81,31 +81,31 @@ static STATIC_TABLE: [(&str, &str); 61] = [
 ];
 
 /// The fields of a header block.
-pub struct HeaderFields {
+pub(crate) struct HeaderFields {
     pub bytes: Vec<u8>,
     /// Where each name starts, where its value starts, and where that ends.
     pub bounds: Vec<[usize; 3]>,
 }
 
 impl HeaderFields {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             bytes: Vec::with_capacity(256),
             bounds: Vec::with_capacity(16),
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let bounds = self.bounds.iter();
         bounds.map(|&[name, value, end]| (&self.bytes[name..value], &self.bytes[value..end]))
     }
 
-    pub const fn size(&self) -> usize {
+    pub(crate) const fn size(&self) -> usize {
         self.bytes.len() + self.bounds.len() * FIELD_OVERHEAD
     }
 }
 
-pub struct HpackDecoder {
+pub(crate) struct HpackDecoder {
     /// Newest first: name and value concatenated, and the length of the name.
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
@@ -113,7 +113,7 @@ pub struct HpackDecoder {
 }
 
 impl HpackDecoder {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             table: VecDeque::new(),
             size: 0,
@@ -121,11 +121,11 @@ impl HpackDecoder {
         }
     }
 
-    pub const fn size(&self) -> usize {
+    pub(crate) const fn size(&self) -> usize {
         self.size
     }
 
-    pub fn decode(&mut self, mut block: &[u8]) -> Result<HeaderFields, Http2Reason> {
+    pub(crate) fn decode(&mut self, mut block: &[u8]) -> Result<HeaderFields, Http2Reason> {
         let mut fields = HeaderFields::new();
         while !block.is_empty() {
             self.decode_one(&mut block, &mut fields)
@@ -189,7 +189,7 @@ impl HpackDecoder {
 }
 
 /// Reads a prefixed integer; `prefix` masks its bits in the first byte (5.1).
-pub fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
+pub(crate) fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
     let mut value = usize::from(block.split_off_first()? & prefix);
     if value < usize::from(prefix) {
         return Some(value);
@@ -205,7 +205,7 @@ pub fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
 }
 
 /// Reads a string literal; the bit above `prefix` is the Huffman flag.
-pub fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<()> {
+pub(crate) fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<()> {
     let is_huffman = block.first()? & (prefix + 1) != 0;
     let length = read_integer(block, prefix)?;
     let bytes = block.split_off(..length)?;
@@ -217,7 +217,7 @@ pub fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<(
 }
 
 /// Appends a field, its name in lower case.
-pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     let mut known = STATIC_TABLE.iter();
     match known.position(|(it, _)| it.eq_ignore_ascii_case(name)) {
         Some(index) if STATIC_TABLE[index].1.as_bytes() == value => {
@@ -234,7 +234,7 @@ pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(value);
 }
 
-pub fn write_integer(value: usize, prefix: u8, out: &mut Vec<u8>) {
+pub(crate) fn write_integer(value: usize, prefix: u8, out: &mut Vec<u8>) {
     let Some(mut rest) = value.checked_sub(usize::from(prefix)) else {
         return out.push(value as u8);
     };

@@ -55,7 +55,7 @@ static CODE: Code = {
     code
 };
 
-pub fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+pub(crate) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
     out.reserve(bytes.len() * 8 / SHORTEST);
     // The lowest `count` bits are not decoded yet, and no code shorter than `length` starts them.
     let (mut bits, mut count, mut length) = (0u64, 0, SHORTEST);

@@ -9,7 +9,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 #[derive(Default)]
-pub struct IncomingMessage {
+pub(crate) struct IncomingMessage {
     /// Read before `data`: a head, or chunk framing.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
@@ -23,7 +23,7 @@ pub struct IncomingMessage {
 }
 
 impl IncomingMessage {
-    pub fn on_head(&mut self, head: Http1Head) {
+    pub(crate) fn on_head(&mut self, head: Http1Head) {
         match self.text.is_empty() {
             true => self.text = head.text.into(),
             false => self.text.extend(&head.text),
@@ -35,7 +35,7 @@ impl IncomingMessage {
         }
     }
 
-    pub fn on_data(&mut self, bytes: &[u8]) -> Result<(), Http2Reason> {
+    pub(crate) fn on_data(&mut self, bytes: &[u8]) -> Result<(), Http2Reason> {
         require(self.has_head, Http2Reason::Malformed)?;
         let length = self.data.len() + bytes.len();
         // Windows are powers of two, so the buffer does not outgrow what was reserved.
@@ -52,7 +52,7 @@ impl IncomingMessage {
         Ok(())
     }
 
-    pub fn on_end(&mut self, trailers: Option<Vec<u8>>) -> Result<(), Http2Reason> {
+    pub(crate) fn on_end(&mut self, trailers: Option<Vec<u8>>) -> Result<(), Http2Reason> {
         require(
             self.has_head && self.missing.unwrap_or(0) == 0,
             Http2Reason::Malformed,
@@ -64,11 +64,11 @@ impl IncomingMessage {
     }
 
     /// Bytes that count against the window.
-    pub fn buffered(&self) -> usize {
+    pub(crate) fn buffered(&self) -> usize {
         self.data.len()
     }
 
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.text.capacity()
             + self.data.capacity()
             + self.trailers.as_ref().map_or(0, Vec::capacity)
@@ -76,14 +76,14 @@ impl IncomingMessage {
 
     /// Unused part of an ended message's window. 0 for a message with a length, which may not have reserved a whole
     /// window.
-    pub fn unused_window(&self, window_size: usize) -> usize {
+    pub(crate) fn unused_window(&self, window_size: usize) -> usize {
         match self.missing {
             Some(_) => 0,
             None => window_size.saturating_sub(self.data.capacity()),
         }
     }
 
-    pub fn readable(&self) -> &[u8] {
+    pub(crate) fn readable(&self) -> &[u8] {
         let (run, limit) = match self.text.is_empty() {
             true => (self.data.as_slices().0, self.chunk.unwrap_or(usize::MAX)),
             false => (self.text.as_slices().0, usize::MAX),
@@ -93,7 +93,7 @@ impl IncomingMessage {
         &run[..run.len().min(limit).min(all)]
     }
 
-    pub fn consume(&mut self, count: usize) {
+    pub(crate) fn consume(&mut self, count: usize) {
         let count = count.min(self.readable().len());
         if count == 0 || !self.text.is_empty() {
             self.text.drain(..count);

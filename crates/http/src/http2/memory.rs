@@ -8,14 +8,14 @@ use rayos_base::metric::Usage;
 use rayos_socket::fairness::ClientKey;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PeerAccount {
+pub(crate) enum PeerAccount {
     Client(ClientKey),
     /// A server's address and port.
     Server(ClientKey, u16),
 }
 
 #[derive(Clone, Copy)]
-pub enum ReservePurpose {
+pub(crate) enum ReservePurpose {
     /// A larger window: only while three quarters of all memory are free.
     GrowWindow,
     /// A new connection or stream: a peer gets half of what the others leave.
@@ -34,7 +34,7 @@ pub struct HttpMemory {
 }
 
 impl HttpMemory {
-    pub const fn new(limit: usize) -> Self {
+    pub(crate) const fn new(limit: usize) -> Self {
         Self {
             limit,
             allowed: limit,
@@ -44,7 +44,7 @@ impl HttpMemory {
         }
     }
 
-    pub fn try_reserve(
+    pub(crate) fn try_reserve(
         &mut self,
         account: PeerAccount,
         bytes: usize,
@@ -65,7 +65,7 @@ impl HttpMemory {
         is_granted
     }
 
-    pub const fn free(&self) -> usize {
+    pub(crate) const fn free(&self) -> usize {
         self.allowed.saturating_sub(self.used)
     }
 
@@ -74,7 +74,7 @@ impl HttpMemory {
         self.allowed = self.limit.min(bytes);
     }
 
-    pub fn release(&mut self, account: PeerAccount, bytes: usize) {
+    pub(crate) fn release(&mut self, account: PeerAccount, bytes: usize) {
         if let Some(held) = self.accounts.get_mut(&account) {
             *held -= bytes;
             self.used -= bytes;
@@ -84,7 +84,7 @@ impl HttpMemory {
         }
     }
 
-    pub const fn usage(&self, name: &'static str) -> Usage {
+    pub(crate) const fn usage(&self, name: &'static str) -> Usage {
         Usage::of(name, self.limit)
             .used(self.used as u64)
             .high_water(self.high_water as u64)

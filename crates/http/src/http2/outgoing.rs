@@ -16,9 +16,9 @@ const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
 
 /// Appends a field to an HPACK or QPACK block.
-pub type FieldEncoder = fn(&str, &[u8], &mut Vec<u8>);
+pub(crate) type FieldEncoder = fn(&str, &[u8], &mut Vec<u8>);
 
-pub enum OutgoingMessage {
+pub(crate) enum OutgoingMessage {
     /// Holds the head written so far.
     Request(Vec<u8>),
     Response(Vec<u8>),
@@ -29,19 +29,19 @@ pub enum OutgoingMessage {
     Ended,
 }
 
-pub enum MessagePart<'a> {
+pub(crate) enum MessagePart<'a> {
     Nothing,
     Block(Vec<u8>),
     Data(&'a [u8]),
 }
 
 impl OutgoingMessage {
-    pub const fn has_ended(&self) -> bool {
+    pub(crate) const fn has_ended(&self) -> bool {
         matches!(self, Self::Ended)
     }
 
     /// Whether the next byte is subject to flow control.
-    pub fn is_in_data(&self) -> bool {
+    pub(crate) fn is_in_data(&self) -> bool {
         match self {
             Self::Length(_) | Self::UntilFinish => true,
             Self::Chunks(chunks, _) => chunks.is_in_data(),
@@ -50,7 +50,7 @@ impl OutgoingMessage {
     }
 
     /// Consumes at least one byte. Returns the count and the part to send, or `None` if the input is not HTTP.
-    pub fn next<'a>(
+    pub(crate) fn next<'a>(
         &mut self,
         bytes: &'a [u8],
         request: &mut RequestTraits,

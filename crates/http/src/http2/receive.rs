@@ -15,7 +15,7 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
 
 /// Stream windows bound the memory. The connection window never closes, so a stalled stream blocks no other.
-pub const CONNECTION_WINDOW: u32 = 1 << 30;
+pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Bytes read or decompressed before yielding to other connections. Each frame adds `FRAME_COST`.
 const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
@@ -38,7 +38,7 @@ struct PartialBlock {
     bytes: Vec<u8>,
 }
 
-pub struct FrameReceiver {
+pub(crate) struct FrameReceiver {
     /// The part of the preface not yet received.
     preface: &'static [u8],
     input: Vec<u8>,
@@ -56,7 +56,7 @@ pub struct FrameReceiver {
 }
 
 impl FrameReceiver {
-    pub fn new(role: Role) -> Self {
+    pub(crate) fn new(role: Role) -> Self {
         Self {
             preface: if role == Role::Client {
                 &[]
@@ -76,27 +76,27 @@ impl FrameReceiver {
     }
 
     /// Heap usage in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let block = self.block.as_ref().map_or(0, |it| it.bytes.capacity());
         self.input.capacity() + block + self.decoder.size()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.input, self.block, self.decoder) = (Vec::new(), None, HpackDecoder::new());
     }
 
-    pub fn on_content_sent(&mut self) {
+    pub(crate) fn on_content_sent(&mut self) {
         self.control_frames.refund(CONTROL_FRAMES_EARNED);
     }
 
-    pub fn on_stream_complete(&mut self) {
+    pub(crate) fn on_stream_complete(&mut self) {
         self.resets.refund(1);
     }
 }
 
 impl Connection {
     /// Reads frames up to the step's budget. Returns whether more may be pending.
-    pub fn receive(&mut self, below: &mut dyn Streams, shared: &mut Shared) -> bool {
+    pub(crate) fn receive(&mut self, below: &mut dyn Streams, shared: &mut Shared) -> bool {
         let Some(transport) = self.transport else {
             return false;
         };

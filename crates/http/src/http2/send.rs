@@ -16,7 +16,7 @@ const OVERFLOW_BYTES: usize = 1024;
 const ROUND_BYTES: usize = 256 * 1024;
 
 impl Connection {
-    pub fn quota(&self) -> usize {
+    pub(crate) fn quota(&self) -> usize {
         (ROUND_BYTES / self.streams.len().max(1)).max(FLUSH_BYTES)
     }
 
@@ -35,7 +35,7 @@ impl Connection {
         }
     }
 
-    pub fn write_space(&self, stream: &Stream, below: &dyn Streams) -> usize {
+    pub(crate) fn write_space(&self, stream: &Stream, below: &dyn Streams) -> usize {
         let space = match self.transport {
             Some(transport) if stream.outgoing.is_in_data() => {
                 let space = below.write_space(transport) + OVERFLOW_BYTES;
@@ -49,7 +49,7 @@ impl Connection {
         }
     }
 
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         key: u32,
         bytes: &[u8],
@@ -120,7 +120,7 @@ impl Connection {
         self.close_if_complete(key);
     }
 
-    pub fn finish(&mut self, key: u32) {
+    pub(crate) fn finish(&mut self, key: u32) {
         if let Some(stream) = self.streams.get_mut(&key)
             && matches!(stream.outgoing, OutgoingMessage::UntilFinish)
         {
@@ -129,7 +129,7 @@ impl Connection {
         }
     }
 
-    pub fn flush(&mut self, below: &mut dyn Streams) {
+    pub(crate) fn flush(&mut self, below: &mut dyn Streams) {
         let Some(transport) = self.transport else {
             return;
         };
@@ -143,7 +143,7 @@ impl Connection {
         }
     }
 
-    pub fn wake_writers(&mut self, shared: &mut Shared) {
+    pub(crate) fn wake_writers(&mut self, shared: &mut Shared) {
         let blocked = self.streams.iter().filter(|(_, it)| it.is_blocked);
         self.has_blocked = blocked.clone().next().is_some();
         let writable = blocked.filter(|(_, it)| self.allowance(it) > 0);

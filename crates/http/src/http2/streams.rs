@@ -17,7 +17,7 @@ const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
 const PREFACE_METHOD: &[u8] = b"PRI ";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Http2Streams<'a> {
+pub(crate) struct Http2Streams<'a> {
     http2: &'a mut Http2,
     below: &'a mut dyn Streams,
     /// `accept` alternates between streams and plain connections.
@@ -29,7 +29,7 @@ fn is_plain(id: StreamId) -> bool {
 }
 
 impl<'a> Http2Streams<'a> {
-    pub fn new(http2: &'a mut Http2, below: &'a mut dyn Streams) -> Self {
+    pub(crate) fn new(http2: &'a mut Http2, below: &'a mut dyn Streams) -> Self {
         let mut streams = Self {
             http2,
             below,

@@ -20,7 +20,7 @@ const SETTINGS_BYTES_MAX: usize = 1024;
 const NO_TABLE: u8 = 0x20;
 
 #[derive(Default)]
-pub struct ControlStreams {
+pub(crate) struct ControlStreams {
     /// Id of our control stream.
     local_stream: Option<u64>,
     /// The peer's unidirectional streams, each with its type once received.
@@ -32,7 +32,7 @@ pub struct ControlStreams {
 
 impl ControlStreams {
     /// Sends our settings, once.
-    pub fn start(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
+    pub(crate) fn start(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
         if self.local_stream.is_none()
             && let Some(id) = connection.streams.open(UNIDIRECTIONAL, shared)
         {
@@ -47,7 +47,7 @@ impl ControlStreams {
         }
     }
 
-    pub fn serve(
+    pub(crate) fn serve(
         &mut self,
         id: u64,
         connection: &mut QuicConnection,

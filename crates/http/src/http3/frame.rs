@@ -5,34 +5,34 @@ use crate::quic::QuicError;
 use crate::quic::wire::read_varint;
 use alloc::vec::Vec;
 
-pub const DATA: u64 = 0;
-pub const HEADERS: u64 = 1;
-pub const CANCEL_PUSH: u64 = 3;
-pub const SETTINGS: u64 = 4;
-pub const GOAWAY: u64 = 7;
-pub const MAX_PUSH_ID: u64 = 13;
+pub(crate) const DATA: u64 = 0;
+pub(crate) const HEADERS: u64 = 1;
+pub(crate) const CANCEL_PUSH: u64 = 3;
+pub(crate) const SETTINGS: u64 = 4;
+pub(crate) const GOAWAY: u64 = 7;
+pub(crate) const MAX_PUSH_ID: u64 = 13;
 
-pub const NO_ERROR: QuicError = QuicError(0x100, "connection closed");
-pub const INTERNAL_ERROR: QuicError = QuicError(0x102, "incomplete response");
-pub const BAD_STREAM: QuicError = QuicError(0x103, "unexpected HTTP/3 stream");
-pub const CLOSED_STREAM: QuicError = QuicError(0x104, "an HTTP/3 control stream was closed");
-pub const UNEXPECTED: QuicError = QuicError(0x105, "unexpected HTTP/3 frame");
-pub const BAD_FRAME: QuicError = QuicError(0x106, "malformed HTTP/3 frame");
-pub const TOO_LARGE: QuicError = QuicError(0x107, "headers too large");
-pub const BAD_SETTINGS: QuicError = QuicError(0x109, "invalid HTTP/3 settings");
-pub const NO_SETTINGS: QuicError = QuicError(0x10a, "missing HTTP/3 settings");
-pub const REJECTED: QuicError = QuicError(0x10b, "request rejected");
-pub const CANCELLED: QuicError = QuicError(0x10c, "request cancelled");
-pub const MALFORMED: QuicError = QuicError(0x10e, "malformed HTTP/3 message");
-pub const COMPRESSION: QuicError = QuicError(0x200, "invalid or oversized QPACK block");
-pub const BAD_ENCODER: QuicError = QuicError(0x201, "invalid QPACK instruction");
+pub(crate) const NO_ERROR: QuicError = QuicError(0x100, "connection closed");
+pub(crate) const INTERNAL_ERROR: QuicError = QuicError(0x102, "incomplete response");
+pub(crate) const BAD_STREAM: QuicError = QuicError(0x103, "unexpected HTTP/3 stream");
+pub(crate) const CLOSED_STREAM: QuicError = QuicError(0x104, "an HTTP/3 control stream was closed");
+pub(crate) const UNEXPECTED: QuicError = QuicError(0x105, "unexpected HTTP/3 frame");
+pub(crate) const BAD_FRAME: QuicError = QuicError(0x106, "malformed HTTP/3 frame");
+pub(crate) const TOO_LARGE: QuicError = QuicError(0x107, "headers too large");
+pub(crate) const BAD_SETTINGS: QuicError = QuicError(0x109, "invalid HTTP/3 settings");
+pub(crate) const NO_SETTINGS: QuicError = QuicError(0x10a, "missing HTTP/3 settings");
+pub(crate) const REJECTED: QuicError = QuicError(0x10b, "request rejected");
+pub(crate) const CANCELLED: QuicError = QuicError(0x10c, "request cancelled");
+pub(crate) const MALFORMED: QuicError = QuicError(0x10e, "malformed HTTP/3 message");
+pub(crate) const COMPRESSION: QuicError = QuicError(0x200, "invalid or oversized QPACK block");
+pub(crate) const BAD_ENCODER: QuicError = QuicError(0x201, "invalid QPACK instruction");
 
 /// Whether the type is an HTTP/3 frame or a forbidden HTTP/2 one. All others are ignored.
-pub const fn is_known(kind: u64) -> bool {
+pub(crate) const fn is_known(kind: u64) -> bool {
     matches!(kind, 0..=9 | MAX_PUSH_ID)
 }
 
-pub enum FramePart<'a> {
+pub(crate) enum FramePart<'a> {
     Nothing,
     /// Part of a DATA frame's payload.
     Data(&'a [u8]),
@@ -42,7 +42,7 @@ pub enum FramePart<'a> {
 
 /// Incrementally splits a stream into frames.
 #[derive(Default)]
-pub struct Http3FrameReader {
+pub(crate) struct Http3FrameReader {
     /// A partial frame header or payload.
     buffer: Vec<u8>,
     /// Type and remaining length of the current frame.
@@ -50,18 +50,21 @@ pub struct Http3FrameReader {
 }
 
 impl Http3FrameReader {
-    pub const fn is_between_frames(&self) -> bool {
+    pub(crate) const fn is_between_frames(&self) -> bool {
         self.current.is_none() && self.buffer.is_empty()
     }
 
     /// Feeds one byte of a varint; returns the value once it is complete.
-    pub fn next_varint(&mut self, byte: u8) -> Option<u64> {
+    pub(crate) fn next_varint(&mut self, byte: u8) -> Option<u64> {
         self.buffer.push(byte);
         read_varint(&mut &self.buffer[..]).inspect(|_| self.buffer.clear())
     }
 
     /// Consumes at least one byte, and returns the count.
-    pub fn next<'a>(&mut self, bytes: &'a [u8]) -> Result<(usize, FramePart<'a>), QuicError> {
+    pub(crate) fn next<'a>(
+        &mut self,
+        bytes: &'a [u8],
+    ) -> Result<(usize, FramePart<'a>), QuicError> {
         let mut used = 0;
         let (kind, missing) = loop {
             match (self.current, bytes.get(used)) {

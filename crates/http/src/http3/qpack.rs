@@ -6,7 +6,7 @@ use crate::http2::hpack::{HeaderFields, read_integer, read_string, write_integer
 use alloc::vec::Vec;
 
 /// The start of a block that refers to no dynamic entry.
-pub const PREFIX: [u8; 2] = [0, 0];
+pub(crate) const PREFIX: [u8; 2] = [0, 0];
 
 /// Appendix A.
 static STATIC_TABLE: [(&str, &str); 99] = [
@@ -121,7 +121,7 @@ static STATIC_TABLE: [(&str, &str); 99] = [
 ];
 
 /// Returns `None` if the block is invalid or its fields exceed `size_max`.
-pub fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
+pub(crate) fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let block = &mut block;
     read_integer(block, 0xff).filter(|required| *required == 0)?;
     read_integer(block, 0x7f)?;
@@ -155,7 +155,7 @@ pub fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
 }
 
 /// Appends a field, its name in lower case.
-pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     let all = STATIC_TABLE.iter().enumerate();
     let mut named = all.filter(|(_, (it, _))| it.eq_ignore_ascii_case(name));
     if let Some((index, _)) = named.clone().find(|(_, (_, it))| it.as_bytes() == value) {

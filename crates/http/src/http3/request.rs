@@ -19,14 +19,14 @@ const SLACK_BYTES: usize = 256;
 const _: () = assert!(HTTP3_HEADER_BYTES_MAX + 2 * BODY_BYTES <= READER_BYTES);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RequestOwner {
+pub(crate) enum RequestOwner {
     /// The head has not arrived yet.
     Unclaimed,
     Backlog,
     User(SocketOwner),
 }
 
-pub struct RequestStream {
+pub(crate) struct RequestStream {
     id: u64,
     pub owner: RequestOwner,
     pub incoming: IncomingMessage,
@@ -38,7 +38,7 @@ pub struct RequestStream {
 }
 
 impl RequestStream {
-    pub fn new(id: u64, owner: RequestOwner) -> Self {
+    pub(crate) fn new(id: u64, owner: RequestOwner) -> Self {
         Self {
             id,
             owner,
@@ -57,7 +57,7 @@ impl RequestStream {
         }
     }
 
-    pub fn state(&self, connection: &QuicConnection) -> StreamState {
+    pub(crate) fn state(&self, connection: &QuicConnection) -> StreamState {
         // An HTTP/1.1 server would take an early EOF to mean that the client has left.
         let is_over =
             self.incoming.has_ended && (connection.is_client || self.outgoing.has_ended());
@@ -73,7 +73,7 @@ impl RequestStream {
     }
 
     /// Processes input. Any error but `MALFORMED` ends the whole connection.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         connection: &mut QuicConnection,
         shared: &mut QuicShared,
@@ -158,7 +158,7 @@ impl RequestStream {
     }
 
     /// Releases the stream. Only a complete response is still transmitted.
-    pub fn fail(
+    pub(crate) fn fail(
         &mut self,
         QuicError(code, reason): QuicError,
         connection: &mut QuicConnection,
@@ -168,7 +168,7 @@ impl RequestStream {
         connection.streams.release(self.id, code, shared);
     }
 
-    pub fn abort(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
+    pub(crate) fn abort(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
         let fault = match (connection.is_client, self.outgoing.has_ended()) {
             (true, _) => frame::CANCELLED,
             (false, true) => frame::NO_ERROR,
@@ -177,7 +177,7 @@ impl RequestStream {
         self.fail(fault, connection, shared);
     }
 
-    pub fn write_space(&self, connection: &QuicConnection) -> usize {
+    pub(crate) fn write_space(&self, connection: &QuicConnection) -> usize {
         self.stream_space(connection).saturating_sub(SLACK_BYTES)
     }
 
@@ -189,7 +189,7 @@ impl RequestStream {
         stream.map_or(0, |it| it.write_space())
     }
 
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         bytes: &[u8],
         connection: &mut QuicConnection,
@@ -236,7 +236,7 @@ impl RequestStream {
         bytes.len() - rest.len()
     }
 
-    pub fn finish(&mut self, connection: &mut QuicConnection) {
+    pub(crate) fn finish(&mut self, connection: &mut QuicConnection) {
         if matches!(self.outgoing, OutgoingMessage::UntilFinish) {
             self.outgoing = OutgoingMessage::Ended;
             connection.streams.finish(self.id);

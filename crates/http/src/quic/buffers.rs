@@ -9,10 +9,10 @@ const GAPS_MAX: usize = 128;
 
 /// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.
 #[derive(Default, Debug)]
-pub struct RangeSet(pub Vec<Range<u64>>);
+pub(crate) struct RangeSet(pub Vec<Range<u64>>);
 
 impl RangeSet {
-    pub fn insert(&mut self, new: Range<u64>) {
+    pub(crate) fn insert(&mut self, new: Range<u64>) {
         if new.is_empty() {
             return;
         }
@@ -24,7 +24,7 @@ impl RangeSet {
         self.0.splice(first..end, [joined]);
     }
 
-    pub fn remove(&mut self, removed: Range<u64>) {
+    pub(crate) fn remove(&mut self, removed: Range<u64>) {
         let first = self.0.partition_point(|it| it.end <= removed.start);
         let end = self.0.partition_point(|it| it.start < removed.end);
         if first < end && !removed.is_empty() {
@@ -37,7 +37,7 @@ impl RangeSet {
         }
     }
 
-    pub fn contains(&self, number: u64) -> bool {
+    pub(crate) fn contains(&self, number: u64) -> bool {
         self.0.iter().rev().any(|it| it.contains(&number))
     }
 
@@ -50,13 +50,13 @@ impl RangeSet {
     }
 
     /// One past the largest number.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.0.last().map_or(0, |it| it.end)
     }
 }
 
 #[derive(Default)]
-pub struct QuicReceiveBuffer {
+pub(crate) struct QuicReceiveBuffer {
     /// Starts at offset `read`; gaps are zero-filled.
     data: VecDeque<u8>,
     pub read: u64,
@@ -65,7 +65,7 @@ pub struct QuicReceiveBuffer {
 
 impl QuicReceiveBuffer {
     /// Returns whether the bytes were accepted. The caller has checked them against its window.
-    pub fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
         if end <= contiguous_end || bytes.is_empty() {
             return true;
@@ -94,26 +94,26 @@ impl QuicReceiveBuffer {
     }
 
     /// The next contiguous unread bytes.
-    pub fn readable(&self) -> &[u8] {
+    pub(crate) fn readable(&self) -> &[u8] {
         let run = self.data.as_slices().0;
         &run[..run
             .len()
             .min((self.arrived.contiguous_end() - self.read) as usize)]
     }
 
-    pub fn consume(&mut self, count: usize) {
+    pub(crate) fn consume(&mut self, count: usize) {
         self.data.drain(..count);
         self.read += count as u64;
     }
 
     /// Frees the buffer. Nothing new may be added afterwards.
-    pub fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.data = VecDeque::new();
     }
 }
 
 #[derive(Default)]
-pub struct QuicSendBuffer {
+pub(crate) struct QuicSendBuffer {
     /// Starts at the first unacknowledged byte.
     data: VecDeque<u8>,
     /// The first byte that was never sent.
@@ -123,23 +123,23 @@ pub struct QuicSendBuffer {
 }
 
 impl QuicSendBuffer {
-    pub fn write(&mut self, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
         let capacity = (self.data.len() + bytes.len()).next_power_of_two();
         self.data.reserve_exact(capacity - self.data.len());
         self.data.extend(bytes);
     }
 
-    pub fn unacknowledged(&self) -> usize {
+    pub(crate) fn unacknowledged(&self) -> usize {
         self.data.len()
     }
 
     /// Total number of bytes written.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.acknowledged.contiguous_end() + self.data.len() as u64
     }
 
     /// Returns the range to send next: lost bytes, or else new ones below `limit`. It may be empty.
-    pub fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
+    pub(crate) fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
         let next = match self.lost.0.first() {
             Some(lost) => lost.clone(),
             None if self.acknowledged.0.len() >= GAPS_MAX => self.sent..self.sent,
@@ -152,7 +152,7 @@ impl QuicSendBuffer {
     }
 
     /// Appends the bytes of a range returned by `take`.
-    pub fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
+    pub(crate) fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
         let (start, (front, back)) = (self.acknowledged.contiguous_end(), self.data.as_slices());
         let range = (range.start - start) as usize..(range.end - start) as usize;
         let (in_front, in_back) = split(range, front.len());
@@ -160,7 +160,7 @@ impl QuicSendBuffer {
         out.extend_from_slice(&back[in_back]);
     }
 
-    pub fn on_acknowledged(&mut self, range: Range<u64>) {
+    pub(crate) fn on_acknowledged(&mut self, range: Range<u64>) {
         let before = self.acknowledged.contiguous_end();
         self.acknowledged.insert(range.clone());
         self.lost.remove(range);
@@ -169,7 +169,7 @@ impl QuicSendBuffer {
     }
 
     /// Queues a range for retransmission, except for bytes acknowledged through another packet.
-    pub fn on_lost(&mut self, range: Range<u64>) {
+    pub(crate) fn on_lost(&mut self, range: Range<u64>) {
         self.lost.insert(range.clone());
         for known in self
             .acknowledged

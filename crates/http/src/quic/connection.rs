@@ -16,10 +16,10 @@ use rayos_socket::packet::Endpoint;
 use rayos_tls::Config;
 use rayos_tls::quic::{Alert, Handshake, KeyPair, Level, Progress};
 
-pub const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Application];
+pub(crate) const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Application];
 /// Memory charged per connection. `HANDSHAKE_BYTES` is added until the handshake completes.
-pub const CONNECTION_BYTES: usize = 24 * 1024;
-pub const HANDSHAKE_BYTES: usize = 64 * 1024;
+pub(crate) const CONNECTION_BYTES: usize = 24 * 1024;
+pub(crate) const HANDSHAKE_BYTES: usize = 64 * 1024;
 /// Unidirectional streams that a peer may have open; HTTP/3 needs three.
 const UNI_STREAMS_MAX: u64 = 8;
 /// Maximum time without a packet from the peer; also the handshake timeout.
@@ -152,7 +152,7 @@ impl QuicConnection {
         }
     }
 
-    pub const fn is_established(&self) -> bool {
+    pub(crate) const fn is_established(&self) -> bool {
         self.spaces[Level::Application as usize].keys.is_some()
     }
 
@@ -270,7 +270,7 @@ impl QuicConnection {
     }
 
     /// Closes the connection with an application error code.
-    pub fn close(&mut self, QuicError(code, reason): QuicError, shared: &QuicShared) {
+    pub(crate) fn close(&mut self, QuicError(code, reason): QuicError, shared: &QuicShared) {
         self.stop(reason, Some((code, true)), shared);
     }
 

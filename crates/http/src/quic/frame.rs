@@ -5,59 +5,59 @@ use super::wire::{
 };
 use core::ops::Range;
 
-pub const PING: u64 = 0x01;
-pub const ACK: u64 = 0x02;
+pub(crate) const PING: u64 = 0x01;
+pub(crate) const ACK: u64 = 0x02;
 const ACK_WITH_COUNTS: u64 = 0x03;
-pub const RESET_STREAM: u64 = 0x04;
-pub const STOP_SENDING: u64 = 0x05;
-pub const CRYPTO: u64 = 0x06;
+pub(crate) const RESET_STREAM: u64 = 0x04;
+pub(crate) const STOP_SENDING: u64 = 0x05;
+pub(crate) const CRYPTO: u64 = 0x06;
 const NEW_TOKEN: u64 = 0x07;
 /// With the OFF and LEN bits set; the lowest bit is FIN.
-pub const STREAM: u64 = 0x0e;
+pub(crate) const STREAM: u64 = 0x0e;
 const MAX_DATA: u64 = 0x10;
-pub const MAX_STREAM_DATA: u64 = 0x11;
+pub(crate) const MAX_STREAM_DATA: u64 = 0x11;
 /// Bidirectional; add 1 for unidirectional streams.
-pub const MAX_STREAMS: u64 = 0x12;
+pub(crate) const MAX_STREAMS: u64 = 0x12;
 const DATA_BLOCKED: u64 = 0x14;
 const STREAM_DATA_BLOCKED: u64 = 0x15;
 const NEW_CONNECTION_ID: u64 = 0x18;
-pub const RETIRE_CONNECTION_ID: u64 = 0x19;
-pub const PATH_CHALLENGE: u64 = 0x1a;
-pub const PATH_RESPONSE: u64 = 0x1b;
-pub const CLOSE: u64 = 0x1c;
-pub const APPLICATION_CLOSE: u64 = 0x1d;
-pub const HANDSHAKE_DONE: u64 = 0x1e;
+pub(crate) const RETIRE_CONNECTION_ID: u64 = 0x19;
+pub(crate) const PATH_CHALLENGE: u64 = 0x1a;
+pub(crate) const PATH_RESPONSE: u64 = 0x1b;
+pub(crate) const CLOSE: u64 = 0x1c;
+pub(crate) const APPLICATION_CLOSE: u64 = 0x1d;
+pub(crate) const HANDSHAKE_DONE: u64 = 0x1e;
 
-pub const STREAMS_MAX: u64 = 1 << 60;
+pub(crate) const STREAMS_MAX: u64 = 1 << 60;
 
 /// An error code for the peer, and a human-readable message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuicError(pub u64, pub &'static str);
 
 impl QuicError {
-    pub const UNUSED: Self = Self(0, "connection closed");
-    pub const INTERNAL: u64 = 1;
-    pub const FLOW_CONTROL: Self = Self(3, "QUIC flow control error");
-    pub const STREAM_LIMIT: Self = Self(4, "too many QUIC streams");
-    pub const STREAM_STATE: Self = Self(5, "QUIC frame for the wrong stream");
-    pub const FINAL_SIZE: Self = Self(6, "a QUIC stream changed its size");
-    pub const ENCODING: Self = Self(7, "malformed QUIC frame");
-    pub const PARAMETERS: Self = Self(8, "invalid QUIC transport parameters");
-    pub const ID_LIMIT: Self = Self(9, "too many QUIC connection ids");
-    pub const PROTOCOL: Self = Self(10, "QUIC protocol error");
+    pub(crate) const UNUSED: Self = Self(0, "connection closed");
+    pub(crate) const INTERNAL: u64 = 1;
+    pub(crate) const FLOW_CONTROL: Self = Self(3, "QUIC flow control error");
+    pub(crate) const STREAM_LIMIT: Self = Self(4, "too many QUIC streams");
+    pub(crate) const STREAM_STATE: Self = Self(5, "QUIC frame for the wrong stream");
+    pub(crate) const FINAL_SIZE: Self = Self(6, "a QUIC stream changed its size");
+    pub(crate) const ENCODING: Self = Self(7, "malformed QUIC frame");
+    pub(crate) const PARAMETERS: Self = Self(8, "invalid QUIC transport parameters");
+    pub(crate) const ID_LIMIT: Self = Self(9, "too many QUIC connection ids");
+    pub(crate) const PROTOCOL: Self = Self(10, "QUIC protocol error");
     /// Replaces an HTTP/3 error code before the handshake completes.
-    pub const APPLICATION: u64 = 12;
-    pub const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
-    pub const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
+    pub(crate) const APPLICATION: u64 = 12;
+    pub(crate) const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
+    pub(crate) const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
     /// Base code, to which the TLS alert number is added.
-    pub const TLS: u64 = 0x100;
+    pub(crate) const TLS: u64 = 0x100;
 
-    pub const fn unless(self, holds: bool) -> Result<(), Self> {
+    pub(crate) const fn unless(self, holds: bool) -> Result<(), Self> {
         if holds { Ok(()) } else { Err(self) }
     }
 }
 
-pub enum QuicFrame<'a> {
+pub(crate) enum QuicFrame<'a> {
     Padding,
 
     Ping,
@@ -110,7 +110,7 @@ pub enum QuicFrame<'a> {
 
 /// An ACK frame. Iterates over the acknowledged ranges, highest first.
 #[derive(Clone)]
-pub struct Ack<'a> {
+pub(crate) struct Ack<'a> {
     pub largest: u64,
     pub delay: u64,
     /// The top of the next range, and the encoded lengths and gaps from there on.
@@ -149,7 +149,7 @@ impl<'a> Ack<'a> {
 }
 
 impl<'a> QuicFrame<'a> {
-    pub fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
         Some(match read_varint(bytes)? {
             0 => {
                 *bytes = &bytes[bytes.iter().take_while(|it| **it == 0).count()..];
@@ -228,12 +228,12 @@ impl<'a> QuicFrame<'a> {
         })
     }
 
-    pub const fn elicits_ack(&self) -> bool {
+    pub(crate) const fn elicits_ack(&self) -> bool {
         !matches!(self, Self::Padding | Self::Ack(_) | Self::Close { .. })
     }
 
     /// A packet with only probing frames does not migrate the connection (9.1).
-    pub const fn is_probing(&self) -> bool {
+    pub(crate) const fn is_probing(&self) -> bool {
         matches!(
             self,
             Self::Padding
@@ -244,7 +244,7 @@ impl<'a> QuicFrame<'a> {
     }
 
     /// Whether the frame is allowed in Initial and Handshake packets (12.4).
-    pub const fn is_allowed_in_handshake(&self) -> bool {
+    pub(crate) const fn is_allowed_in_handshake(&self) -> bool {
         matches!(
             self,
             Self::Padding

@@ -17,12 +17,12 @@ mod send;
 mod space;
 mod streams;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 pub mod wire;
 
 pub use connection::{QuicConnection, QuicHandshakeJob, QuicHandshakeResult};
 pub use frame::QuicError;
-pub use streams::{READER_BYTES, UNIDIRECTIONAL};
+pub(crate) use streams::{READER_BYTES, UNIDIRECTIONAL};
 
 use self::connection::{CONNECTION_BYTES, HANDSHAKE_BYTES};
 use self::parameters::TransportParameters;
@@ -48,7 +48,7 @@ limits! {
 }
 
 /// Connection serial numbers. Neither TCP nor HTTP/2 uses this range for stream id slots.
-pub const SERIALS: Range<u32> = 1 << 31..u32::MAX;
+pub(crate) const SERIALS: Range<u32> = 1 << 31..u32::MAX;
 /// The size that every path must support. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
 const DATAGRAMS_PER_BURST: usize = 8;
@@ -165,12 +165,12 @@ impl Quic {
         }
     }
 
-    pub fn get(&self, serial: u32) -> Option<&QuicConnection> {
+    pub(crate) fn get(&self, serial: u32) -> Option<&QuicConnection> {
         self.slots.get(&serial).map(|it| &it.connection)
     }
 
     /// Borrows a connection mutably and schedules it for sending.
-    pub fn touch(&mut self, serial: u32) -> Option<(&mut QuicConnection, &mut QuicShared)> {
+    pub(crate) fn touch(&mut self, serial: u32) -> Option<(&mut QuicConnection, &mut QuicShared)> {
         let slot = self.slots.get_mut(&serial)?;
         self.dirty.insert(serial);
         Some((&mut slot.connection, &mut self.shared))
@@ -182,7 +182,7 @@ impl Quic {
     }
 
     /// Connects to a server, whose certificate must match `name`. Returns `None` if out of memory.
-    pub fn connect(&mut self, path: QuicPath, name: Box<str>) -> Option<u32> {
+    pub(crate) fn connect(&mut self, path: QuicPath, name: Box<str>) -> Option<u32> {
         let own = TransportParameters {
             source_id: Some(self.shared.new_id()),
             original_id: Some(self.shared.new_id()),
@@ -287,7 +287,7 @@ impl Quic {
     }
 
     /// Fires the timers that are due at `shared.now`.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         while let Some(&(_, serial)) = self.timers.first().filter(|(at, _)| *at <= self.shared.now)
         {
             self.timers.pop_first();

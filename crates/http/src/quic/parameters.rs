@@ -41,7 +41,7 @@ pub struct TransportParameters {
 
 impl TransportParameters {
     /// Values of absent parameters.
-    pub const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         source_id: None,
         original_id: None,
         retry_id: None,

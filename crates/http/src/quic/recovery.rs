@@ -20,7 +20,7 @@ const BURST: u64 = 10;
 const PERSISTENT_CONGESTION_THRESHOLD: u32 = 3;
 
 /// RTT estimate, congestion window and pacer of a path.
-pub struct Congestion {
+pub(crate) struct Congestion {
     cubic: Cubic,
     /// `None` until a round trip was measured.
     min_rtt: Option<u64>,
@@ -35,7 +35,7 @@ pub struct Congestion {
 }
 
 impl Congestion {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             cubic: Cubic::new(DATAGRAM_BYTES),
             min_rtt: None,
@@ -48,12 +48,12 @@ impl Congestion {
         }
     }
 
-    pub const fn window(&self) -> usize {
+    pub(crate) const fn window(&self) -> usize {
         self.cubic.window()
     }
 
     /// Spreads a window over half a round trip.
-    pub fn on_sent(&mut self, now: Instant, bytes: usize) {
+    pub(crate) fn on_sent(&mut self, now: Instant, bytes: usize) {
         let time_of = |bytes: usize| self.smoothed_rtt * bytes as u64 / (2 * self.window() as u64);
         let credit = (BURST * time_of(DATAGRAM_BYTES)).max(GRANULARITY);
         let earliest = Instant::from_nanos(now.as_nanos().saturating_sub(credit));

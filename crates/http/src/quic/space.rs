@@ -29,7 +29,7 @@ pub enum ControlFrame {
 }
 
 #[derive(Clone, Debug)]
-pub enum SentFrame {
+pub(crate) enum SentFrame {
     Crypto(Range<u64>),
     /// Stream id, byte range and FIN flag.
     Stream(u64, Range<u64>, bool),
@@ -37,14 +37,14 @@ pub enum SentFrame {
 }
 
 /// An ack-eliciting packet in flight.
-pub struct SentPacket {
+pub(crate) struct SentPacket {
     pub at: Instant,
     pub bytes: usize,
     pub frames: Vec<SentFrame>,
 }
 
 #[derive(Default)]
-pub struct PacketSpace {
+pub(crate) struct PacketSpace {
     /// `None` before the handshake has made them, and after they were discarded.
     pub keys: Option<KeyPair>,
     pub update: Option<KeyUpdate>,
@@ -65,7 +65,7 @@ pub struct PacketSpace {
 }
 
 /// Both directions change their keys together (RFC 9001, 6).
-pub struct KeyUpdate {
+pub(crate) struct KeyUpdate {
     pub phase: bool,
     /// The peer's keys before and after the current one.
     previous: Option<PacketKey>,
@@ -76,7 +76,7 @@ pub struct KeyUpdate {
 }
 
 impl PacketSpace {
-    pub fn start_updates(&mut self) {
+    pub(crate) fn start_updates(&mut self) {
         self.update = self.keys.as_ref().map(|keys| KeyUpdate {
             phase: false,
             previous: None,
@@ -86,7 +86,7 @@ impl PacketSpace {
         });
     }
 
-    pub fn update_keys(&mut self) {
+    pub(crate) fn update_keys(&mut self) {
         if let (Some(keys), Some(update)) = (&mut self.keys, &mut self.update) {
             keys.local.packet = keys.local.packet.next();
             let after = update.next.next();
@@ -99,12 +99,12 @@ impl PacketSpace {
         }
     }
 
-    pub fn expected(&self) -> u64 {
+    pub(crate) fn expected(&self) -> u64 {
         self.received.end()
     }
 
     /// Decrypts a packet. Returns the payload and whether it started a key update.
-    pub fn open<'a>(&mut self, packet: UnmaskedPacket<'a>) -> Option<(&'a [u8], bool)> {
+    pub(crate) fn open<'a>(&mut self, packet: UnmaskedPacket<'a>) -> Option<(&'a [u8], bool)> {
         let (number, current) = (packet.number, &self.keys.as_ref()?.remote.packet);
         let (payload, is_update) = match &self.update {
             Some(it) if packet.key_phase() != it.phase && number < it.first_received => {
@@ -122,11 +122,11 @@ impl PacketSpace {
         Some((payload, is_update))
     }
 
-    pub fn is_duplicate(&self, number: u64) -> bool {
+    pub(crate) fn is_duplicate(&self, number: u64) -> bool {
         number < self.forgotten_below || self.received.contains(number)
     }
 
-    pub fn on_received(&mut self, now: Instant, number: u64, elicits_ack: bool) {
+    pub(crate) fn on_received(&mut self, now: Instant, number: u64, elicits_ack: bool) {
         if elicits_ack {
             // An ACK may be delayed only for a single in-order packet after the handshake (13.2.1).
             let may_wait =
@@ -142,7 +142,7 @@ impl PacketSpace {
         }
     }
 
-    pub fn put_ack(&self, now: Instant, out: &mut Vec<u8>) {
+    pub(crate) fn put_ack(&self, now: Instant, out: &mut Vec<u8>) {
         let Some((top, others)) = self.received.0.split_last() else {
             return;
         };

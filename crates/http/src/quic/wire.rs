@@ -3,23 +3,23 @@
 use alloc::vec::Vec;
 use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
 
-pub const VERSION: u32 = 1;
-pub const VARINT_MAX: u64 = (1 << 62) - 1;
+pub(crate) const VERSION: u32 = 1;
+pub(crate) const VARINT_MAX: u64 = (1 << 62) - 1;
 /// Length of our connection ids.
-pub const ID_BYTES: usize = 8;
+pub(crate) const ID_BYTES: usize = 8;
 const ID_BYTES_MAX: usize = 20;
 /// Length of the packet numbers that we send.
 const NUMBER_BYTES: usize = 4;
 
 const LONG: u8 = 0x80;
-pub const FIXED: u8 = 0x40;
+pub(crate) const FIXED: u8 = 0x40;
 const KEY_PHASE: u8 = 0x04;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct ConnectionId([u8; ID_BYTES_MAX], u8);
 
 impl ConnectionId {
-    pub fn new(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn new(bytes: &[u8]) -> Option<Self> {
         let mut id = Self([0; ID_BYTES_MAX], bytes.len() as u8);
         id.0.get_mut(..bytes.len())?.copy_from_slice(bytes);
         Some(id)
@@ -35,7 +35,7 @@ impl core::ops::Deref for ConnectionId {
 }
 
 /// Reads a variable-length integer.
-pub fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (first, rest) = bytes
         .split_off(..1 << (bytes.first()? >> 6))?
         .split_first()?;
@@ -46,23 +46,23 @@ pub fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Reads bytes prefixed with a varint length.
-pub fn read_varint_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn read_varint_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = read_varint(bytes)?;
     bytes.split_off(..length as usize)
 }
 
 /// Reads bytes prefixed with a one-byte length.
-pub fn read_u8_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn read_u8_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = *bytes.split_off_first()?;
     bytes.split_off(..usize::from(length))
 }
 
-pub fn read_array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
+pub(crate) fn read_array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
     bytes.split_off(..COUNT)?.try_into().ok()
 }
 
 /// Appends variable-length integers.
-pub fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
+pub(crate) fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         let size: u64 = match number {
             ..0x40 => 0,
@@ -150,7 +150,7 @@ pub struct UnmaskedPacket<'a> {
 
 impl<'a> UnmaskedPacket<'a> {
     /// Removes header protection. `expected` is one past the largest packet number received.
-    pub fn new(
+    pub(crate) fn new(
         packet: &'a mut [u8],
         number_at: usize,
         key: &HeaderKey,
@@ -179,16 +179,16 @@ impl<'a> UnmaskedPacket<'a> {
         })
     }
 
-    pub const fn key_phase(&self) -> bool {
+    pub(crate) const fn key_phase(&self) -> bool {
         self.header[0] & KEY_PHASE != 0
     }
 
-    pub const fn has_reserved_bits(&self) -> bool {
+    pub(crate) const fn has_reserved_bits(&self) -> bool {
         let first = self.header[0];
         first & if first & LONG == 0 { 0x18 } else { 0x0c } != 0
     }
 
-    pub fn open(self, key: &PacketKey) -> Option<&'a [u8]> {
+    pub(crate) fn open(self, key: &PacketKey) -> Option<&'a [u8]> {
         key.open(self.number, self.header, self.payload)
     }
 }
@@ -209,7 +209,7 @@ pub struct OutgoingHeader<'a> {
 
 impl OutgoingHeader<'_> {
     /// Size of the header and the authentication tag.
-    pub const fn overhead(&self) -> usize {
+    pub(crate) const fn overhead(&self) -> usize {
         let long = 4 + 2 + self.source.len() + 2;
         let own = match self.level {
             Level::Initial => long + 1 + (self.token.len() >= 0x40) as usize + self.token.len(),
@@ -263,7 +263,7 @@ fn put_long(out: &mut Vec<u8>, first: u8, version: u32, ids: [&[u8]; 2]) {
 }
 
 /// Builds a Version Negotiation packet.
-pub fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
+pub(crate) fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     put_long(&mut out, FIXED, 0, [received.source, received.destination]);
     out.extend(VERSION.to_be_bytes());
@@ -271,7 +271,7 @@ pub fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
 }
 
 /// Builds a Retry packet with a new connection id and a token.
-pub fn retry(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
+pub(crate) fn retry(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_long(&mut out, 0x7f, VERSION, [received.source, id]);
     out.extend_from_slice(token);

@@ -11,12 +11,12 @@ use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
 use std::vec::Vec;
 
-pub const PORT: u16 = 80;
-pub const HELLO: &[u8] = b"hello";
+pub(crate) const PORT: u16 = 80;
+pub(crate) const HELLO: &[u8] = b"hello";
 
 /// A service whose jobs produce output in chunks of a configurable size.
 #[derive(Default)]
-pub struct Echo {
+pub(crate) struct Echo {
     pub jobs: Vec<Option<Vec<u8>>>,
     /// Maximum number of concurrent jobs.
     pub jobs_max: usize,
@@ -116,7 +116,7 @@ impl HttpService for Echo {
     }
 }
 
-pub struct Rig {
+pub(crate) struct Rig {
     pub now: Instant,
     pub server: HttpServer,
     pub streams: MemoryStreams,
@@ -125,7 +125,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut streams = MemoryStreams::default();
         streams.defers_accept = true;
         Self {
@@ -141,7 +141,7 @@ impl Rig {
         }
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         for _ in 0..10_000 {
             self.server.step(
                 self.now,
@@ -155,27 +155,27 @@ impl Rig {
         }
     }
 
-    pub fn wait(&mut self, seconds: u64) {
+    pub(crate) fn wait(&mut self, seconds: u64) {
         self.now = self.now + Duration::from_secs(seconds);
         self.step();
     }
 
-    pub fn dial(&mut self) -> StreamId {
+    pub(crate) fn dial(&mut self) -> StreamId {
         self.streams.dial(PORT)
     }
 
-    pub fn write(&mut self, client: StreamId, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, client: StreamId, bytes: &[u8]) {
         assert_eq!(self.streams.write(client, bytes), bytes.len());
     }
 
     /// Returns the server's output so far.
-    pub fn read(&mut self, client: StreamId) -> String {
+    pub(crate) fn read(&mut self, client: StreamId) -> String {
         self.step();
         String::from_utf8(self.streams.take(client)).unwrap()
     }
 
     /// Sends one request on a new connection and returns the response.
-    pub fn round_trip(&mut self, request: &[u8]) -> String {
+    pub(crate) fn round_trip(&mut self, request: &[u8]) -> String {
         let client = self.dial();
         self.write(client, request);
         let response = self.read(client);
@@ -185,7 +185,7 @@ impl Rig {
     }
 
     /// Sends one request and returns the response status.
-    pub fn status(&mut self, request: &[u8]) -> u16 {
+    pub(crate) fn status(&mut self, request: &[u8]) -> u16 {
         let response = self.round_trip(request);
         let code = response
             .strip_prefix("HTTP/1.1 ")
@@ -196,7 +196,7 @@ impl Rig {
     }
 
     /// Asserts that all connections, streams and jobs have been released.
-    pub fn assert_no_leaks(&mut self) {
+    pub(crate) fn assert_no_leaks(&mut self) {
         self.wait(100);
         self.wait(100);
         assert_eq!(self.server.view().connections, 0);

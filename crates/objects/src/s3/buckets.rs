@@ -7,7 +7,7 @@ use crate::error::ObjectStoreResult;
 use crate::node::ObjectNode;
 use crate::objects::ListingPage;
 
-pub fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     let mut xml = XmlWriter::new("ListAllMyBucketsResult");
     xml.open("Owner")
         .add("ID", &"rayos")
@@ -28,14 +28,14 @@ pub fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWr
     Ok(xml)
 }
 
-pub fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request
         .name
         .check_bucket(catalog)
         .map(|()| XmlWriter::new("LocationConstraint"))
 }
 
-pub fn create(
+pub(crate) fn create(
     node: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -47,7 +47,7 @@ pub fn create(
         .map(|()| XmlWriter::default())
 }
 
-pub fn delete(
+pub(crate) fn delete(
     _: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -59,7 +59,7 @@ pub fn delete(
         .map(|()| XmlWriter::default())
 }
 
-pub fn delete_objects(
+pub(crate) fn delete_objects(
     _: &ObjectNode,
     request: &S3Request,
     body: &str,
@@ -89,7 +89,7 @@ pub fn delete_objects(
 }
 
 /// Both versions of ListObjects.
-pub fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
     let page = ListingPage {

@@ -25,7 +25,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
 const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
 
-pub struct S3Exchange {
+pub(crate) struct S3Exchange {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
     socket: Rc<RefCell<S3Socket>>,
@@ -41,7 +41,7 @@ type Mutation =
 
 impl S3Exchange {
     /// Serves the requests received so far; returns whether the connection can be reused.
-    pub async fn serve(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> bool {
+    pub(crate) async fn serve(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> bool {
         loop {
             let mut exchange = Self {
                 node: node.clone(),
@@ -98,7 +98,7 @@ impl S3Exchange {
     }
 
     /// Waits until the key that has signed the request is within its quota.
-    pub async fn acquire_quota(&self, access_key: &str) -> S3Result {
+    pub(crate) async fn acquire_quota(&self, access_key: &str) -> S3Result {
         self.socket
             .borrow_mut()
             .access_key
@@ -159,14 +159,14 @@ impl S3Exchange {
     }
 
     /// Sends `100 Continue` if the client expects it.
-    pub async fn send_continue(&self) -> S3Result {
+    pub(crate) async fn send_continue(&self) -> S3Result {
         match self.request.header("expect") {
             Some(_) => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
             None => Ok(()),
         }
     }
 
-    pub async fn read(&mut self, count: usize) -> S3Result<Vec<u8>> {
+    pub(crate) async fn read(&mut self, count: usize) -> S3Result<Vec<u8>> {
         let bytes = self.take(count, REQUEST_TIMEOUT, &|_| None).await?;
         self.unread -= count as u64;
         if self.request.payload_hash() != UNSIGNED {
@@ -176,7 +176,7 @@ impl S3Exchange {
     }
 
     /// Checks the body against the signed payload hash.
-    pub fn check_body(&mut self) -> S3Result {
+    pub(crate) fn check_body(&mut self) -> S3Result {
         let digest = Hex(&take(&mut self.hasher).finish()).to_string();
         let is_right = [UNSIGNED, &digest].contains(&self.request.payload_hash());
         is_right.then_some(()).ok_or(S3Error(
@@ -186,7 +186,7 @@ impl S3Exchange {
         ))
     }
 
-    pub async fn send(&self, bytes: Vec<u8>) -> S3Result {
+    pub(crate) async fn send(&self, bytes: Vec<u8>) -> S3Result {
         self.socket.borrow_mut().output = bytes;
         let sent = self.wait(REQUEST_TIMEOUT, |socket| {
             (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
@@ -195,7 +195,7 @@ impl S3Exchange {
     }
 
     /// Sends the head, and the start of a body of that length.
-    pub async fn respond(
+    pub(crate) async fn respond(
         &mut self,
         status: u16,
         headers: &str,
@@ -229,7 +229,7 @@ impl S3Exchange {
         .await
     }
 
-    pub async fn send_xml(&mut self, status: u16, xml: XmlWriter) -> S3Result {
+    pub(crate) async fn send_xml(&mut self, status: u16, xml: XmlWriter) -> S3Result {
         let text = xml.finish();
         self.respond(
             status,
@@ -240,7 +240,7 @@ impl S3Exchange {
         .await
     }
 
-    pub async fn query(
+    pub(crate) async fn query(
         &mut self,
         query: fn(&S3Request, &Catalog) -> ObjectStoreResult<XmlWriter>,
     ) -> S3Result {
@@ -252,7 +252,7 @@ impl S3Exchange {
         self.send_xml(200, xml).await
     }
 
-    pub async fn mutate(&mut self, mutate: Mutation) -> S3Result {
+    pub(crate) async fn mutate(&mut self, mutate: Mutation) -> S3Result {
         if self.unread > DOCUMENT_BYTES_MAX {
             return Err(S3Error(
                 400,

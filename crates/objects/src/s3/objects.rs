@@ -16,7 +16,7 @@ use rayos_base::wall_time::WallTime;
 use rayos_http::HttpDate;
 use rayos_http::websocket::base64;
 
-pub const COPY_SOURCE: &str = "x-amz-copy-source";
+pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 const PUT_BYTES_MAX: u64 = 5 << 30;
 
 type Publish =
@@ -34,7 +34,7 @@ fn check_conditions(
         .ok_or(ObjectStoreError::PreconditionFailed)
 }
 
-pub fn put(
+pub(crate) fn put(
     node: &ObjectNode,
     request: &S3Request,
     edit: &mut CatalogEdit<'_>,
@@ -44,7 +44,7 @@ pub fn put(
     request.name.put(node, edit, object)
 }
 
-pub fn delete(
+pub(crate) fn delete(
     _: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -66,7 +66,7 @@ fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
 }
 
 /// The copy shares the data of its source.
-pub fn copy(
+pub(crate) fn copy(
     node: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -105,7 +105,7 @@ fn range(header: Option<&str>, size: u64) -> S3Result<Option<Range<u64>>> {
 }
 
 impl S3Exchange {
-    pub async fn get(&mut self) -> S3Result {
+    pub(crate) async fn get(&mut self) -> S3Result {
         let request = self.request.clone();
         let object = self.node.find(request.name.clone()).await?;
         let (size, etag, modified) = (
@@ -158,7 +158,7 @@ impl S3Exchange {
     }
 
     /// Stores an object or a part.
-    pub async fn put(&mut self, publish: Publish) -> S3Result {
+    pub(crate) async fn put(&mut self, publish: Publish) -> S3Result {
         let (request, name) = (self.request.clone(), self.request.name.clone());
         self.node
             .look_up(move |catalog| name.check_bucket(catalog))

@@ -20,7 +20,7 @@ const STORED_HEADERS: [&str; 6] = [
     "content-type",
     "expires",
 ];
-pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+pub(crate) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
 #[derive(Default)]
 pub struct S3Request {
@@ -35,12 +35,12 @@ pub struct S3Request {
     pub keeps_alive: bool,
 }
 
-pub fn decode(text: &str) -> Option<String> {
+pub(crate) fn decode(text: &str) -> Option<String> {
     String::from_utf8(unescape(text)).ok()
 }
 
 /// Escapes all but the unreserved characters of RFC 3986.
-pub fn encode(text: &str) -> String {
+pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
         match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
@@ -116,12 +116,12 @@ impl S3Request {
         Some(request)
     }
 
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }
 
     /// A query parameter; empty if absent.
-    pub fn parameter(&self, name: &str) -> &str {
+    pub(crate) fn parameter(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }
 
@@ -130,7 +130,7 @@ impl S3Request {
         self.parameter(name).parse().unwrap_or(usize::MAX).min(1000)
     }
 
-    pub fn payload_hash(&self) -> &str {
+    pub(crate) fn payload_hash(&self) -> &str {
         self.header("x-amz-content-sha256").unwrap_or(UNSIGNED)
     }
 

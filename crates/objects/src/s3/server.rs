@@ -20,7 +20,7 @@ pub const PORT: u16 = 9000;
 const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 
 #[derive(Default)]
-pub struct S3Socket {
+pub(crate) struct S3Socket {
     pub input: Vec<u8>,
     /// Length up to which `input` is filled from TCP.
     pub wanted: usize,

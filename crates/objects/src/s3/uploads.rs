@@ -33,7 +33,7 @@ fn result_xml(root: &'static str, request: &S3Request) -> XmlWriter {
     xml
 }
 
-pub fn create(
+pub(crate) fn create(
     node: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -52,7 +52,7 @@ pub fn create(
     Ok(xml)
 }
 
-pub fn put_part(
+pub(crate) fn put_part(
     _: &ObjectNode,
     request: &S3Request,
     edit: &mut CatalogEdit<'_>,
@@ -70,7 +70,7 @@ pub fn put_part(
     edit.require(&upload(request), ObjectStoreError::NoUpload)
 }
 
-pub fn complete(
+pub(crate) fn complete(
     node: &ObjectNode,
     request: &S3Request,
     body: &str,
@@ -106,7 +106,7 @@ pub fn complete(
     objects::put(node, request, edit, &object).map(|()| xml)
 }
 
-pub fn abort(
+pub(crate) fn abort(
     _: &ObjectNode,
     request: &S3Request,
     _: &str,
@@ -117,7 +117,7 @@ pub fn abort(
         .map(|()| XmlWriter::default())
 }
 
-pub fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     let (upload, mut xml) = (upload(request), result_xml("ListPartsResult", request));
     catalog
         .get(upload.as_bytes())
@@ -147,7 +147,7 @@ pub fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<X
 }
 
 /// Lists uploads in the order of their IDs.
-pub fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let after = format!(
         "{}/{}",

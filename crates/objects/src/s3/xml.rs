@@ -23,7 +23,7 @@ pub struct XmlWriter {
 }
 
 impl XmlWriter {
-    pub fn new(root: &'static str) -> Self {
+    pub(crate) fn new(root: &'static str) -> Self {
         let namespace = if root == "Error" {
             ""
         } else {
@@ -35,19 +35,19 @@ impl XmlWriter {
         }
     }
 
-    pub fn open(&mut self, name: &'static str) -> &mut Self {
+    pub(crate) fn open(&mut self, name: &'static str) -> &mut Self {
         self.text.extend(["<", name, ">"]);
         self.open.push(name);
         self
     }
 
-    pub fn close(&mut self) -> &mut Self {
+    pub(crate) fn close(&mut self) -> &mut Self {
         self.text
             .extend(["</", self.open.pop().unwrap_or_default(), ">"]);
         self
     }
 
-    pub fn add(&mut self, name: &'static str, value: &dyn Display) -> &mut Self {
+    pub(crate) fn add(&mut self, name: &'static str, value: &dyn Display) -> &mut Self {
         self.open(name);
         for character in value.to_string().chars() {
             match matches!(character, '&' | '<' | '>' | '\0'..' ') {
@@ -68,18 +68,18 @@ impl XmlWriter {
         )
     }
 
-    pub fn object(&mut self, object: &ObjectRecord) -> &mut Self {
+    pub(crate) fn object(&mut self, object: &ObjectRecord) -> &mut Self {
         self.time("LastModified", object.modified_secs)
             .add("ETag", &format_args!("\"{}\"", object.etag))
             .add("Size", &object.bytes())
     }
 
     /// Whether a listing should be truncated here to bound its memory.
-    pub fn is_long(&self) -> bool {
+    pub(crate) fn is_long(&self) -> bool {
         self.text.len() > 192 * 1024
     }
 
-    pub fn finish(mut self) -> String {
+    pub(crate) fn finish(mut self) -> String {
         while !self.open.is_empty() {
             self.close();
         }

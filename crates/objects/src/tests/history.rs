@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     clock: u64,
     /// By register and value: the earliest end and the latest start of its operations.
     groups: BTreeMap<u64, BTreeMap<u64, (u64, u64)>>,
@@ -15,7 +15,7 @@ pub struct History {
 }
 
 impl History {
-    pub const fn now(&mut self) -> u64 {
+    pub(crate) const fn now(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
@@ -28,12 +28,12 @@ impl History {
     }
 
     /// `value` doubles as the start time. A write that never completes may take effect at any later time.
-    pub fn begin_write(&mut self, register: u64, value: u64) {
+    pub(crate) fn begin_write(&mut self, register: u64, value: u64) {
         self.register(register).insert(value, (u64::MAX, value));
     }
 
     /// Records a completed write or read of `value`.
-    pub fn record(&mut self, register: u64, value: u64, start: u64, end: u64) {
+    pub(crate) fn record(&mut self, register: u64, value: u64, start: u64, end: u64) {
         self.operations += 1;
         match self.register(register).get_mut(&value) {
             Some(group) => *group = (group.0.min(end), group.1.max(start)),
@@ -41,7 +41,7 @@ impl History {
         }
     }
 
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if let Some((register, value)) = self.invented {
             return Err(format!("register {register}: nobody wrote {value}"));
         }

@@ -299,7 +299,7 @@ impl Run {
 }
 
 /// Returns the number of operations that were checked.
-pub fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+pub(crate) fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     // A small address space, so that addresses are reused.
     let mut sim = Simulation::new(seed, 3 + seed as usize % 3, &PlacementMap::new(1, 3, 80));
     let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];

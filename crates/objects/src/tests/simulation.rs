@@ -17,7 +17,7 @@ use std::mem::take;
 
 /// Planted bugs; each breaks one assumption of the protocol from outside the engine.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Bug {
+pub(crate) enum Bug {
     AnswersBeforeDurable,
     CountsUnconfirmedWrites,
     AcceptsOldEpochs,
@@ -33,7 +33,7 @@ pub enum Bug {
 }
 
 #[derive(Default)]
-pub struct Host {
+pub(crate) struct Host {
     pub engine: Option<ObjectStoreEngine>,
     boots: u64,
     pub disk: u32,
@@ -51,7 +51,7 @@ pub struct Host {
 
 type Event = Box<dyn FnOnce(&mut Simulation)>;
 
-pub struct Simulation {
+pub(crate) struct Simulation {
     pub now: Instant,
     pub prng: Prng,
     pub bug: Option<Bug>,
@@ -76,7 +76,7 @@ fn apply(catalog: &mut Catalog, swap: &CatalogSwap) {
 }
 
 impl Simulation {
-    pub fn new(seed: u64, hosts: usize, map: &PlacementMap) -> Self {
+    pub(crate) fn new(seed: u64, hosts: usize, map: &PlacementMap) -> Self {
         let mut sim = Self {
             now: Instant::ZERO,
             prng: Prng::new(seed),
@@ -99,11 +99,11 @@ impl Simulation {
         sim
     }
 
-    pub fn node(&self, host: usize) -> ObjectNode {
+    pub(crate) fn node(&self, host: usize) -> ObjectNode {
         self.hosts[host].engine.as_ref().unwrap().node.clone()
     }
 
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let mut nodes = self
             .hosts
             .iter()
@@ -113,7 +113,7 @@ impl Simulation {
     }
 
     /// Boots a host, possibly with an older catalog than before, as during log replay.
-    pub fn boot(&mut self, host: usize) {
+    pub(crate) fn boot(&mut self, host: usize) {
         let length = self.hosts[host]
             .applied
             .saturating_sub(self.prng.below(30) as usize)
@@ -135,7 +135,7 @@ impl Simulation {
         });
     }
 
-    pub fn crash(&mut self, host: usize) {
+    pub(crate) fn crash(&mut self, host: usize) {
         let host = &mut self.hosts[host];
         (host.engine, host.boots) = (None, host.boots + 1);
         if self.bug == Some(Bug::AnswersBeforeDurable) {
@@ -143,13 +143,13 @@ impl Simulation {
         }
     }
 
-    pub fn wipe(&mut self, host: usize) {
+    pub(crate) fn wipe(&mut self, host: usize) {
         self.crash(host);
         self.hosts[host].blocks.clear();
         self.hosts[host].disk += u32::from(self.bug != Some(Bug::TrustsWipedDisk));
     }
 
-    pub fn run_for(&mut self, millis: u64) {
+    pub(crate) fn run_for(&mut self, millis: u64) {
         let end = self.now + Duration::from_millis(millis);
         loop {
             let deadlines = self
@@ -178,14 +178,14 @@ impl Simulation {
         }
     }
 
-    pub fn run_until(&mut self, seconds: u64, is_done: impl Fn(&Self) -> bool) -> bool {
+    pub(crate) fn run_until(&mut self, seconds: u64, is_done: impl Fn(&Self) -> bool) -> bool {
         (0..2 * seconds).any(|_| {
             self.run_for(500);
             is_done(self)
         })
     }
 
-    pub fn run_on<T: 'static>(
+    pub(crate) fn run_on<T: 'static>(
         &mut self,
         host: usize,
         work: impl AsyncFnOnce(ObjectNode) -> T + 'static,

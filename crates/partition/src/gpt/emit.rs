@@ -13,7 +13,7 @@ const PROTECTIVE: u8 = 0xee;
 const PARTITION_AT: usize = 446;
 
 /// The first sector and the length of the primary or backup copy.
-pub const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
+pub(crate) const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
     match is_primary {
         true => (0, PRIMARY_SECTORS),
         false => (sectors - BACKUP_SECTORS, BACKUP_SECTORS),
@@ -86,7 +86,7 @@ fn emit_entry(partition: &GptPartition, entry: &mut [u8]) {
 }
 
 /// Whether the disk starts with a protective MBR.
-pub fn is_protective(disk: &[u8]) -> bool {
+pub(crate) fn is_protective(disk: &[u8]) -> bool {
     disk.get(SECTOR_BYTES - 2..SECTOR_BYTES) == Some(&[0x55, 0xaa])
         && (0..4).any(|entry| disk[PARTITION_AT + 16 * entry + 4] == PROTECTIVE)
 }

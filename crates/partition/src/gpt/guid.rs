@@ -7,10 +7,10 @@ use rayos_base::prng::Prng;
 pub struct Guid([u8; 16]);
 
 impl Guid {
-    pub const ZERO: Self = Self([0; 16]);
+    pub(crate) const ZERO: Self = Self([0; 16]);
 
     /// Builds a GUID from the five groups of its text form.
-    pub const fn new(a: u32, b: u16, c: u16, d: u16, e: u64) -> Self {
+    pub(crate) const fn new(a: u32, b: u16, c: u16, d: u16, e: u64) -> Self {
         let (a, b, c) = (a.to_le_bytes(), b.to_le_bytes(), c.to_le_bytes());
         let (d, e) = (d.to_be_bytes(), e.to_be_bytes());
         Self([
@@ -20,7 +20,7 @@ impl Guid {
     }
 
     /// Generates a random GUID.
-    pub fn generate(prng: &mut Prng) -> Self {
+    pub(crate) fn generate(prng: &mut Prng) -> Self {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());
         bytes[8..].copy_from_slice(&prng.next_u64().to_le_bytes());
@@ -28,7 +28,7 @@ impl Guid {
     }
 
     /// A random one (RFC 9562, version 4) from 16 random bytes.
-    pub const fn random(mut bytes: [u8; 16]) -> Self {
+    pub(crate) const fn random(mut bytes: [u8; 16]) -> Self {
         bytes[7] = bytes[7] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;
         Self(bytes)

@@ -4,11 +4,11 @@ use super::{ENTRY_BYTES, GptError, Guid, read_u32, read_u64};
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 
-pub const SIGNATURE: &[u8; 8] = b"EFI PART";
-pub const REVISION: u32 = 0x0001_0000;
+pub(crate) const SIGNATURE: &[u8; 8] = b"EFI PART";
+pub(crate) const REVISION: u32 = 0x0001_0000;
 /// The bytes that the header checksum covers.
-pub const HEADER_BYTES: usize = 92;
-pub const CRC_AT: usize = 16;
+pub(crate) const HEADER_BYTES: usize = 92;
+pub(crate) const CRC_AT: usize = 16;
 /// Sanity limits; tables smaller than usual are allowed.
 const ENTRIES_MAX: u32 = 1024;
 const ENTRY_BYTES_MAX: u32 = 1024;
@@ -90,7 +90,7 @@ impl GptHeader {
         self.entries * self.entry_bytes
     }
 
-    pub const fn entry_sectors(&self) -> u64 {
+    pub(crate) const fn entry_sectors(&self) -> u64 {
         self.entries_bytes().div_ceil(SECTOR_BYTES) as u64
     }
 }

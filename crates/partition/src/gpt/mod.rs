@@ -9,7 +9,8 @@ mod header;
 #[cfg(test)]
 mod tests;
 
-pub use emit::{copy_sectors, emit, is_protective};
+pub use emit::emit;
+pub(crate) use emit::{copy_sectors, is_protective};
 pub use guid::Guid;
 pub use header::GptHeader;
 
@@ -25,11 +26,11 @@ const ENTRY_BYTES: usize = 128;
 /// The entry count in tables that RayOS writes; other tools expect 128.
 const ENTRIES: usize = 128;
 /// Sectors of those entries.
-pub const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
+pub(crate) const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
 /// Sectors before the first usable one: protective MBR, header and entries.
-pub const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
+pub(crate) const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
 /// Sectors after the last usable one: backup entries and header.
-pub const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
+pub(crate) const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
 /// Bytes of a name in UTF-8; 36 UTF-16 units on the disk.
 const NAME_BYTES: usize = 72;
 

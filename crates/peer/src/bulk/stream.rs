@@ -39,7 +39,7 @@ pub struct BulkHeader {
 }
 
 impl BulkHeader {
-    pub const fn closed(id: BulkId) -> Self {
+    pub(crate) const fn closed(id: BulkId) -> Self {
         Self {
             kind: BulkMessageKind::Closed,
             number: id.number,
@@ -112,7 +112,7 @@ pub struct BulkStream {
 }
 
 impl BulkStream {
-    pub fn opening(now: Instant, id: BulkId, service: u8) -> Self {
+    pub(crate) fn opening(now: Instant, id: BulkId, service: u8) -> Self {
         Self {
             offered_to: None,
             state: State::MustOpen(service),
@@ -120,7 +120,7 @@ impl BulkStream {
         }
     }
 
-    pub const fn offered(now: Instant, id: BulkId, service: u8) -> Self {
+    pub(crate) const fn offered(now: Instant, id: BulkId, service: u8) -> Self {
         Self {
             id,
             offered_to: Some(service),
@@ -149,7 +149,7 @@ impl BulkStream {
         Ok(count)
     }
 
-    pub fn unacked(&self) -> usize {
+    pub(crate) fn unacked(&self) -> usize {
         self.outgoing.len()
     }
 
@@ -169,11 +169,11 @@ impl BulkStream {
         self.must_ack |= count > 0;
     }
 
-    pub const fn close(&mut self) {
+    pub(crate) const fn close(&mut self) {
         self.is_closed = true;
     }
 
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         let is_done = self.outgoing.is_empty() || matches!(self.state, State::Failed(_));
         self.offered_to.is_some() || self.is_closed && is_done
     }
@@ -182,7 +182,7 @@ impl BulkStream {
         self.read + self.incoming.len() as u64
     }
 
-    pub fn on_message(&mut self, now: Instant, header: &BulkHeader, bytes: &[u8]) {
+    pub(crate) fn on_message(&mut self, now: Instant, header: &BulkHeader, bytes: &[u8]) {
         match (self.state, header.kind) {
             (State::Failed(_), _) => return,
             (_, BulkMessageKind::Closed) => return self.state = State::Failed(BulkError::Closed),
@@ -219,11 +219,11 @@ impl BulkStream {
         true
     }
 
-    pub fn on_pause(&mut self, pause: Pause) {
+    pub(crate) fn on_pause(&mut self, pause: Pause) {
         pause.exclude(&mut self.last_seen);
     }
 
-    pub fn step(&mut self, now: Instant) {
+    pub(crate) fn step(&mut self, now: Instant) {
         if now >= self.last_seen + PEER_TIMEOUT && !matches!(self.state, State::Failed(_)) {
             self.state = State::Failed(BulkError::TimedOut);
         }
@@ -239,7 +239,7 @@ impl BulkStream {
         }
     }
 
-    pub fn transmit(&mut self, sink: &mut MessageSink<'_>) {
+    pub(crate) fn transmit(&mut self, sink: &mut MessageSink<'_>) {
         if let State::MustOpen(service) = self.state
             && sink(self.id.node, &self.header(BulkMessageKind::Open(service)))
         {
@@ -270,7 +270,7 @@ impl BulkStream {
         .bytes()
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         (!matches!(self.state, State::Failed(_))).then_some(self.ack_at)
     }
 }

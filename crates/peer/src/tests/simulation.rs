@@ -16,7 +16,7 @@ use std::vec::Vec as List;
 
 /// Fault rates, in per cent of datagrams.
 #[derive(Clone, Copy, Default)]
-pub struct LinkFaults {
+pub(crate) struct LinkFaults {
     pub lost: u64,
     pub duplicated: u64,
     pub damaged: u64,
@@ -25,7 +25,7 @@ pub struct LinkFaults {
     pub delay: Duration,
 }
 
-pub const NO_FAULTS: LinkFaults = LinkFaults {
+pub(crate) const NO_FAULTS: LinkFaults = LinkFaults {
     lost: 0,
     duplicated: 0,
     damaged: 0,
@@ -40,7 +40,7 @@ struct Datagram {
     bytes: List<u8>,
 }
 
-pub struct Simulation {
+pub(crate) struct Simulation {
     pub now: Instant,
     pub prng: Prng,
     pub faults: LinkFaults,
@@ -61,7 +61,7 @@ pub struct Simulation {
 
 impl Simulation {
     /// Machine `n` is node `n + 1`.
-    pub fn new(seed: u64, count: u8) -> Self {
+    pub(crate) fn new(seed: u64, count: u8) -> Self {
         let mut sim = Self {
             now: Instant::ZERO,
             prng: Prng::new(seed),
@@ -82,18 +82,18 @@ impl Simulation {
         sim
     }
 
-    pub fn add(&mut self, node: u8, key: [u8; 32]) {
+    pub(crate) fn add(&mut self, node: u8, key: [u8; 32]) {
         self.add_with_peers(node, key, &[]);
     }
 
     /// `peers` are the machines whose addresses are configured.
-    pub fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
+    pub(crate) fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
         let transport = self.boot(node, key, peers);
         self.nodes.push(transport);
         self.log.push(List::new());
     }
 
-    pub fn restart(&mut self, index: usize) {
+    pub(crate) fn restart(&mut self, index: usize) {
         self.nodes[index] = self.boot(index as u8 + 1, [7; 32], &[]);
     }
 
@@ -113,7 +113,7 @@ impl Simulation {
         })
     }
 
-    pub fn run_for(&mut self, duration: Duration) {
+    pub(crate) fn run_for(&mut self, duration: Duration) {
         let end = self.now + duration;
         let mut ticks_here = 0;
         // Messages leave at the end of the tick in which they are sent.
@@ -201,7 +201,7 @@ impl Simulation {
         }
     }
 
-    pub fn inject(&mut self, from: usize, to: usize, bytes: List<u8>) {
+    pub(crate) fn inject(&mut self, from: usize, to: usize, bytes: List<u8>) {
         let delay = self.prng.below(self.faults.delay.as_nanos() + 1);
         let at = self.now + Duration::from_nanos(delay);
         self.in_flight.push(Datagram {
@@ -213,14 +213,19 @@ impl Simulation {
     }
 
     /// Replays every recorded datagram to its original recipient.
-    pub fn replay_all(&mut self) {
+    pub(crate) fn replay_all(&mut self) {
         for old in core::mem::take(&mut self.recorded) {
             self.inject(old.from, old.to, old.bytes);
         }
     }
 
     /// Sends `length` bytes derived from the message's number.
-    pub fn send(&mut self, from: usize, to: usize, length: usize) -> Result<u64, ClusterSendError> {
+    pub(crate) fn send(
+        &mut self,
+        from: usize,
+        to: usize,
+        length: usize,
+    ) -> Result<u64, ClusterSendError> {
         let number = self.sent.len() as u64;
         let node = self.nodes[to].node();
         self.nodes[from].send(node, ClusterChannel::Raft, &text(number, length))?;
@@ -243,13 +248,13 @@ impl Simulation {
         }
     }
 
-    pub fn state(&self, of: usize, at: usize) -> Option<PeerState> {
+    pub(crate) fn state(&self, of: usize, at: usize) -> Option<PeerState> {
         let node = self.nodes[of].node();
         let mut peers = self.nodes[at].peers();
         peers.find(|peer| peer.node == node).map(|peer| peer.state)
     }
 
-    pub fn all_have_joined(&self) -> bool {
+    pub(crate) fn all_have_joined(&self) -> bool {
         let count = self.nodes.len();
         let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
         let mut others = pairs.filter(|(a, b)| a != b);
@@ -257,14 +262,14 @@ impl Simulation {
     }
 
     /// A node's log lines, without timestamps.
-    pub fn log_lines(&self, index: usize) -> List<String> {
+    pub(crate) fn log_lines(&self, index: usize) -> List<String> {
         self.log[index].iter().map(ToString::to_string).collect()
     }
 }
 
 const BROADCAST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 255));
 
-pub fn endpoint(index: usize) -> Endpoint {
+pub(crate) fn endpoint(index: usize) -> Endpoint {
     Endpoint {
         address: Ipv4Addr::new(10, 77, 0, index as u8 + 1).into(),
         port: CLUSTER_PORT,

@@ -8,7 +8,7 @@ use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-pub const NAMES: [&str; 14] = [
+pub(crate) const NAMES: [&str; 14] = [
     "a",
     "ab",
     "abc",
@@ -49,29 +49,33 @@ const SUBJECTS: [&str; 12] = [
 ];
 const CONTEXTS: [&str; 6] = ["made-1", "made-2", "made-3", "other", "tenant-1", "visitor"];
 
-pub fn pick<T: Clone>(prng: &mut Prng, from: &[T]) -> T {
+pub(crate) fn pick<T: Clone>(prng: &mut Prng, from: &[T]) -> T {
     from[prng.below(from.len() as u64) as usize].clone()
 }
 
-pub fn subject(name: &str) -> Subject {
+pub(crate) fn subject(name: &str) -> Subject {
     Subject::parse(name).unwrap()
 }
 
-pub fn object(text: &str) -> ObjectName {
+pub(crate) fn object(text: &str) -> ObjectName {
     ObjectName::parse(text).unwrap()
 }
 
-pub fn rule(line: &str) -> Rule {
+pub(crate) fn rule(line: &str) -> Rule {
     let words: Vec<&str> = line.split_whitespace().collect();
     parse_rule(&words).unwrap().rule
 }
 
-pub fn add_rule(policy: &mut Policy, line: &str, number: Option<usize>) -> Result<(), PolicyError> {
+pub(crate) fn add_rule(
+    policy: &mut Policy,
+    line: &str,
+    number: Option<usize>,
+) -> Result<(), PolicyError> {
     let rule = rule(line);
     policy.apply(PolicyChange::AddRule { rule, number })
 }
 
-pub fn set_label(
+pub(crate) fn set_label(
     policy: &mut Policy,
     name: &str,
     level: SensitivityLevel,
@@ -88,7 +92,7 @@ pub fn set_label(
     })
 }
 
-pub fn new_context(name: &str, level: SensitivityLevel, id: u32, bits: u64) -> NewContext {
+pub(crate) fn new_context(name: &str, level: SensitivityLevel, id: u32, bits: u64) -> NewContext {
     NewContext {
         name: Name::truncated(name),
         level,
@@ -97,18 +101,18 @@ pub fn new_context(name: &str, level: SensitivityLevel, id: u32, bits: u64) -> N
     }
 }
 
-pub fn create(policy: &mut Policy, spec: NewContext) -> Result<ContextId, PolicyError> {
+pub(crate) fn create(policy: &mut Policy, spec: NewContext) -> Result<ContextId, PolicyError> {
     let name = spec.name.clone();
     policy.apply(PolicyChange::CreateContext(spec))?;
     Ok(policy.find_context(&name).unwrap())
 }
 
-pub fn any_object(prng: &mut Prng) -> ObjectName {
+pub(crate) fn any_object(prng: &mut Prng) -> ObjectName {
     let class = pick(prng, &ObjectClass::ALL);
     ObjectName::new(class, pick(prng, &NAMES)).unwrap()
 }
 
-pub fn any_rule(prng: &mut Prng) -> Rule {
+pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
     let effect = pick(prng, &Effect::ALL);
     let verbs = match prng.one_in(3) {
         true => VerbSet::ALL,
@@ -152,7 +156,7 @@ fn any_context(prng: &mut Prng) -> NewContext {
 }
 
 /// A random change, which may be invalid or lock everybody out.
-pub fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
+pub(crate) fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
     let rules = policy.rules().len() as u64;
     let number = |prng: &mut Prng| prng.below(rules + 2) as usize;
     let name = |prng: &mut Prng| Name::truncated(pick(prng, &CONTEXTS));
@@ -190,7 +194,7 @@ pub fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
 }
 
 /// A random policy after up to `changes` valid changes.
-pub fn any_policy(prng: &mut Prng, changes: u64) -> Policy {
+pub(crate) fn any_policy(prng: &mut Prng, changes: u64) -> Policy {
     let mut policy = Policy::default();
     for _ in 0..prng.below(changes + 1) {
         let change = any_change(prng, &policy);
@@ -201,7 +205,7 @@ pub fn any_policy(prng: &mut Prng, changes: u64) -> Policy {
 }
 
 /// Everything that affects decisions, as text: rules in order, the rest sorted.
-pub fn dump(policy: &Policy) -> Vec<String> {
+pub(crate) fn dump(policy: &Policy) -> Vec<String> {
     let rules = policy.rules().iter();
     let mut lines: Vec<String> = rules.map(|entry| entry.rule.to_string()).collect();
     let mut rest: Vec<String> = policy

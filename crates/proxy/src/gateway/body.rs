@@ -17,9 +17,9 @@ pub enum ProxiedBody {
 }
 
 impl ProxiedBody {
-    pub const NONE: Self = Self::Length(0);
+    pub(crate) const NONE: Self = Self::Length(0);
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         match self {
             Self::Length(left) => *left == 0,
             Self::Chunks(chunks) => chunks.is_done(),
@@ -50,7 +50,7 @@ impl ProxiedBody {
     }
 
     /// Forwards as much of the body as `to` accepts. Returns the number of bytes.
-    pub fn forward(
+    pub(crate) fn forward(
         &mut self,
         from: StreamId,
         to: StreamId,

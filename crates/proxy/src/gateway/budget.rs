@@ -17,12 +17,12 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
-    pub fn on_request(&mut self) {
+    pub(crate) fn on_request(&mut self) {
         self.credit = (self.credit + 1).min(CREDIT_MAX);
     }
 
     /// Spends credit for one retry, if there is enough.
-    pub const fn take(&mut self) -> bool {
+    pub(crate) const fn take(&mut self) -> bool {
         let is_enough = self.credit >= COST;
         if is_enough {
             self.credit -= COST;

@@ -12,7 +12,7 @@ const SHORT_BYTES: usize = 2048;
 /// The budget is at most the heap size divided by this.
 const HEAP_DIVISOR: usize = 32;
 
-pub struct HeadBudget {
+pub(crate) struct HeadBudget {
     bytes_max: usize,
     bytes: usize,
     high_water: usize,
@@ -20,7 +20,7 @@ pub struct HeadBudget {
 }
 
 impl HeadBudget {
-    pub fn new(heap_bytes: usize) -> Self {
+    pub(crate) fn new(heap_bytes: usize) -> Self {
         Self {
             bytes_max: LONG_HEADS_BYTES_MAX.min(heap_bytes / HEAP_DIVISOR),
             bytes: 0,
@@ -30,7 +30,7 @@ impl HeadBudget {
     }
 
     /// Steps a session, and aborts it if it exceeds the remaining budget.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         session: &mut Session,
         cx: &mut GatewayContext<'_>,
@@ -51,7 +51,7 @@ impl HeadBudget {
         next
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(LONG_HEADS_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
 }

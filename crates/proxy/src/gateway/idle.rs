@@ -13,7 +13,7 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A service and its back end.
-pub type PoolKey = (u32, BackendId);
+pub(crate) type PoolKey = (u32, BackendId);
 
 #[derive(Default)]
 pub struct IdlePool {
@@ -23,7 +23,13 @@ pub struct IdlePool {
 }
 
 impl IdlePool {
-    pub fn put(&mut self, now: Instant, key: PoolKey, stream: StreamId, streams: &mut dyn Streams) {
+    pub(crate) fn put(
+        &mut self,
+        now: Instant,
+        key: PoolKey,
+        stream: StreamId,
+        streams: &mut dyn Streams,
+    ) {
         if self.connections.len() >= IDLE_CONNECTIONS_MAX {
             close(self.connections.remove(0).1, streams);
         }
@@ -31,7 +37,7 @@ impl IdlePool {
     }
 
     /// Takes a connection that still looks usable and has the service's current TLS mode.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         key: PoolKey,
         tls_mode: &Protection,
@@ -54,7 +60,7 @@ impl IdlePool {
         None
     }
 
-    pub fn sweep(&mut self, now: Instant, streams: &mut dyn Streams) {
+    pub(crate) fn sweep(&mut self, now: Instant, streams: &mut dyn Streams) {
         while let Some((_, stream, since)) = self.connections.first()
             && (now.since(*since) >= IDLE_TIMEOUT
                 || self
@@ -73,7 +79,7 @@ impl IdlePool {
             .for_each(|it| it.2 = Instant::ZERO);
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.connections
             .first()
             .map(|(.., since)| *since + IDLE_TIMEOUT)

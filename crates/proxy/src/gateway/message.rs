@@ -30,7 +30,7 @@ const TOO_LONG: MeshRejection = MeshRejection(
     StatusCode::HEADERS_TOO_LARGE,
     "the headers are longer than 8192 bytes, or more than 64",
 );
-pub const LONG_RESPONSE: &str =
+pub(crate) const LONG_RESPONSE: &str =
     "the headers of the answer are longer than 8192 bytes, or more than 64";
 
 pub struct MeshRequest<'a> {
@@ -173,7 +173,7 @@ impl<'a> MeshRequest<'a> {
         }))
     }
 
-    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+    pub(crate) fn header(&self, name: &str) -> Option<&'a [u8]> {
         let mut headers = self.headers.iter();
         let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
         found.map(|it| it.value)
@@ -189,13 +189,13 @@ impl<'a> MeshRequest<'a> {
     }
 
     /// Whether the method is idempotent (RFC 9110, 9.2.2).
-    pub fn is_idempotent(&self) -> bool {
+    pub(crate) fn is_idempotent(&self) -> bool {
         let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];
         methods.contains(&self.method)
     }
 
     /// Marks the request as received over TLS, overriding its own headers.
-    pub fn mark_as_https(&mut self) {
+    pub(crate) fn mark_as_https(&mut self) {
         self.is_https = true;
         self.headers
             .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
@@ -228,7 +228,7 @@ fn split_target(target: &str) -> Option<(Option<&str>, &str)> {
     Some((rest.get(..end), rest.get(end..)?))
 }
 
-pub fn without_port(host: &str) -> &str {
+pub(crate) fn without_port(host: &str) -> &str {
     match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
@@ -328,7 +328,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
 }
 
 /// Buffers input until `parse` returns the length of a complete head. Later bytes stay in the stream.
-pub fn read_head<T, E>(
+pub(crate) fn read_head<T, E>(
     buffer: &mut Vec<u8>,
     from: StreamId,
     streams: &mut dyn Streams,

@@ -35,7 +35,7 @@ pub struct RequestCopy {
 }
 
 impl MirrorCopies {
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         mirror: &mut MeshService,
         pending: &ProxiedRequest,
@@ -58,13 +58,13 @@ impl MirrorCopies {
         Rc::strong_count(&self.alive) - 1
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         usage!(MIRRORS_MAX, used: self.count(), refused: self.refused)
     }
 }
 
 impl RequestCopy {
-    pub fn extend(&mut self, more: &[u8]) {
+    pub(crate) fn extend(&mut self, more: &[u8]) {
         match &mut self.bytes {
             Some(bytes) if bytes.len() + more.len() <= MIRROR_BYTES_MAX => {
                 bytes.reserve_exact(more.len());
@@ -77,7 +77,7 @@ impl RequestCopy {
 
 /// Mirrored requests in flight.
 #[derive(Default)]
-pub struct Mirrors(Vec<Delivery>);
+pub(crate) struct Mirrors(Vec<Delivery>);
 
 struct Delivery {
     copy: RequestCopy,
@@ -97,7 +97,7 @@ enum Progress {
 }
 
 impl Mirrors {
-    pub fn step(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) {
+    pub(crate) fn step(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) {
         for copy in core::mem::take(&mut cx.registry.copies.complete) {
             let service = copy.service;
             if let Some(delivery) = Delivery::begin(copy, cx, streams) {
@@ -115,7 +115,7 @@ impl Mirrors {
         });
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.0.iter().map(|it| it.deadline).min()
     }
 }

@@ -34,7 +34,7 @@ pub struct ProxiedRequest {
 }
 
 impl ProxiedRequest {
-    pub fn new(
+    pub(crate) fn new(
         now: Instant,
         service: u32,
         request: &MeshRequest<'_>,
@@ -61,7 +61,7 @@ impl ProxiedRequest {
     }
 
     /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
-    pub fn forward(
+    pub(crate) fn forward(
         &mut self,
         (client, server): (StreamId, StreamId),
         registry: &mut MeshRegistry,
@@ -82,12 +82,12 @@ impl ProxiedRequest {
     }
 
     /// Whether the request may be sent to another instance.
-    pub fn may_retry(&self) -> bool {
+    pub(crate) fn may_retry(&self) -> bool {
         !self.has_sent_body && (self.is_idempotent || self.sent == 0)
     }
 
     /// The `Connection` header line for the client.
-    pub fn connection_header(&self, response: &ProxiedBody) -> &'static str {
+    pub(crate) fn connection_header(&self, response: &ProxiedBody) -> &'static str {
         let keeps_client =
             self.keeps_alive && self.body.is_done() && !matches!(response, ProxiedBody::Stream);
         match (keeps_client, self.is_version_1_1) {

@@ -192,7 +192,7 @@ impl MeshRegistry {
     }
 
     /// Removed services stay until their last request has ended.
-    pub fn remove_drained(&mut self) {
+    pub(crate) fn remove_drained(&mut self) {
         self.services
             .retain(|it| !it.is_leaving || !it.group.is_empty());
     }
@@ -222,7 +222,7 @@ impl MeshRegistry {
         self.services.get(self.index_of(name).ok()?)
     }
 
-    pub fn get(&mut self, id: u32) -> Option<&mut MeshService> {
+    pub(crate) fn get(&mut self, id: u32) -> Option<&mut MeshService> {
         self.services.iter_mut().find(|it| it.id == id)
     }
 

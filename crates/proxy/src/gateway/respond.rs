@@ -12,7 +12,7 @@ use rayos_socket::stream::{StreamState, Streams};
 
 impl Session {
     /// Handles a complete response head: forwards it, or retries the request.
-    pub fn on_head(
+    pub(crate) fn on_head(
         &mut self,
         upstream: Upstream,
         response: UpstreamResponse,
@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Forwards the request and response bodies.
-    pub fn forward_response(
+    pub(crate) fn forward_response(
         &mut self,
         cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
@@ -148,7 +148,11 @@ impl Session {
         })
     }
 
-    pub fn relay(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) -> SessionPoll {
+    pub(crate) fn relay(
+        &mut self,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
         let GatewayStage::Upgraded(upstream, pipe) = &mut self.stage else {
             return SessionPoll::Done;
         };

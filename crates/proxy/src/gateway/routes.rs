@@ -24,7 +24,7 @@ pub struct RouteQuery<'a> {
 
 impl<'a> RouteQuery<'a> {
     /// `target` is the path, with the query if there is one.
-    pub fn new(
+    pub(crate) fn new(
         host: &'a str,
         target: &'a str,
         header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
@@ -37,7 +37,7 @@ impl<'a> RouteQuery<'a> {
     }
 
     /// The host without the mesh's DNS suffix.
-    pub fn service_name(&self) -> &'a str {
+    pub(crate) fn service_name(&self) -> &'a str {
         let name = self.host.strip_suffix('.').unwrap_or(self.host);
         let end = name.len().saturating_sub(DOMAIN.len());
         let is_ours = |domain: &str| domain.eq_ignore_ascii_case(DOMAIN);
@@ -49,7 +49,7 @@ impl<'a> RouteQuery<'a> {
 }
 
 /// Normalises a path as servers do, so that another spelling cannot bypass a route.
-pub fn normalized(path: &str) -> Cow<'_, str> {
+pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
     let mut pairs = path.as_bytes().windows(2);
     if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return path.into();
@@ -79,7 +79,7 @@ pub struct MeshRoute {
 
 impl MeshRoute {
     /// Returns why the route does not match, or `None` if it does.
-    pub fn mismatch(&self, query: &RouteQuery<'_>) -> Option<&'static str> {
+    pub(crate) fn mismatch(&self, query: &RouteQuery<'_>) -> Option<&'static str> {
         if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(query.host) {
             return Some("other host");
         }
@@ -96,13 +96,13 @@ impl MeshRoute {
     }
 
     /// Sort key that puts more specific routes first.
-    pub fn rank(&self) -> impl Ord + use<> {
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
         let specificity = (self.headers.len(), !self.host.is_empty(), self.path.len());
         (core::cmp::Reverse(specificity), self.name.clone())
     }
 
     /// Picks a target service at random, by weight.
-    pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
+    pub(crate) fn pick(&self, prng: &mut Prng) -> Option<&str> {
         let shares = self.to.iter().map(|(_, weight)| u64::from(*weight));
         let (service, _) = self.to.get(weighted_random(shares, prng)?)?;
         Some(service)

@@ -41,7 +41,7 @@ impl Diversion {
     }
 
     /// Returns the target service with a probability of `percent`.
-    pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
+    pub(crate) fn pick(&self, prng: &mut Prng) -> Option<&str> {
         (prng.below(100) < self.percent.into()).then_some(self.to.as_str())
     }
 }
@@ -64,7 +64,7 @@ pub struct MeshService {
 }
 
 impl MeshService {
-    pub fn new(id: u32, name: Name, settings: ProxySettings, seed: u64) -> Self {
+    pub(crate) fn new(id: u32, name: Name, settings: ProxySettings, seed: u64) -> Self {
         let group = BackendGroup::new(settings.policy.clone(), seed);
         let mut service = Self {
             id,
@@ -94,7 +94,7 @@ impl MeshService {
     }
 
     /// Counts a request and returns whether the rate limit allows it.
-    pub fn admit(&mut self, now: Instant) -> bool {
+    pub(crate) fn admit(&mut self, now: Instant) -> bool {
         self.counters.requests += 1;
         self.budget.on_request();
         let limiter = self.limiter.as_mut();

@@ -25,9 +25,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body transfer without progress is aborted after this time.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub enum GatewayStage {
+pub(crate) enum GatewayStage {
     Reading,
     Choosing,
     Connecting(Upstream, Instant),
@@ -40,20 +40,20 @@ pub enum GatewayStage {
 }
 
 #[derive(Clone, Copy)]
-pub struct Upstream {
+pub(crate) struct Upstream {
     pub server: StreamId,
     pub backend: BackendId,
     pub is_reused: bool,
 }
 
 #[derive(Clone)]
-pub struct UpstreamResponse {
+pub(crate) struct UpstreamResponse {
     pub status: u16,
     pub body: ProxiedBody,
     pub keeps_alive: bool,
 }
 
-pub struct Session {
+pub(crate) struct Session {
     pub client: StreamId,
     peer: IpAddr,
     pub stage: GatewayStage,
@@ -67,7 +67,7 @@ pub struct Session {
 }
 
 /// Resources that a session borrows for one step.
-pub struct GatewayContext<'a> {
+pub(crate) struct GatewayContext<'a> {
     pub now: Instant,
     pub registry: &'a mut MeshRegistry,
     pub idle: &'a mut IdlePool,
@@ -80,7 +80,7 @@ impl sessions::Session for Session {
 }
 
 impl Session {
-    pub fn new(now: Instant, client: StreamId, peer: Option<IpAddr>) -> Self {
+    pub(crate) fn new(now: Instant, client: StreamId, peer: Option<IpAddr>) -> Self {
         Self {
             client,
             peer: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
@@ -104,7 +104,7 @@ impl Session {
     }
 
     /// Heap memory used for message heads.
-    pub fn head_bytes(&self) -> usize {
+    pub(crate) fn head_bytes(&self) -> usize {
         let pending = self
             .pending
             .as_ref()
@@ -112,11 +112,18 @@ impl Session {
         pending + self.head_buffer.capacity() + self.out.capacity()
     }
 
-    pub fn service<'r>(&self, registry: &'r mut MeshRegistry) -> Option<&'r mut MeshService> {
+    pub(crate) fn service<'r>(
+        &self,
+        registry: &'r mut MeshRegistry,
+    ) -> Option<&'r mut MeshService> {
         registry.get(self.pending.as_ref()?.service)
     }
 
-    pub fn step(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) -> SessionPoll {
+    pub(crate) fn step(
+        &mut self,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
         loop {
             let is_upgraded = matches!(self.stage, GatewayStage::Upgraded(..));
             let is_requesting = matches!(
@@ -425,7 +432,7 @@ impl Session {
     }
 
     /// Records an instance's failure and retries if allowed. The client has received nothing yet.
-    pub fn retry(&mut self, id: BackendId, why: &str, cx: &mut GatewayContext<'_>) {
+    pub(crate) fn retry(&mut self, id: BackendId, why: &str, cx: &mut GatewayContext<'_>) {
         let Some(service) = self.service(cx.registry) else {
             self.stage = GatewayStage::Closing;
             return;
@@ -479,7 +486,11 @@ impl Session {
     }
 
     /// Aborts both connections, discarding data in transit.
-    pub fn abort(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) -> SessionPoll {
+    pub(crate) fn abort(
+        &mut self,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
         if let Some(upstream) = self.upstream() {
             self.release_upstream(upstream, cx, streams);
         }
@@ -489,7 +500,7 @@ impl Session {
     }
 }
 
-pub fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
+pub(crate) fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
     streams.abort(upstream.server);
     streams.release(upstream.server);
 }

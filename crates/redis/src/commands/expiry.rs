@@ -8,7 +8,7 @@ use crate::resp::RespWriter;
 use crate::state::value::Item;
 use crate::state::{ReadContext, WriteContext};
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     write("expire", -3, KEY, |to, args, reply| {
         expire(to, args, reply, "expire", SECONDS)
     }),
@@ -38,23 +38,23 @@ pub const ROWS: &[RedisCommand] = &[
 
 /// Unit and base of an expiry argument.
 #[derive(Clone, Copy)]
-pub struct ExpiryUnit {
+pub(crate) struct ExpiryUnit {
     milliseconds: i64,
     /// Counts from 1970, not from now.
     is_absolute: bool,
 }
 
-pub const SECONDS: ExpiryUnit = ExpiryUnit {
+pub(crate) const SECONDS: ExpiryUnit = ExpiryUnit {
     milliseconds: 1000,
     is_absolute: false,
 };
-pub const MILLISECONDS: ExpiryUnit = ExpiryUnit {
+pub(crate) const MILLISECONDS: ExpiryUnit = ExpiryUnit {
     milliseconds: 1,
     is_absolute: false,
 };
 
 impl ExpiryUnit {
-    pub const fn at(self) -> Self {
+    pub(crate) const fn at(self) -> Self {
         Self {
             is_absolute: true,
             ..self
@@ -62,7 +62,7 @@ impl ExpiryUnit {
     }
 
     /// The unit that an option such as `PX` stands for.
-    pub fn from_option(arg: &[u8]) -> Option<Self> {
+    pub(crate) fn from_option(arg: &[u8]) -> Option<Self> {
         let options = [
             ("ex", SECONDS),
             ("px", MILLISECONDS),
@@ -82,7 +82,7 @@ impl ExpiryUnit {
     }
 
     /// Parses the expiry time of a value that is being set. The argument must be positive.
-    pub fn parse_expiry(
+    pub(crate) fn parse_expiry(
         self,
         arg: &[u8],
         now: u64,
@@ -97,7 +97,7 @@ impl ExpiryUnit {
 }
 
 /// Parses a blocking command's timeout into milliseconds; 0 means no timeout.
-pub fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
+pub(crate) fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
     let invalid = RedisError::Other("ERR timeout is not a float or out of range");
     let seconds = float(arg).map_err(|_| invalid)?;
     if seconds < 0.0 {

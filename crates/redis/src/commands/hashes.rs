@@ -11,7 +11,7 @@ use crate::state::legacy::DISTSTORE;
 use crate::state::value::Hash;
 use crate::state::{ReadContext, WriteContext};
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     grow("hset", -4, KEY, |to, args, reply| {
         let added = set(to, args, "hset")?;
         reply.count(added);

@@ -13,7 +13,7 @@ use crate::state::{ReadContext, WriteContext};
 
 const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     grow("lpush", -3, KEY, |to, args, reply| {
         push(to, args, reply, ListEnd::Left, false)
     }),

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 const SOURCES: KeySpec = KeySpec::Counted(1);
 const STORED_SOURCES: KeySpec = KeySpec::Counted(2);
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     read("zunion", -3, SOURCES, |from, args, reply| {
         merge(from, args, reply, SetOperation::Union)
     })

@@ -24,7 +24,7 @@ use crate::resp::RespWriter;
 use crate::session::{self, RedisSession, SessionContext};
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
-pub use expiry::timeout;
+pub(crate) use expiry::timeout;
 
 /// Handlers get all arguments, starting with the command's name.
 type Read = fn(&ReadContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
@@ -154,7 +154,7 @@ impl RedisCommand {
     }
 
     /// Estimates the number of elements that the command will visit.
-    pub fn work(&self, keys: &Keyspace, args: Arguments<'_>) -> usize {
+    pub(crate) fn work(&self, keys: &Keyspace, args: Arguments<'_>) -> usize {
         /// Number of moves that cost as much as one visit.
         const MOVES_PER_VISIT: usize = 128;
         let length = |key| keys.items().get(key).map_or(0, |item| item.value.len());
@@ -191,7 +191,7 @@ impl RedisCommand {
     }
 
     /// The keys among a command's arguments.
-    pub fn keys_of<'a>(&self, args: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn keys_of<'a>(&self, args: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
         let (first, count, step) = match self.keys {
             KeySpec::None => (0, 0, 1),
             KeySpec::At(first, last, step) => {

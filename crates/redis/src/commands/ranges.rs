@@ -13,7 +13,7 @@ use crate::state::value::{Item, Stored};
 use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     read("zrange", -4, KEY, |from, args, reply| {
         reply_range(from, args, reply, By::Index, false)
     }),

@@ -16,7 +16,7 @@ use rayos_base::prng::Prng;
 const COUNT_MAX: usize = 10_000;
 
 /// The cursor and options of a scan.
-pub struct Scan<'a> {
+pub(crate) struct Scan<'a> {
     cursor: u64,
     count: usize,
     pattern: &'a [u8],
@@ -26,7 +26,7 @@ pub struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     /// Like Redis, validates only the cursor if there is nothing to scan.
-    pub fn parse(
+    pub(crate) fn parse(
         mut args: Arguments<'a>,
         is_empty: bool,
         has_kind: bool,
@@ -59,7 +59,7 @@ impl<'a> Scan<'a> {
 
     /// Replies with the next cursor and the matching entries. `write` encodes an entry and returns its number of
     /// elements.
-    pub fn run<V: Weight>(
+    pub(crate) fn run<V: Weight>(
         &self,
         from: &ReadContext<'_>,
         table: Option<&Table<V>>,
@@ -91,7 +91,7 @@ impl<'a> Scan<'a> {
 }
 
 /// Replies with `count` random entries, for `HRANDFIELD` and similar commands. A negative count allows duplicates.
-pub fn reply_random<V: Weight>(
+pub(crate) fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
     count: i64,
     from: &ReadContext<'_>,

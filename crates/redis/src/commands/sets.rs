@@ -15,7 +15,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     grow("sadd", -3, KEY, add),
     write("srem", -3, KEY, remove),
     read("sismember", 3, KEY, |from, args, reply| {
@@ -80,7 +80,7 @@ pub const ROWS: &[RedisCommand] = &[
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SetOperation {
+pub(crate) enum SetOperation {
     Union,
     Intersection,
     /// Members of the first set that are in none of the others.

@@ -14,7 +14,7 @@ use rayos_base::prng::Prng;
 
 const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     grow("zadd", -4, KEY, add).moves(),
     grow("zincrby", 4, KEY, |to, args, reply| {
         let amount = float(args.at(2))?;

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 const PAIRS: KeySpec = KeySpec::At(1, -1, 2);
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     read("get", 2, KEY, get),
     grow("set", -3, KEY, set),
     grow("setnx", 3, KEY, set_new),
@@ -351,7 +351,7 @@ fn add_float(
 }
 
 /// Returns the sum of two numbers as text. Fails with `invalid` if `old` is not a number.
-pub fn add_floats(
+pub(crate) fn add_floats(
     budget: &Budget,
     old: &[u8],
     amount: &[u8],

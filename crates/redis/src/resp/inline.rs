@@ -4,7 +4,7 @@ use super::request::{RespError, RespRequest};
 use alloc::vec::Vec;
 
 /// Splits a line as Redis does, and adds the arguments to `request`.
-pub fn split(mut line: &[u8], request: &mut RespRequest) -> Result<(), RespError> {
+pub(crate) fn split(mut line: &[u8], request: &mut RespRequest) -> Result<(), RespError> {
     let mut arg = Vec::new();
     loop {
         line = line.trim_ascii_start();

@@ -51,33 +51,33 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Limits the size of each reply. Only for reads: the result of a write must not depend on the node.
-    pub const fn up_to(self, bytes_max: usize) -> Self {
+    pub(crate) const fn up_to(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
     }
 
     /// Replaces replies by an error once `bytes` have been written. Their commands are still executed.
-    pub fn with_buffer_limit(mut self, bytes: usize) -> Self {
+    pub(crate) fn with_buffer_limit(mut self, bytes: usize) -> Self {
         self.buffer_max = self.out.as_ref().map_or(0, |out| out.len()) + bytes;
         self
     }
 
-    pub const fn weight_since(&self, mark: ReplyMark) -> usize {
+    pub(crate) const fn weight_since(&self, mark: ReplyMark) -> usize {
         self.weight - mark.weight
     }
 
-    pub const fn weight(&self) -> usize {
+    pub(crate) const fn weight(&self) -> usize {
         self.weight
     }
 
     /// Adds a command's work to the weight, so that slow commands end a pipeline as long replies do.
-    pub const fn charge(&mut self, elements: usize) {
+    pub(crate) const fn charge(&mut self, elements: usize) {
         self.weight = self
             .weight
             .saturating_add(elements.saturating_mul(ELEMENT_WEIGHT));
     }
 
     /// Begins the reply to the next command.
-    pub fn begin(&mut self) -> ReplyMark {
+    pub(crate) fn begin(&mut self) -> ReplyMark {
         self.limit = self.weight + self.bytes_max;
         self.start = self.out.as_ref().map_or(0, |out| out.len());
         ReplyMark {
@@ -113,7 +113,7 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Appends a command's whole reply, which a shard has encoded.
-    pub fn forward(&mut self, reply: &[u8]) {
+    pub(crate) fn forward(&mut self, reply: &[u8]) {
         let mark = self.begin();
         self.append(&[reply]);
         // Cannot fail: forwarded bytes have no weight.
@@ -124,7 +124,7 @@ impl<'a> RespWriter<'a> {
         self.status("OK");
     }
 
-    pub fn status(&mut self, text: &str) {
+    pub(crate) fn status(&mut self, text: &str) {
         self.write(&[b"+", text.as_bytes(), b"\r\n"]);
     }
 
@@ -143,7 +143,7 @@ impl<'a> RespWriter<'a> {
         self.header(b':', number as i64);
     }
 
-    pub fn boolean(&mut self, is_true: bool) {
+    pub(crate) fn boolean(&mut self, is_true: bool) {
         self.header(b':', is_true.into());
     }
 
@@ -163,7 +163,7 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    pub fn null(&mut self) {
+    pub(crate) fn null(&mut self) {
         self.write_null(b"$-1\r\n");
     }
 
@@ -178,7 +178,7 @@ impl<'a> RespWriter<'a> {
         }]);
     }
 
-    pub fn double(&mut self, number: f64) {
+    pub(crate) fn double(&mut self, number: f64) {
         match self.protocol {
             RespVersion::Resp2 => self.bulk_text(&ShortestFloat(number)),
             RespVersion::Resp3 => {
@@ -207,13 +207,13 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Begins an out-of-band push message.
-    pub fn push(&mut self, elements: usize) {
+    pub(crate) fn push(&mut self, elements: usize) {
         let kind = self.or_array(b'>');
         self.header(kind, elements as i64);
     }
 
     /// Begins an array of pairs, which is nested in RESP3 and flat in RESP2.
-    pub fn pairs(&mut self, pairs: usize) {
+    pub(crate) fn pairs(&mut self, pairs: usize) {
         self.array(if self.protocol == RespVersion::Resp3 {
             pairs
         } else {
@@ -222,14 +222,14 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Begins one element of `pairs`.
-    pub fn pair(&mut self) {
+    pub(crate) fn pair(&mut self) {
         if self.protocol == RespVersion::Resp3 {
             self.array(2);
         }
     }
 
     /// An array whose length is known only when `write` has written its elements.
-    pub fn array_of(&mut self, write: impl FnOnce(&mut Self) -> usize) {
+    pub(crate) fn array_of(&mut self, write: impl FnOnce(&mut Self) -> usize) {
         let start = self.out.as_ref().map_or(0, |out| out.len());
         let elements = write(self);
         let end = self.out.as_ref().map_or(0, |out| out.len());

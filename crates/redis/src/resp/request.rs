@@ -58,7 +58,7 @@ impl RespRequest {
         self.args.capacity()
     }
 
-    pub fn args(&self) -> Arguments<'_> {
+    pub(crate) fn args(&self) -> Arguments<'_> {
         Arguments::new(self.count, &self.args)
     }
 
@@ -100,7 +100,7 @@ impl RespParser {
     }
 
     /// Consumes `bytes` until a request is complete. The arguments of a request longer than `bytes_max` are discarded.
-    pub fn feed(
+    pub(crate) fn feed(
         &mut self,
         bytes: &mut &[u8],
         bytes_max: usize,
@@ -155,7 +155,7 @@ impl RespParser {
     }
 
     /// Recycles the buffer of a finished request.
-    pub fn reuse(&mut self, mut request: RespRequest) {
+    pub(crate) fn reuse(&mut self, mut request: RespRequest) {
         let is_idle = self.request.args.capacity() == 0;
         if is_idle && request.args.capacity() <= IDLE_CAPACITY {
             request.args.clear();

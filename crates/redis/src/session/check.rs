@@ -49,7 +49,7 @@ impl RedisSession {
 }
 
 /// Detects HTTP. A web page could make a browser send a request here whose body would run as commands.
-pub fn is_http(args: Arguments<'_>) -> bool {
+pub(crate) fn is_http(args: Arguments<'_>) -> bool {
     let first = args.at(0);
     [&b"POST"[..], b"HOST:"]
         .iter()

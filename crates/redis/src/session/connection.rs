@@ -12,7 +12,7 @@ use crate::resp::RespVersion;
 use alloc::format;
 use alloc::string::String;
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     local("auth", -2, auth),
     local("hello", -1, hello),
     local("ping", -1, ping),
@@ -59,7 +59,7 @@ pub const ROWS: &[RedisCommand] = &[
 const NO_SCRIPTS: &str = "refused: there are no scripts";
 
 /// Whether `command` is allowed before `AUTH`.
-pub fn is_allowed_before_auth(command: &RedisCommand) -> bool {
+pub(crate) fn is_allowed_before_auth(command: &RedisCommand) -> bool {
     ["auth", "hello", "quit", "reset"].contains(&command.name)
 }
 

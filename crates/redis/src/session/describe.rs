@@ -13,13 +13,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 /// The Redis version whose commands and errors are implemented. Clients check that it is recent enough.
-pub const VERSION: &str = "7.0.15";
+pub(crate) const VERSION: &str = "7.0.15";
 
 fn is(arg: &[u8], option: &str) -> bool {
     arg.eq_ignore_ascii_case(option.as_bytes())
 }
 
-pub fn info(
+pub(crate) fn info(
     session: &mut RedisSession,
     args: Arguments<'_>,
     node: &SessionContext<'_>,
@@ -93,7 +93,7 @@ pub fn info(
     Ok(())
 }
 
-pub fn config(
+pub(crate) fn config(
     session: &mut RedisSession,
     args: Arguments<'_>,
     node: &SessionContext<'_>,
@@ -132,7 +132,7 @@ pub fn config(
     Ok(())
 }
 
-pub fn command(
+pub(crate) fn command(
     session: &mut RedisSession,
     args: Arguments<'_>,
     _: &SessionContext<'_>,

@@ -17,7 +17,7 @@ use rayos_base::time::{Duration, Instant};
 /// More than a connection can hold before it authenticates: one inline command, and short replies.
 pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-pub const NO_MEMORY: RedisError =
+pub(crate) const NO_MEMORY: RedisError =
     RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
 /// Longer than a merely slow network would stall a client.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);

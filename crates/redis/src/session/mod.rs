@@ -13,11 +13,12 @@ mod routing;
 mod subscriptions;
 mod transaction;
 
-pub use connection::ROWS as CONNECTION;
+pub(crate) use connection::ROWS as CONNECTION;
 pub use memory::UNAUTHENTICATED_BYTES;
-pub use routing::{ROWS as SHARDS, RoutedBatch, RoutedReply};
-pub use subscriptions::ROWS as SUBSCRIPTIONS;
-pub use transaction::ROWS as TRANSACTIONS;
+pub(crate) use routing::ROWS as SHARDS;
+pub use routing::{RoutedBatch, RoutedReply};
+pub(crate) use subscriptions::ROWS as SUBSCRIPTIONS;
+pub(crate) use transaction::ROWS as TRANSACTIONS;
 
 use crate::arguments::Arguments;
 use crate::budget::{BYTE_WORK, request_work};

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 const IDLE_CAPACITY: usize = 64;
 
 #[derive(Default)]
-pub struct Output {
+pub(crate) struct Output {
     bytes: Vec<u8>,
     sent: usize,
     /// Where the latest reply begins.
@@ -15,35 +15,35 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.unsent().len()
     }
 
-    pub fn unsent(&self) -> &[u8] {
+    pub(crate) fn unsent(&self) -> &[u8] {
         self.bytes.get(self.sent..).unwrap_or_default()
     }
 
     /// Starts a new reply, and returns the buffer to append it to.
-    pub fn buffer(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         self.start = self.bytes.len();
         &mut self.bytes
     }
 
     /// Allocated bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
     /// Whether output was sent since the last call, or none is pending.
-    pub fn has_progressed(&mut self) -> bool {
+    pub(crate) fn has_progressed(&mut self) -> bool {
         core::mem::take(&mut self.has_progressed) || self.len() == 0
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    pub fn consume(&mut self, bytes: usize) {
+    pub(crate) fn consume(&mut self, bytes: usize) {
         self.has_progressed |= bytes > 0;
         self.sent = self.bytes.len().min(self.sent + bytes);
         if self.sent == self.bytes.len() {
@@ -60,7 +60,7 @@ impl Output {
     }
 
     /// Removes the latest reply if it is null.
-    pub fn pop_null(&mut self) -> bool {
+    pub(crate) fn pop_null(&mut self) -> bool {
         let reply = self.bytes.get(self.start..).unwrap_or_default();
         let is_null = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&reply);
         if is_null {

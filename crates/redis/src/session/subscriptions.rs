@@ -13,7 +13,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     local("subscribe", -2, |session, args, _, clients| {
         subscribe(session, args, clients, false)
     }),
@@ -36,7 +36,7 @@ pub const ROWS: &[RedisCommand] = &[
 ];
 
 /// Commands that a subscriber may use in RESP2.
-pub fn is_allowed(command: &RedisCommand) -> bool {
+pub(crate) fn is_allowed(command: &RedisCommand) -> bool {
     [
         "subscribe",
         "psubscribe",
@@ -50,7 +50,7 @@ pub fn is_allowed(command: &RedisCommand) -> bool {
 }
 
 #[derive(Default)]
-pub struct Subscriptions {
+pub(crate) struct Subscriptions {
     channels: BTreeSet<Box<[u8]>>,
     patterns: BTreeSet<Box<[u8]>>,
     pub bytes: usize,
@@ -64,11 +64,11 @@ const fn subscription_bytes(name: &[u8]) -> usize {
 }
 
 impl Subscriptions {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 

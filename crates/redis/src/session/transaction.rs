@@ -10,7 +10,7 @@ use crate::entry::{EntryBuilder, WatchedKey};
 use crate::error::RedisError;
 use alloc::vec::Vec;
 
-pub const ROWS: &[RedisCommand] = &[
+pub(crate) const ROWS: &[RedisCommand] = &[
     local("multi", 1, multi),
     local("exec", 1, exec),
     local("discard", 1, discard),
@@ -27,20 +27,20 @@ pub const ROWS: &[RedisCommand] = &[
 /// All watched keys go into the transaction's entry, which needs space for the commands too.
 const WATCHED_BYTES_MAX: usize = 16 * 1024;
 
-pub struct Transaction {
+pub(crate) struct Transaction {
     builder: EntryBuilder,
     /// A command was rejected, so `EXEC` will fail.
     is_aborted: bool,
 }
 
 impl Transaction {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.builder.allocated_bytes()
     }
 }
 
 /// Whether `command` runs immediately instead of being queued after `MULTI`.
-pub fn is_direct(command: &RedisCommand) -> bool {
+pub(crate) fn is_direct(command: &RedisCommand) -> bool {
     ["multi", "exec", "discard", "watch", "quit", "reset"].contains(&command.name)
 }
 

@@ -85,7 +85,7 @@ impl ShardDirectory {
         block_of(key).map_or(FIRST_SHARD, |block| self.owners[block])
     }
 
-    pub fn epoch(&self, shard: ShardId) -> u64 {
+    pub(crate) fn epoch(&self, shard: ShardId) -> u64 {
         self.shards.get(&shard).map_or(0, |it| it.epoch)
     }
 

@@ -15,6 +15,8 @@ pub use directory::{
 pub use operation::{
     Blob, ExportCursor, ShardOperation, ShardResponse, ShardWork, TransactionId, TransferChunk,
 };
-pub use plan::{TransactionPlan, is_for_first, is_global, keys_of, shard_of};
+pub(crate) use plan::is_for_first;
+pub use plan::{TransactionPlan, is_global, keys_of, shard_of};
 pub use replies::RespReplies;
-pub use slots::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, block_of, slot_of};
+pub(crate) use slots::block_of;
+pub use slots::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, slot_of};

@@ -40,7 +40,7 @@ pub fn is_global(args: Arguments<'_>) -> bool {
 }
 
 /// Whether the entry uses only keys that never leave the first shard.
-pub fn is_for_first(entry: &StoreEntry<'_>) -> bool {
+pub(crate) fn is_for_first(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
 }
 

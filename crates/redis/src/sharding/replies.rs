@@ -19,7 +19,7 @@ fn head(reply: &[u8]) -> Option<(u8, usize, &[u8])> {
 
 impl<'a> RespReplies<'a> {
     /// The elements of an array.
-    pub fn elements(array: &'a [u8]) -> Self {
+    pub(crate) fn elements(array: &'a [u8]) -> Self {
         Self(head(array).map_or(&[], |(.., rest)| rest))
     }
 
@@ -50,7 +50,7 @@ impl<'a> Iterator for RespReplies<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ReplyMerge {
+pub(crate) enum ReplyMerge {
     /// All replies are identical.
     Same,
     Sum,
@@ -60,7 +60,7 @@ pub enum ReplyMerge {
 }
 
 impl ReplyMerge {
-    pub fn write(self, replies: &[&[u8]], seed: u64, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, replies: &[&[u8]], seed: u64, out: &mut Vec<u8>) {
         if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
             return out.extend_from_slice(error);
         }

@@ -23,7 +23,7 @@ pub fn slot_of(key: &[u8]) -> usize {
 
 /// The key's block; `None` for `rayos:` keys. That prefix was once the kernel's, so they stay in the first shard, where
 /// existing stores have them.
-pub fn block_of(key: &[u8]) -> Option<usize> {
+pub(crate) fn block_of(key: &[u8]) -> Option<usize> {
     (!key.starts_with(b"rayos:")).then(|| slot_of(key) / BLOCK_SLOTS)
 }
 
@@ -33,11 +33,11 @@ pub struct SlotBlockSet([u64; BLOCKS / 64]);
 impl SlotBlockSet {
     pub const ALL: Self = Self([u64::MAX; BLOCKS / 64]);
 
-    pub const fn has(&self, block: usize) -> bool {
+    pub(crate) const fn has(&self, block: usize) -> bool {
         self.0[block / 64] >> (block % 64) & 1 == 1
     }
 
-    pub fn has_key(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_key(&self, key: &[u8]) -> bool {
         block_of(key).is_some_and(|block| self.has(block))
     }
 

@@ -19,17 +19,17 @@ pub struct ReadContext<'a> {
 }
 
 impl<'a> ReadContext<'a> {
-    pub fn item(&self, key: &[u8]) -> Option<&'a Item> {
+    pub(crate) fn item(&self, key: &[u8]) -> Option<&'a Item> {
         self.keys.get(key, self.now)
     }
 
     /// Whether `KEYS` and similar commands list `item`.
-    pub const fn is_listed(&self, item: &Item) -> bool {
+    pub(crate) const fn is_listed(&self, item: &Item) -> bool {
         item.expires > self.now
     }
 
     /// The value of a key; fails unless it has type `T`.
-    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
+    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
         let item = self.item(key);
         item.map(|item| T::of(&item.value).ok_or(RedisError::WrongType))
             .transpose()
@@ -49,7 +49,7 @@ pub struct WriteContext<'a> {
 }
 
 impl WriteContext<'_> {
-    pub fn as_read(&self) -> ReadContext<'_> {
+    pub(crate) fn as_read(&self) -> ReadContext<'_> {
         ReadContext {
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
@@ -58,28 +58,28 @@ impl WriteContext<'_> {
         }
     }
 
-    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
+    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
         self.as_read().get(key)
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.as_read().item(key).is_some()
     }
 
     /// Fails if `bytes` more would exceed the quota.
-    pub fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
+    pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
         is_enough.then_some(()).ok_or(RedisError::Full)
     }
 
     /// Like `check_quota`, but allows the margin above the quota.
-    pub fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
+    pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
         fits.then_some(()).ok_or(RedisError::Full)
     }
 
     /// See `Keyspace::change`.
-    pub fn change<T: Stored, R>(
+    pub(crate) fn change<T: Stored, R>(
         &mut self,
         key: &[u8],
         act: impl FnOnce(&mut T) -> Result<R, RedisError>,
@@ -91,26 +91,26 @@ impl WriteContext<'_> {
     }
 
     /// Sets a value, replacing any existing one.
-    pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
+    pub(crate) fn put(&mut self, key: &[u8], value: Value, expires: u64) {
         self.keys().put(key, value, expires);
         self.wake(key);
     }
 
     /// Removes a key. Returns `None` if it was absent or expired.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Item> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let now = self.now;
         self.keys().remove(key).filter(|item| item.expires > now)
     }
 
-    pub fn set_expiry(&mut self, key: &[u8], expires: u64) {
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
         self.keys().set_expiry(key, expires);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.clear_database(self.database.into());
     }
 
-    pub fn clear_all(&mut self) {
+    pub(crate) fn clear_all(&mut self) {
         (0..SYSTEM).for_each(|number| self.clear_database(number));
     }
 

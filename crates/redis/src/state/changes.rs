@@ -12,7 +12,7 @@ type ChangeVisitor<'a> = dyn FnMut(Option<&[u8]>, Option<&Item>) + 'a;
 
 /// The changes to a database since the last `drain_changes`.
 #[derive(Default)]
-pub struct ChangedKeys {
+pub(crate) struct ChangedKeys {
     /// Each key's previous version; 0 if it was absent.
     pub keys: BTreeMap<Box<[u8]>, u64>,
     /// All keys were deleted or replaced.

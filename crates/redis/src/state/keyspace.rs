@@ -40,16 +40,16 @@ impl Keyspace {
         self.items.is_empty()
     }
 
-    pub fn expiring(&self) -> usize {
+    pub(crate) fn expiring(&self) -> usize {
         self.expiring.len()
     }
 
-    pub const fn items(&self) -> &Table<Item> {
+    pub(crate) const fn items(&self) -> &Table<Item> {
         &self.items
     }
 
     /// When the next deletion is due; immediately while a cleared table is being freed.
-    pub fn next_expiry(&self) -> Option<u64> {
+    pub(crate) fn next_expiry(&self) -> Option<u64> {
         let next = self.expiring.first().map(|(expires, _)| *expires);
         if self.cleared.is_none() {
             next
@@ -59,7 +59,7 @@ impl Keyspace {
     }
 
     /// Frees up to `count` keys of the cleared table.
-    pub fn free(&mut self, count: usize) {
+    pub(crate) fn free(&mut self, count: usize) {
         if let Some(table) = &mut self.cleared {
             (0..count).for_each(|_| table.remove_first());
             if table.is_empty() {
@@ -68,13 +68,13 @@ impl Keyspace {
         }
     }
 
-    pub fn get(&self, key: &[u8], now: u64) -> Option<&Item> {
+    pub(crate) fn get(&self, key: &[u8], now: u64) -> Option<&Item> {
         self.items.get(key).filter(|item| item.expires > now)
     }
 
     /// Changes a value, starting from an empty one if the key is absent. If `act` fails, it must not have changed
     /// anything. A value left without elements is deleted.
-    pub fn change<T: Stored, R>(
+    pub(crate) fn change<T: Stored, R>(
         &mut self,
         key: &[u8],
         now: u64,
@@ -101,7 +101,7 @@ impl Keyspace {
     }
 
     /// Sets a value, replacing any existing one; an empty value deletes the key.
-    pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
+    pub(crate) fn put(&mut self, key: &[u8], value: Value, expires: u64) {
         if value.is_empty() {
             self.remove(key);
             return;
@@ -123,14 +123,14 @@ impl Keyspace {
         self.reschedule(key, old.map_or(Item::NEVER, |old| old.expires), expires);
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Option<Item> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         self.before_change(key);
         let item = self.items.remove(key)?;
         self.reschedule(key, item.expires, Item::NEVER);
         Some(item)
     }
 
-    pub fn set_expiry(&mut self, key: &[u8], expires: u64) {
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
         self.before_change(key);
         let version = self.next_version();
         let old = self.items.change(key, |item| {
@@ -142,7 +142,7 @@ impl Keyspace {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if let Some(changed_keys) = &mut self.changed_keys {
             changed_keys.is_cleared = true;
         }
@@ -164,7 +164,7 @@ impl Keyspace {
     }
 
     /// Deletes at most `max` keys that have expired; returns how many there were.
-    pub fn expire(&mut self, now: u64, max: usize) -> usize {
+    pub(crate) fn expire(&mut self, now: u64, max: usize) -> usize {
         let mut count = 0;
         while count < max
             && let Some(&(expires, hash)) =

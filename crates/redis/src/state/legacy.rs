@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 /// A table has the name of its old key without this prefix.
 const PREFIX: &[u8] = b"rayos:";
 const JOIN_PREFIX: &[u8] = b"rayos:join:";
-pub const DISTSTORE: &[u8] = b"rayos:diststore";
+pub(crate) const DISTSTORE: &[u8] = b"rayos:diststore";
 /// The order determines the versions that these keys get in a replayed flush.
 const HASHES: [&[u8]; 5] = [
     b"rayos:schedule:wishes",
@@ -26,7 +26,7 @@ const HASHES: [&[u8]; 5] = [
 
 impl StoreState {
     /// An empty state that will never see old entries.
-    pub fn migrated() -> Self {
+    pub(crate) fn migrated() -> Self {
         Self {
             is_migrated: true,
             ..Self::default()
@@ -90,7 +90,7 @@ impl StoreState {
 }
 
 impl WriteContext<'_> {
-    pub const fn is_legacy(&self) -> bool {
+    pub(crate) const fn is_legacy(&self) -> bool {
         !self.state.is_migrated
     }
 }

@@ -7,7 +7,7 @@ use alloc::collections::VecDeque;
 const ELEMENT_OVERHEAD: usize = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ListEnd {
+pub(crate) enum ListEnd {
     Left,
     Right,
 }
@@ -35,15 +35,15 @@ impl List {
         self.elements.iter().map(|element| &**element)
     }
 
-    pub fn get(&self, index: usize) -> Option<&[u8]> {
+    pub(crate) fn get(&self, index: usize) -> Option<&[u8]> {
         self.elements.get(index).map(|element| &**element)
     }
 
-    pub fn range(&self, indexes: core::ops::Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn range(&self, indexes: core::ops::Range<usize>) -> impl Iterator<Item = &[u8]> {
         self.elements.range(indexes).map(|element| &**element)
     }
 
-    pub fn push(&mut self, end: ListEnd, element: &[u8]) {
+    pub(crate) fn push(&mut self, end: ListEnd, element: &[u8]) {
         self.bytes += ELEMENT_OVERHEAD + element.len();
         match end {
             ListEnd::Left => self.elements.push_front(element.into()),
@@ -51,7 +51,7 @@ impl List {
         }
     }
 
-    pub fn pop(&mut self, end: ListEnd) -> Option<Box<[u8]>> {
+    pub(crate) fn pop(&mut self, end: ListEnd) -> Option<Box<[u8]>> {
         let element = match end {
             ListEnd::Left => self.elements.pop_front(),
             ListEnd::Right => self.elements.pop_back(),
@@ -62,19 +62,19 @@ impl List {
     }
 
     /// Puts an element in front of the one at `index`, which is at most the length.
-    pub fn insert(&mut self, index: usize, element: &[u8]) {
+    pub(crate) fn insert(&mut self, index: usize, element: &[u8]) {
         self.bytes += ELEMENT_OVERHEAD + element.len();
         self.elements.insert(index, element.into());
     }
 
-    pub fn replace(&mut self, index: usize, element: &[u8]) {
+    pub(crate) fn replace(&mut self, index: usize, element: &[u8]) {
         if let Some(old) = self.elements.get_mut(index) {
             self.bytes = self.bytes - old.len() + element.len();
             *old = element.into();
         }
     }
 
-    pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         let bytes = &mut self.bytes;
         self.elements.retain(|element| {
             let keep = keep(element);

@@ -7,15 +7,15 @@ mod access;
 mod changes;
 mod keyspace;
 pub(crate) mod legacy;
-pub mod list;
+pub(crate) mod list;
 mod participant;
 mod pending_restore;
 mod restore;
 mod shard;
 mod snapshot;
-pub mod sorted;
+pub(crate) mod sorted;
 pub mod system;
-pub mod table;
+pub(crate) mod table;
 mod transfer;
 pub mod value;
 
@@ -248,7 +248,7 @@ impl StoreState {
             .min()
     }
 
-    pub fn database(&self, number: u8) -> Option<&Keyspace> {
+    pub(crate) fn database(&self, number: u8) -> Option<&Keyspace> {
         self.databases[..SYSTEM].get(usize::from(number))
     }
 

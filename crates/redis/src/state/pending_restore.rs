@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 const TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Clone, Default)]
-pub struct PendingRestore {
+pub(crate) struct PendingRestore {
     /// A random ID of the upload.
     pub name: i64,
     /// Time of the latest chunk.
@@ -24,19 +24,24 @@ pub struct PendingRestore {
 }
 
 impl PendingRestore {
-    pub fn push(&mut self, chunk: &[u8]) {
+    pub(crate) fn push(&mut self, chunk: &[u8]) {
         self.bytes += chunk.len();
         self.chunks.push(chunk.into());
     }
 
-    pub const fn expires(&self) -> u64 {
+    pub(crate) const fn expires(&self) -> u64 {
         self.since.saturating_add(TIMEOUT_MS)
     }
 }
 
 impl WriteContext<'_> {
     /// Appends a chunk of a backup. A chunk at offset 0 starts a new upload and aborts any other.
-    pub fn receive(&mut self, name: i64, at: usize, chunk: &[u8]) -> Result<(), RestoreError> {
+    pub(crate) fn receive(
+        &mut self,
+        name: i64,
+        at: usize,
+        chunk: &[u8],
+    ) -> Result<(), RestoreError> {
         let state = &mut *self.state;
         if at == 0 {
             // Reject a file that is not a backup before all of it is sent.
@@ -59,7 +64,7 @@ impl WriteContext<'_> {
     }
 
     /// Replaces the clients' data, but never the system keyspace. Returns the number of keys.
-    pub fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
+    pub(crate) fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
         self.state
             .restore((name, bytes), (self.quota, self.version), self.clients)?;
         Ok(self.state.keys())

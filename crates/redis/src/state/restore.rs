@@ -74,7 +74,7 @@ pub struct SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    pub const HEADER_BYTES: usize = HEADER_BYTES;
+    pub(crate) const HEADER_BYTES: usize = HEADER_BYTES;
 
     /// A loader for a backup that will replace `present`. Both must fit in `quota` bytes.
     pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {

@@ -1,6 +1,7 @@
 //! Writes a snapshot or backup incrementally, while the data changes.
 //!
-//! ```text\n"rayoskv", version, time        8 + 8 bytes
+//! ```text
+//! "rayoskv", version, time        8 + 8 bytes
 //! records                         kind (1), length (4), contents
 //!   database                      number, changes (1 + 8); number 16 is the system keyspace
 //!   key                           kind of value, expiry, version, number of elements, name (1 + 8 + 8 + 4 + ...)
@@ -99,7 +100,7 @@ impl Pending {
 }
 
 /// A database's copy-on-write state for the running snapshot.
-pub struct KeyspaceSnapshot {
+pub(crate) struct KeyspaceSnapshot {
     /// The highest version that belongs to the snapshot.
     until: u64,
     /// Keys with a lower hash have been written.
@@ -111,14 +112,14 @@ pub struct KeyspaceSnapshot {
 }
 
 impl KeyspaceSnapshot {
-    pub fn preserve(&mut self, key: &[u8], item: &Item) {
+    pub(crate) fn preserve(&mut self, key: &[u8], item: &Item) {
         if self.cleared.is_none() && item.version <= self.until && key_hash(key) >= self.cursor {
             write_item(&mut self.early, key, item);
         }
     }
 
     /// Keeps a table that is being cleared; returns it if the snapshot has an older one.
-    pub fn preserve_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
+    pub(crate) fn preserve_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
         if self.cleared.is_some() {
             return Some(items);
         }
@@ -127,7 +128,7 @@ impl KeyspaceSnapshot {
     }
 }
 
-pub struct StoreSnapshotProgress {
+pub(crate) struct StoreSnapshotProgress {
     /// A backup that is being uploaded, and the number of its chunks written so far.
     pending_restore: Option<PendingRestore>,
     chunks_written: usize,

@@ -33,7 +33,7 @@ impl Sorted {
     }
 
     /// Bytes that a member counts against the quota.
-    pub const fn weight_of(member: &[u8]) -> usize {
+    pub(crate) const fn weight_of(member: &[u8]) -> usize {
         2 * (member.len() + f64::ENTRY)
     }
 
@@ -42,11 +42,11 @@ impl Sorted {
     }
 
     /// The members in hash order, for scans and random picks.
-    pub const fn scores(&self) -> &Table<f64> {
+    pub(crate) const fn scores(&self) -> &Table<f64> {
         &self.scores
     }
 
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.scores.get(member).copied()
     }
 
@@ -54,7 +54,7 @@ impl Sorted {
         self.order.iter().map(|(score, member)| (&**member, *score))
     }
 
-    pub fn range(
+    pub(crate) fn range(
         &self,
         ranks: core::ops::Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
@@ -63,25 +63,25 @@ impl Sorted {
             .map(|(score, member)| (&**member, *score))
     }
 
-    pub fn rank(&self, member: &[u8]) -> Option<usize> {
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
         Some(self.position(self.score(member)?, member))
     }
 
     /// The number of leading members for which `is_before` is true.
-    pub fn count_while(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
+    pub(crate) fn count_while(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
         self.order
             .partition_point(|(score, member)| is_before(*score, member))
     }
 
     /// Sets a member's score, and returns the previous one.
-    pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+    pub(crate) fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let old = self.scores.insert(member, score);
         self.reorder(member, old, Some(score));
         old
     }
 
     /// Begins up to `count` changes, if the budget covers their worst case.
-    pub fn edit<'a>(
+    pub(crate) fn edit<'a>(
         &'a mut self,
         count: usize,
         budget: &'a Budget,
@@ -121,7 +121,7 @@ impl Sorted {
     }
 
     /// Removes the first member, or the last one.
-    pub fn pop(&mut self, is_last: bool) -> Option<(Box<[u8]>, f64)> {
+    pub(crate) fn pop(&mut self, is_last: bool) -> Option<(Box<[u8]>, f64)> {
         let (score, member) = if is_last {
             self.order.pop_back()
         } else {
@@ -132,7 +132,7 @@ impl Sorted {
         Some((member, score))
     }
 
-    pub fn remove_range(&mut self, ranks: core::ops::Range<usize>) {
+    pub(crate) fn remove_range(&mut self, ranks: core::ops::Range<usize>) {
         for (_, member) in self.order.drain(ranks) {
             self.scores.remove(&member);
         }
@@ -152,7 +152,7 @@ impl Sorted {
 /// Changes many members in less than quadratic time.
 ///
 /// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
-pub struct SortedSetEditor<'a> {
+pub(crate) struct SortedSetEditor<'a> {
     sorted: &'a mut Sorted,
     budget: &'a Budget,
     moved: usize,
@@ -160,12 +160,12 @@ pub struct SortedSetEditor<'a> {
 }
 
 impl SortedSetEditor<'_> {
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.sorted.score(member)
     }
 
     /// Sets a member's score, or removes the member. Returns its previous score.
-    pub fn set(&mut self, member: &[u8], score: Option<f64>) -> Option<f64> {
+    pub(crate) fn set(&mut self, member: &[u8], score: Option<f64>) -> Option<f64> {
         let old = match score {
             Some(score) => self.sorted.scores.insert(member, score),
             None => self.sorted.scores.remove(member),

@@ -28,7 +28,7 @@ pub trait Weight {
 }
 
 /// The 48-bit hash by which names are ordered.
-pub fn key_hash(name: &[u8]) -> u64 {
+pub(crate) fn key_hash(name: &[u8]) -> u64 {
     let start = 0x9e37_79b9_7f4a_7c15 ^ name.len() as u64;
     let hash = name.chunks(8).fold(start, |hash, chunk| {
         let mut word = [0; 8];
@@ -161,11 +161,11 @@ impl<V: Weight> Table<V> {
     }
 
     /// Only for a table that is being freed: `bytes` is not updated.
-    pub fn remove_first(&mut self) {
+    pub(crate) fn remove_first(&mut self) {
         self.entries.pop_first();
     }
 
-    pub fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
+    pub(crate) fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
         let value = self
             .entries
             .get_mut(&NameRef::new(name) as &dyn HashedKey)?;
@@ -181,7 +181,7 @@ impl<V: Weight> Table<V> {
             .map(|(name, value)| (&*name.bytes, value))
     }
 
-    pub fn into_entries(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
         self.entries
             .into_iter()
             .map(|(name, value)| (name.bytes, value))
@@ -196,7 +196,7 @@ impl<V: Weight> Table<V> {
     }
 
     /// Visits about `count` entries from `cursor` on. Returns the next cursor, or 0 at the end.
-    pub fn scan<'a>(
+    pub(crate) fn scan<'a>(
         &'a self,
         cursor: u64,
         count: usize,
@@ -215,12 +215,12 @@ impl<V: Weight> Table<V> {
     }
 
     /// Upper bound on the average work of `pick`.
-    pub fn pick_work(&self) -> usize {
+    pub(crate) fn pick_work(&self) -> usize {
         VISIT_WORK * self.len().min(COUNTED_MAX) / 2
     }
 
     /// A random entry.
-    pub fn pick(&self, prng: &mut Prng) -> Option<(&[u8], &V)> {
+    pub(crate) fn pick(&self, prng: &mut Prng) -> Option<(&[u8], &V)> {
         if self.len() <= COUNTED_MAX {
             return self.iter().nth(prng.below(self.len() as u64) as usize);
         }
@@ -230,7 +230,7 @@ impl<V: Weight> Table<V> {
     }
 
     /// `count` distinct random entries, or all if there are fewer.
-    pub fn sample<'a>(
+    pub(crate) fn sample<'a>(
         &'a self,
         count: usize,
         prng: &'a mut Prng,

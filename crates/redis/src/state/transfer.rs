@@ -15,7 +15,7 @@ const CHUNK_VISITS: usize = 8192;
 
 impl StoreState {
     /// Appends a key with its value, if it has one.
-    pub fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
         if let Some(item) = self
             .database(database)
             .and_then(|keys| keys.get(key, self.clock))

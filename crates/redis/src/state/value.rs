@@ -100,11 +100,11 @@ impl Bytes {
     /// A growing string reserves an extra eighth, so that it is not copied on every write.
     const RESERVE: usize = 8;
 
-    pub fn new(bytes: &[u8]) -> Self {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
 
-    pub fn get(&self) -> &[u8] {
+    pub(crate) fn get(&self) -> &[u8] {
         &self.0
     }
 
@@ -130,7 +130,7 @@ pub struct Item {
 }
 
 impl Item {
-    pub const NEVER: u64 = u64::MAX;
+    pub(crate) const NEVER: u64 = u64::MAX;
 }
 
 impl Weight for Item {

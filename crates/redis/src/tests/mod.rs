@@ -10,7 +10,7 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 /// A cluster of one node: every entry is committed at once.
-pub struct Rig {
+pub(crate) struct Rig {
     pub state: StoreState,
     pub clients: RedisClients,
     pub sessions: BTreeMap<ClientId, RedisSession>,
@@ -48,7 +48,7 @@ mod sessions;
 mod snapshots;
 
 impl Rig {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             state: StoreState::default(),
             clients: RedisClients::default(),
@@ -61,7 +61,7 @@ impl Rig {
         }
     }
 
-    pub fn connect(&mut self) -> ClientId {
+    pub(crate) fn connect(&mut self) -> ClientId {
         self.next += 1;
         let session = RedisSession::new(self.next, &mut self.clients);
         self.sessions.insert(self.next, session);
@@ -69,7 +69,7 @@ impl Rig {
     }
 
     /// Feeds `bytes` to a session, and returns all its output.
-    pub fn send(&mut self, client: ClientId, mut bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn send(&mut self, client: ClientId, mut bytes: &[u8]) -> Vec<u8> {
         let mut output = Vec::new();
         loop {
             let session = self.sessions.get_mut(&client).unwrap();
@@ -126,13 +126,13 @@ impl Rig {
     }
 
     /// Steps a session without new input.
-    pub fn wake(&mut self, client: ClientId) {
+    pub(crate) fn wake(&mut self, client: ClientId) {
         let session = self.sessions.get_mut(&client).unwrap();
         session.step(b"", node!(self), &mut self.clients);
         while self.serve(client) {}
     }
 
-    pub fn fetch(&mut self, client: ClientId) -> Vec<u8> {
+    pub(crate) fn fetch(&mut self, client: ClientId) -> Vec<u8> {
         let session = self.sessions.get_mut(&client).unwrap();
         let output = session.output().to_vec();
         session.on_sent(output.len());
@@ -140,12 +140,12 @@ impl Rig {
     }
 
     /// Sends a line and returns the reply with spaces for line ends.
-    pub fn ask(&mut self, client: ClientId, line: &str) -> String {
+    pub(crate) fn ask(&mut self, client: ClientId, line: &str) -> String {
         readable(&self.send(client, &[line.as_bytes(), b"\r\n"].concat()))
     }
 }
 
-pub fn readable(reply: &[u8]) -> String {
+pub(crate) fn readable(reply: &[u8]) -> String {
     let text = String::from_utf8_lossy(reply).replace("\r\n", " ");
     text.trim_end().to_string()
 }

@@ -10,14 +10,14 @@ use rayos_base::prng::Prng;
 use std::format;
 use std::vec::Vec;
 
-pub fn snapshot(state: &mut StoreState, bytes: usize) -> Vec<u8> {
+pub(crate) fn snapshot(state: &mut StoreState, bytes: usize) -> Vec<u8> {
     state.begin_snapshot();
     core::iter::from_fn(|| state.next_snapshot_chunk(bytes))
         .flatten()
         .collect()
 }
 
-pub fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreError> {
+pub(crate) fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreError> {
     let mut restore = SnapshotLoader::default();
     for chunk in bytes.chunks(chunk) {
         restore.push(chunk)?;

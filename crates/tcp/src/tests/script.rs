@@ -44,7 +44,7 @@ pub(super) use accepted;
 
 /// Runs a scenario and compares the actual output with the expected one.
 #[track_caller]
-pub fn check(text: &str) {
+pub(crate) fn check(text: &str) {
     let mut script = Script::new();
     for line in text.lines() {
         let line = line.trim_end();

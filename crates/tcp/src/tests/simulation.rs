@@ -10,15 +10,15 @@ use rayos_socket::packet::Endpoint;
 use std::collections::BinaryHeap;
 use std::vec::Vec;
 
-pub const PORT: u16 = 80;
+pub(crate) const PORT: u16 = 80;
 
-pub fn address(side: usize) -> IpAddr {
+pub(crate) fn address(side: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, side as u8 + 1))
 }
 
 /// Properties and fault rates of the simulated link.
 #[derive(Clone, Debug)]
-pub struct LinkConditions {
+pub(crate) struct LinkConditions {
     pub delay: Duration,
     /// Maximum random extra delay, which reorders segments.
     pub jitter: Duration,
@@ -54,7 +54,7 @@ impl Default for LinkConditions {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Packet {
+pub(crate) struct Packet {
     arrives: Instant,
     number: u64,
     to: usize,
@@ -76,7 +76,7 @@ impl PartialOrd for Packet {
     }
 }
 
-pub struct Wire {
+pub(crate) struct Wire {
     pub conditions: LinkConditions,
     pub prng: Prng,
     packets: BinaryHeap<Packet>,
@@ -179,7 +179,7 @@ impl Wire {
     }
 }
 
-pub struct Simulation {
+pub(crate) struct Simulation {
     pub now: Instant,
     pub sides: [Tcp; 2],
     pub wire: Wire,
@@ -189,11 +189,11 @@ pub struct Simulation {
 
 impl Simulation {
     /// Side 1 listens.
-    pub fn new(seed: u64, conditions: LinkConditions) -> Self {
+    pub(crate) fn new(seed: u64, conditions: LinkConditions) -> Self {
         Self::with_memory(seed, conditions, [16 << 20; 2])
     }
 
-    pub fn with_memory(seed: u64, conditions: LinkConditions, memory: [usize; 2]) -> Self {
+    pub(crate) fn with_memory(seed: u64, conditions: LinkConditions, memory: [usize; 2]) -> Self {
         let [one, two] = memory;
         let mut sides = [Tcp::new([1; 16], one), Tcp::new([2; 16], two)];
         let listener = sides[1].listen(Tenant::KERNEL, None, PORT, 128).unwrap();
@@ -215,7 +215,7 @@ impl Simulation {
         }
     }
 
-    pub fn connect(&mut self) -> ConnectionId {
+    pub(crate) fn connect(&mut self) -> ConnectionId {
         let remote = Endpoint {
             address: address(1),
             port: PORT,
@@ -226,7 +226,7 @@ impl Simulation {
     }
 
     /// Opens a connection and returns both ends.
-    pub fn open(&mut self) -> (ConnectionId, ConnectionId) {
+    pub(crate) fn open(&mut self) -> (ConnectionId, ConnectionId) {
         let client = self.connect();
         let deadline = self.now + Duration::from_secs(100);
         loop {
@@ -237,7 +237,7 @@ impl Simulation {
         }
     }
 
-    pub fn transmit(&mut self) {
+    pub(crate) fn transmit(&mut self) {
         for side in 0..2 {
             let mut socket = Socket {
                 wire: &mut self.wire,
@@ -252,7 +252,7 @@ impl Simulation {
     }
 
     /// Advances to the next event; returns false if there is none up to `deadline`.
-    pub fn step(&mut self, deadline: Instant) -> bool {
+    pub(crate) fn step(&mut self, deadline: Instant) -> bool {
         self.transmit();
         let timers = self.sides.iter().filter_map(Tcp::next_deadline);
         let arrival = self.wire.packets.peek().map(|packet| packet.arrives);
@@ -292,7 +292,7 @@ impl Simulation {
         }
     }
 
-    pub fn run_for(&mut self, span: Duration) {
+    pub(crate) fn run_for(&mut self, span: Duration) {
         let deadline = self.now + span;
         while self.step(deadline) {}
     }

@@ -16,7 +16,7 @@ use rayos_base::token::Secret;
 use rayos_base::tpm::TpmFault;
 
 /// Maximum random bytes per job; every TPM can return this many at once.
-pub const RANDOM_BYTES_MAX: usize = 32;
+pub(crate) const RANDOM_BYTES_MAX: usize = 32;
 
 /// The number of a job; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

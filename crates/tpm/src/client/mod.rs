@@ -5,7 +5,7 @@
 //! next job starts, even if it failed. Only a job that times out while the TPM is busy leaks them until the TPM
 //! restarts.
 
-pub mod job;
+pub(crate) mod job;
 mod nv_load;
 mod nv_write;
 mod pcrs;

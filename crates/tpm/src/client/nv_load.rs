@@ -11,21 +11,21 @@ use crate::codec::simple::parse_one_sized;
 use alloc::boxed::Box;
 use rayos_base::limits::TPM_NV_BYTES;
 
-pub struct NvLoad {
+pub(crate) struct NvLoad {
     index: u32,
     /// The public area of the index, once read.
     public: Option<NvPublic>,
 }
 
 impl NvLoad {
-    pub const fn new(index: u32) -> Self {
+    pub(crate) const fn new(index: u32) -> Self {
         Self {
             index,
             public: None,
         }
     }
 
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         let index = self.index;
         let result = match (response, self.public) {
             (None, _) => return out.without_auth(&NvReadPublic { index }),
@@ -65,7 +65,7 @@ fn loaded(parts: &ResponseParts<'_>, public: &NvPublic) -> Result<TpmOutput, Tpm
 }
 
 /// Parses the response to `NvReadPublic`; `None` if the index does not exist.
-pub fn parse_read_public(
+pub(crate) fn parse_read_public(
     index: u32,
     response: Result<ResponseParts<'_>, TpmError>,
 ) -> Result<Option<NvPublic>, TpmError> {

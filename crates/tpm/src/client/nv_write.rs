@@ -14,7 +14,7 @@ use crate::codec::simple::FlushContext;
 use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 
-pub struct NvUpdate {
+pub(crate) struct NvUpdate {
     stage: Stage,
     public: NvPublic,
     owner: Option<Secret>,
@@ -39,11 +39,11 @@ enum Stage {
 }
 
 impl NvUpdate {
-    pub const fn store(index: u32, owner: Option<Secret>, data: [u8; TPM_NV_BYTES]) -> Self {
+    pub(crate) const fn store(index: u32, owner: Option<Secret>, data: [u8; TPM_NV_BYTES]) -> Self {
         Self::new(index, owner, Some(data))
     }
 
-    pub const fn remove(index: u32, owner: Option<Secret>) -> Self {
+    pub(crate) const fn remove(index: u32, owner: Option<Secret>) -> Self {
         Self::new(index, owner, None)
     }
 
@@ -59,7 +59,7 @@ impl NvUpdate {
         }
     }
 
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         let result = match response {
             None => Ok(Stage::ReadPublic),
             // A failure to close the session does not change the result.

@@ -9,17 +9,17 @@ use alloc::boxed::Box;
 use rayos_base::limits::PCRS_SHOWN;
 
 /// PCRs 0 to 15.
-pub const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
+pub(crate) const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
 /// Maximum read attempts; reading restarts when a PCR changes.
 const READS_MAX: u32 = 8;
 
-pub struct Extend {
+pub(crate) struct Extend {
     pub pcr: u32,
     pub digests: BankDigests,
 }
 
 impl Extend {
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         match response {
             None => match self.digests.missing(out.banks) {
                 // A bank that is not extended could be extended by anyone later.
@@ -37,7 +37,7 @@ impl Extend {
 
 /// Collects values that belong to the same update counter.
 #[derive(Default)]
-pub struct PcrCollector {
+pub(crate) struct PcrCollector {
     report: PcrReport,
     read_mask: u32,
     restarts: u32,
@@ -45,14 +45,14 @@ pub struct PcrCollector {
 
 impl PcrCollector {
     /// The next PCRs to read; `None` once all have been read.
-    pub fn missing(&self) -> Option<PcrRead> {
+    pub(crate) fn missing(&self) -> Option<PcrRead> {
         let missing = SHOWN & !self.read_mask;
         (missing != 0).then_some(PcrRead {
             selection: PcrSelection::sha256(missing),
         })
     }
 
-    pub fn add(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
+    pub(crate) fn add(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
         let read = PcrValues::parse(parameters)?;
         let new = read.selection.pcrs;
         if read.selection.algorithm != PcrSelection::sha256(0).algorithm {
@@ -77,7 +77,7 @@ impl PcrCollector {
     }
 
     /// Starts reading again; fails after `READS_MAX` times.
-    pub fn restart(&mut self) -> Result<(), TpmError> {
+    pub(crate) fn restart(&mut self) -> Result<(), TpmError> {
         self.read_mask = 0;
         self.restarts += 1;
         match self.restarts < READS_MAX {
@@ -86,16 +86,16 @@ impl PcrCollector {
         }
     }
 
-    pub const fn report(&self) -> &PcrReport {
+    pub(crate) const fn report(&self) -> &PcrReport {
         &self.report
     }
 }
 
 #[derive(Default)]
-pub struct ReadPcrs(PcrCollector);
+pub(crate) struct ReadPcrs(PcrCollector);
 
 impl ReadPcrs {
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         let added = match response {
             None => Ok(()),
             Some(Ok(parts)) => self.0.add(parts.parameters),

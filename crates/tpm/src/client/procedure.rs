@@ -15,17 +15,17 @@ use alloc::boxed::Box;
 use rayos_base::digest::{Digest, sha256};
 
 /// The response to the last command; `None` at the start.
-pub type LastResponse<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
+pub(crate) type LastResponse<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
 
 /// An encoded command.
 #[derive(Clone, Copy, Debug)]
-pub struct EncodedCommand {
+pub(crate) struct EncodedCommand {
     pub code: CommandCode,
     pub bytes: usize,
     pub response_handles: usize,
 }
 
-pub enum Next {
+pub(crate) enum Next {
     Send(EncodedCommand),
     End(Result<TpmOutput, TpmError>),
 }
@@ -37,7 +37,7 @@ impl From<TpmError> for Next {
 }
 
 /// Encodes the commands of a procedure.
-pub struct CommandWriter<'a> {
+pub(crate) struct CommandWriter<'a> {
     pub buffer: &'a mut [u8],
     pub nonces: &'a mut Nonces,
     /// The active banks.
@@ -45,16 +45,16 @@ pub struct CommandWriter<'a> {
 }
 
 impl CommandWriter<'_> {
-    pub fn without_auth<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
+    pub(crate) fn without_auth<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
         self.send(request, &mut Authorisation::None)
     }
 
     /// Writes a command that is authorised with the empty password.
-    pub fn with_empty_password<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
+    pub(crate) fn with_empty_password<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
         self.send(request, &mut Authorisation::EmptyPassword)
     }
 
-    pub fn send<'r, R: TpmCommand<'r>>(
+    pub(crate) fn send<'r, R: TpmCommand<'r>>(
         &mut self,
         request: &R,
         authorisation: &mut Authorisation<'_>,
@@ -70,24 +70,24 @@ impl CommandWriter<'_> {
 }
 
 /// A generator of nonces from a secret seed.
-pub struct Nonces {
+pub(crate) struct Nonces {
     seed: Digest,
     used: u64,
 }
 
 impl Nonces {
-    pub const fn new(seed: Digest) -> Self {
+    pub(crate) const fn new(seed: Digest) -> Self {
         Self { seed, used: 0 }
     }
 
-    pub fn next(&mut self) -> Digest {
+    pub(crate) fn next(&mut self) -> Digest {
         self.used += 1;
         sha256(&[b"rayos tpm nonce", &self.seed, &self.used.to_be_bytes()])
     }
 }
 
 /// The running procedure.
-pub enum Procedure {
+pub(crate) enum Procedure {
     Start(Start),
     Extend(Extend),
     ReadPcrs(Box<ReadPcrs>),
@@ -98,7 +98,7 @@ pub enum Procedure {
 }
 
 impl Procedure {
-    pub fn of(job: TpmJob) -> Self {
+    pub(crate) fn of(job: TpmJob) -> Self {
         match job {
             TpmJob::Extend { pcr, digests } => Self::Extend(Extend { pcr, digests }),
             TpmJob::ReadPcrs => Self::ReadPcrs(Box::default()),
@@ -114,7 +114,7 @@ impl Procedure {
         }
     }
 
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         match self {
             Self::Start(procedure) => procedure.step(response, out),
             Self::Extend(procedure) => procedure.step(response, out),

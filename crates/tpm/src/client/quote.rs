@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 use core::mem::take;
 use rayos_base::digest::sha256;
 
-pub struct Quote {
+pub(crate) struct Quote {
     stage: Stage,
     report: Box<QuoteReport>,
     /// The handle of the key while it is loaded.
@@ -37,7 +37,7 @@ enum Stage {
 }
 
 impl Quote {
-    pub fn new(nonce: Nonce) -> Self {
+    pub(crate) fn new(nonce: Nonce) -> Self {
         Self {
             stage: Stage::Begin,
             report: Box::new(QuoteReport {
@@ -51,7 +51,7 @@ impl Quote {
         }
     }
 
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         if self.stage == Stage::FlushKey {
             // A failure to flush the key does not change the result.
             return self.end();

@@ -6,13 +6,13 @@ use crate::codec::bytes::Malformed;
 use crate::codec::simple::{GetRandom, parse_one_sized};
 use rayos_base::fixed::Vec;
 
-pub struct Random {
+pub(crate) struct Random {
     wanted: usize,
     bytes: Vec<u8, RANDOM_BYTES_MAX>,
 }
 
 impl Random {
-    pub const fn new(wanted: usize) -> Self {
+    pub(crate) const fn new(wanted: usize) -> Self {
         Self {
             wanted,
             bytes: Vec::new(),
@@ -20,7 +20,7 @@ impl Random {
     }
 
     /// A response may have fewer bytes than requested, but at least one.
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         if self.wanted > RANDOM_BYTES_MAX {
             return TpmError::TooManyBytes.into();
         }

@@ -10,7 +10,7 @@ use crate::codec::response_code::ResponseCode;
 use crate::codec::simple::{SelfTest, Startup};
 
 #[derive(Default)]
-pub struct Start {
+pub(crate) struct Start {
     stage: Stage,
     pub identity: TpmIdentity,
     pub banks: ActiveBanks,
@@ -27,7 +27,7 @@ enum Stage {
 }
 
 impl Start {
-    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         let Some(response) = response else {
             self.stage = Stage::Startup;
             return out.without_auth(&Startup { is_clear: true });

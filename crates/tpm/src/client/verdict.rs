@@ -8,11 +8,11 @@ use crate::codec::response_code::ResponseCode;
 use rayos_base::time::Duration;
 
 /// Maximum retries of a command while the TPM is busy.
-pub const RETRIES_MAX: u32 = 16;
+pub(crate) const RETRIES_MAX: u32 = 16;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(1000);
 
-pub fn parse_response(
+pub(crate) fn parse_response(
     pending: EncodedCommand,
     bytes: &[u8],
 ) -> Result<ResponseParts<'_>, TpmError> {
@@ -27,18 +27,18 @@ pub fn parse_response(
 }
 
 /// A self-test that continues in the background is not sent again, which would restart it.
-pub fn may_retry(pending: EncodedCommand, code: ResponseCode, retries: u32) -> bool {
+pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode, retries: u32) -> bool {
     let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
     code.is_transient() && !is_testing && retries < RETRIES_MAX
 }
 
-pub fn retry_delay(retries: u32) -> Duration {
+pub(crate) fn retry_delay(retries: u32) -> Duration {
     let nanos = RETRY_PAUSE_MIN.as_nanos() << retries.min(10);
     Duration::from_nanos(nanos).min(RETRY_PAUSE_MAX)
 }
 
 /// Whether the TPM is unusable after this error.
-pub fn is_fatal(error: &TpmError) -> bool {
+pub(crate) fn is_fatal(error: &TpmError) -> bool {
     match error {
         TpmError::Refused { code, .. } => [
             ResponseCode::FAILURE,

@@ -11,8 +11,8 @@ use rayos_base::digest::DIGEST_BYTES;
 const GENERATED: u32 = 0xff54_4347;
 /// Bytes of a nonce (`TPM2B_DATA` of a TPM that knows SHA-512).
 pub const NONCE_BYTES_MAX: usize = 64;
-pub const MESSAGE_BYTES_MAX: usize = 256;
-pub const SIGNATURE_BYTES_MAX: usize = 128;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 256;
+pub(crate) const SIGNATURE_BYTES_MAX: usize = 128;
 /// Half of a signature on the curve P-256.
 const SIGNATURE_PART_BYTES_MAX: usize = 32;
 

@@ -6,7 +6,7 @@ use rayos_base::digest::Digest;
 /// A bank that this kernel supports.
 pub use rayos_base::hash::HashAlgorithm as Bank;
 
-pub const BANKS: [Bank; 4] = Bank::ALL;
+pub(crate) const BANKS: [Bank; 4] = Bank::ALL;
 
 /// A set of banks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -15,11 +15,11 @@ pub struct BankSet(u8);
 impl BankSet {
     pub const NONE: Self = Self(0);
 
-    pub const fn with(self, bank: Bank) -> Self {
+    pub(crate) const fn with(self, bank: Bank) -> Self {
         Self(self.0 | 1 << bank as u8)
     }
 
-    pub const fn has(self, bank: Bank) -> bool {
+    pub(crate) const fn has(self, bank: Bank) -> bool {
         self.0 & 1 << bank as u8 != 0
     }
 
@@ -66,7 +66,7 @@ impl BankDigests {
     }
 
     /// The digests for `banks` only.
-    pub fn only(&self, banks: BankSet) -> Self {
+    pub(crate) fn only(&self, banks: BankSet) -> Self {
         Self {
             sha1: self.sha1.filter(|_| banks.has(Bank::Sha1)),
             sha256: self.sha256.filter(|_| banks.has(Bank::Sha256)),
@@ -76,7 +76,7 @@ impl BankDigests {
     }
 
     /// The first of `banks` without a digest.
-    pub fn missing(&self, banks: BankSet) -> Option<Bank> {
+    pub(crate) fn missing(&self, banks: BankSet) -> Option<Bank> {
         banks.iter().find(|bank| self.of(*bank).is_none())
     }
 

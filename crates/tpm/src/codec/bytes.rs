@@ -19,7 +19,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub const fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
@@ -33,21 +33,24 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    pub fn array<const N: usize>(&mut self, name: &'static str) -> Result<[u8; N], Malformed> {
+    pub(crate) fn array<const N: usize>(
+        &mut self,
+        name: &'static str,
+    ) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed(name))?;
         self.rest = rest;
         Ok(*taken)
     }
 
-    pub fn u8(&mut self, name: &'static str) -> Result<u8, Malformed> {
+    pub(crate) fn u8(&mut self, name: &'static str) -> Result<u8, Malformed> {
         self.array(name).map(u8::from_be_bytes)
     }
 
-    pub fn u16(&mut self, name: &'static str) -> Result<u16, Malformed> {
+    pub(crate) fn u16(&mut self, name: &'static str) -> Result<u16, Malformed> {
         self.array(name).map(u16::from_be_bytes)
     }
 
-    pub fn u32(&mut self, name: &'static str) -> Result<u32, Malformed> {
+    pub(crate) fn u32(&mut self, name: &'static str) -> Result<u32, Malformed> {
         self.array(name).map(u32::from_be_bytes)
     }
 
@@ -56,13 +59,13 @@ impl<'a> Reader<'a> {
     }
 
     /// A `TPM2B`: bytes with a 16-bit length in front.
-    pub fn sized(&mut self, name: &'static str) -> Result<&'a [u8], Malformed> {
+    pub(crate) fn sized(&mut self, name: &'static str) -> Result<&'a [u8], Malformed> {
         let count = self.u16(name)?;
         self.bytes(usize::from(count), name)
     }
 
     /// Fails if bytes are left.
-    pub const fn finish(&self, name: &'static str) -> Result<(), Malformed> {
+    pub(crate) const fn finish(&self, name: &'static str) -> Result<(), Malformed> {
         match self.rest.is_empty() {
             true => Ok(()),
             false => Err(Malformed(name)),
@@ -101,7 +104,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub fn u8(&mut self, value: u8) {
+    pub(crate) fn u8(&mut self, value: u8) {
         self.bytes(&[value]);
     }
 
@@ -129,14 +132,14 @@ impl<'a> Writer<'a> {
     }
 
     /// Reserves a 16-bit length.
-    pub fn begin_sized(&mut self) -> LengthField {
+    pub(crate) fn begin_sized(&mut self) -> LengthField {
         let field = LengthField(self.length);
         self.u16(0);
         field
     }
 
     /// Sets the length to what was written since `begin_sized`.
-    pub fn end_sized(&mut self, field: LengthField) {
+    pub(crate) fn end_sized(&mut self, field: LengthField) {
         let length = self.length.saturating_sub(field.0 + 2);
         match u16::try_from(length) {
             Ok(length) => self.put(field.0, &length.to_be_bytes()),
@@ -145,19 +148,19 @@ impl<'a> Writer<'a> {
     }
 
     /// Reserves a 32-bit length.
-    pub fn begin_sized_u32(&mut self) -> LengthField {
+    pub(crate) fn begin_sized_u32(&mut self) -> LengthField {
         let field = LengthField(self.length);
         self.u32(0);
         field
     }
 
-    pub fn end_sized_u32(&mut self, field: LengthField) {
+    pub(crate) fn end_sized_u32(&mut self, field: LengthField) {
         let length = self.length.saturating_sub(field.0 + 4) as u32;
         self.put(field.0, &length.to_be_bytes());
     }
 
     /// The bytes written since `start`.
-    pub fn written_from(&self, start: usize) -> &[u8] {
+    pub(crate) fn written_from(&self, start: usize) -> &[u8] {
         self.buffer.get(start..self.length).unwrap_or_default()
     }
 
@@ -166,7 +169,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Overwrites earlier bytes.
-    pub fn put(&mut self, at: usize, bytes: &[u8]) {
+    pub(crate) fn put(&mut self, at: usize, bytes: &[u8]) {
         let written = &mut self.buffer[..self.length];
         match written.get_mut(at..at + bytes.len()) {
             Some(field) => field.copy_from_slice(bytes),
@@ -175,7 +178,7 @@ impl<'a> Writer<'a> {
     }
 
     /// The number of bytes; `None` if they did not fit.
-    pub fn finish(self) -> Option<usize> {
+    pub(crate) fn finish(self) -> Option<usize> {
         (!self.has_overflowed).then_some(self.length)
     }
 }

@@ -12,8 +12,8 @@ const CAPABILITY_PROPERTIES: u32 = 6;
 
 /// The first property that is read: the manufacturer. The next seven are the vendor string
 /// (four words), the vendor type and the firmware version (two words).
-pub const MANUFACTURER: u32 = 0x105;
-pub const IDENTITY_PROPERTIES: u32 = 8;
+pub(crate) const MANUFACTURER: u32 = 0x105;
+pub(crate) const IDENTITY_PROPERTIES: u32 = 8;
 const VENDOR_FIRST: u32 = 0x106;
 const VENDOR_LAST: u32 = 0x109;
 const FIRMWARE_HIGH: u32 = 0x10b;

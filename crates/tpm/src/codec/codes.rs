@@ -63,35 +63,30 @@ pub mod tag {
     pub const NO_SESSIONS: u16 = 0x8001;
     pub const SESSIONS: u16 = 0x8002;
     /// The tag of a quote.
-    pub const ATTEST_QUOTE: u16 = 0x8018;
-    /// The tag of a creation ticket.
-    pub const CREATION: u16 = 0x8021;
+    pub(crate) const ATTEST_QUOTE: u16 = 0x8018;
 }
 
 pub mod handle {
     pub const OWNER: u32 = 0x4000_0001;
-    pub const NULL: u32 = 0x4000_0007;
+    pub(crate) const NULL: u32 = 0x4000_0007;
     /// A password in place of a session.
     pub const PASSWORD: u32 = 0x4000_0009;
-    pub const ENDORSEMENT: u32 = 0x4000_000b;
+    pub(crate) const ENDORSEMENT: u32 = 0x4000_000b;
     /// The first byte of HMAC session handles.
     pub const HMAC_SESSION: u8 = 0x02;
     /// The first byte of transient object handles.
-    pub const TRANSIENT: u8 = 0x80;
+    pub(crate) const TRANSIENT: u8 = 0x80;
     /// The first byte of NV index handles.
-    pub const NV_INDEX: u8 = 0x01;
+    pub(crate) const NV_INDEX: u8 = 0x01;
 }
 
-pub mod algorithm {
-    pub const SHA1: u16 = 0x0004;
-    pub const SHA256: u16 = 0x000b;
-    pub const SHA384: u16 = 0x000c;
-    pub const SHA512: u16 = 0x000d;
-    pub const NULL: u16 = 0x0010;
-    pub const ECDSA: u16 = 0x0018;
-    pub const ECC: u16 = 0x0023;
+pub(crate) mod algorithm {
+    pub(crate) const SHA256: u16 = 0x000b;
+    pub(crate) const NULL: u16 = 0x0010;
+    pub(crate) const ECDSA: u16 = 0x0018;
+    pub(crate) const ECC: u16 = 0x0023;
 }
 
-pub mod curve {
-    pub const NIST_P256: u16 = 0x0003;
+pub(crate) mod curve {
+    pub(crate) const NIST_P256: u16 = 0x0003;
 }

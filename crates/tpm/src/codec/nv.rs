@@ -8,21 +8,20 @@ use rayos_base::digest::{DIGEST_BYTES, sha256};
 /// Bits of `TPMA_NV` (part 2, 13.4).
 pub mod attribute {
     pub const OWNER_WRITE: u32 = 1 << 1;
-    pub const WRITE_LOCKED: u32 = 1 << 11;
-    pub const OWNER_READ: u32 = 1 << 17;
-    pub const AUTH_READ: u32 = 1 << 18;
-    pub const NO_DICTIONARY_ATTACK_LOCK: u32 = 1 << 25;
+    pub(crate) const OWNER_READ: u32 = 1 << 17;
+    pub(crate) const AUTH_READ: u32 = 1 << 18;
+    pub(crate) const NO_DICTIONARY_ATTACK_LOCK: u32 = 1 << 25;
     pub const WRITTEN: u32 = 1 << 29;
 }
 
 /// Writable by the owner, readable by everyone.
-pub const OWNED_ATTRIBUTES: u32 = attribute::OWNER_WRITE
+pub(crate) const OWNED_ATTRIBUTES: u32 = attribute::OWNER_WRITE
     | attribute::OWNER_READ
     | attribute::AUTH_READ
     | attribute::NO_DICTIONARY_ATTACK_LOCK;
 
 /// The size of a SHA-256 name: algorithm ID and digest.
-pub const NAME_BYTES: usize = 2 + DIGEST_BYTES;
+pub(crate) const NAME_BYTES: usize = 2 + DIGEST_BYTES;
 const PUBLIC_BYTES_MAX: usize = 14;
 
 /// The public area of an NV index without a policy.
@@ -37,7 +36,7 @@ pub struct NvPublic {
 
 impl NvPublic {
     /// An index that the owner can write and everyone can read.
-    pub const fn owned(index: u32, bytes: u16) -> Self {
+    pub(crate) const fn owned(index: u32, bytes: u16) -> Self {
         Self {
             index,
             name_algorithm: algorithm::SHA256,
@@ -52,7 +51,7 @@ impl NvPublic {
     }
 
     /// Whether the index matches `owned`, ignoring the written flag.
-    pub fn is_owned(&self) -> bool {
+    pub(crate) fn is_owned(&self) -> bool {
         let own = Self::owned(self.index, self.bytes);
         let attributes = self.attributes & !attribute::WRITTEN;
         own == Self {

@@ -5,9 +5,9 @@ use super::codes::{CommandCode, tag};
 use super::response_code::ResponseCode;
 use super::session::{AuthArea, Authorisation};
 
-pub const HEADER_BYTES: usize = 10;
+pub(crate) const HEADER_BYTES: usize = 10;
 /// Maximum number of handles of any supported command.
-pub const HANDLES_MAX: usize = 2;
+pub(crate) const HANDLES_MAX: usize = 2;
 
 /// The handles and parameters of a command, for encoding and parsing.
 pub trait TpmCommand<'a>: Sized {

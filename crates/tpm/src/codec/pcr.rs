@@ -27,13 +27,13 @@ impl PcrSelection {
         }
     }
 
-    pub fn emit_one(&self, out: &mut Writer<'_>) {
+    pub(crate) fn emit_one(&self, out: &mut Writer<'_>) {
         out.u16(self.algorithm);
         out.u8(SELECT_BYTES);
         out.bytes(&self.pcrs.to_le_bytes()[..usize::from(SELECT_BYTES)]);
     }
 
-    pub fn parse_one(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn parse_one(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let algorithm = reader.u16("hash")?;
         let count = reader.u8("PCR bit map")?;
         let map = reader.bytes(usize::from(count), "PCR bit map")?;

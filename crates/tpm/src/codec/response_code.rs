@@ -21,41 +21,40 @@ pub enum ErrorLocation {
 }
 
 impl ResponseCode {
-    pub const SUCCESS: Self = Self(0);
-    pub const BAD_TAG: Self = Self(0x01e);
+    pub(crate) const BAD_TAG: Self = Self(0x01e);
     pub const INITIALIZE: Self = Self(0x100);
     pub const FAILURE: Self = Self(0x101);
-    pub const DISABLED: Self = Self(0x120);
+    pub(crate) const DISABLED: Self = Self(0x120);
     pub const AUTH_MISSING: Self = Self(0x125);
     pub const COMMAND_SIZE: Self = Self(0x142);
     pub const COMMAND_CODE: Self = Self(0x143);
     pub const NV_RANGE: Self = Self(0x146);
-    pub const NV_LOCKED: Self = Self(0x148);
+    pub(crate) const NV_LOCKED: Self = Self(0x148);
     pub const NV_AUTHORIZATION: Self = Self(0x149);
     pub const NV_UNINITIALIZED: Self = Self(0x14a);
     pub const NV_SPACE: Self = Self(0x14b);
     pub const NV_DEFINED: Self = Self(0x14c);
     pub const VALUE: Self = Self(0x084);
-    pub const HIERARCHY: Self = Self(0x085);
+    pub(crate) const HIERARCHY: Self = Self(0x085);
     pub const HANDLE: Self = Self(0x08b);
-    pub const AUTH_FAIL: Self = Self(0x08e);
+    pub(crate) const AUTH_FAIL: Self = Self(0x08e);
     pub const SIZE: Self = Self(0x095);
     pub const BAD_AUTH: Self = Self(0x0a2);
-    pub const OBJECT_MEMORY: Self = Self(0x902);
+    pub(crate) const OBJECT_MEMORY: Self = Self(0x902);
     pub const SESSION_MEMORY: Self = Self(0x903);
-    pub const MEMORY: Self = Self(0x904);
+    pub(crate) const MEMORY: Self = Self(0x904);
     pub const SESSION_HANDLES: Self = Self(0x905);
-    pub const OBJECT_HANDLES: Self = Self(0x906);
-    pub const LOCALITY: Self = Self(0x907);
-    pub const YIELDED: Self = Self(0x908);
-    pub const CANCELED: Self = Self(0x909);
-    pub const TESTING: Self = Self(0x90a);
-    pub const NV_RATE: Self = Self(0x920);
-    pub const LOCKOUT: Self = Self(0x921);
-    pub const RETRY: Self = Self(0x922);
-    pub const NV_UNAVAILABLE: Self = Self(0x923);
+    pub(crate) const OBJECT_HANDLES: Self = Self(0x906);
+    pub(crate) const LOCALITY: Self = Self(0x907);
+    pub(crate) const YIELDED: Self = Self(0x908);
+    pub(crate) const CANCELED: Self = Self(0x909);
+    pub(crate) const TESTING: Self = Self(0x90a);
+    pub(crate) const NV_RATE: Self = Self(0x920);
+    pub(crate) const LOCKOUT: Self = Self(0x921);
+    pub(crate) const RETRY: Self = Self(0x922);
+    pub(crate) const NV_UNAVAILABLE: Self = Self(0x923);
 
-    pub const fn is_success(self) -> bool {
+    pub(crate) const fn is_success(self) -> bool {
         self.0 == 0
     }
 
@@ -67,7 +66,7 @@ impl ResponseCode {
         }
     }
 
-    pub const fn location(self) -> Option<ErrorLocation> {
+    pub(crate) const fn location(self) -> Option<ErrorLocation> {
         if self.0 & FORMAT_ONE == 0 {
             return None;
         }
@@ -95,11 +94,11 @@ impl ResponseCode {
     }
 
     /// Whether the command may succeed if it is retried shortly.
-    pub fn is_transient(self) -> bool {
+    pub(crate) fn is_transient(self) -> bool {
         [Self::RETRY, Self::YIELDED, Self::TESTING, Self::NV_RATE].contains(&self)
     }
 
-    pub fn is_wrong_secret(self) -> bool {
+    pub(crate) fn is_wrong_secret(self) -> bool {
         [Self::AUTH_FAIL, Self::BAD_AUTH].contains(&self.kind())
     }
 

@@ -70,13 +70,13 @@ pub struct AuthArea<'a> {
 }
 
 impl<'a> AuthArea<'a> {
-    pub fn parse_command(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub(crate) fn parse_command(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let handle = reader.u32("session handle")?;
         let area = Self::parse_response(reader)?;
         Ok(Self { handle, ..area })
     }
 
-    pub fn parse_response(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub(crate) fn parse_response(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         Ok(Self {
             handle: 0,
             nonce: reader.sized("session nonce")?,
@@ -246,7 +246,7 @@ impl Session {
     }
 
     /// The HMAC of a command.
-    pub fn command_hmac(&self, secret: &[u8], hash: &Digest, attributes: u8) -> Digest {
+    pub(crate) fn command_hmac(&self, secret: &[u8], hash: &Digest, attributes: u8) -> Digest {
         let nonces = [&self.nonce_caller, self.nonce_tpm()];
         session_hmac(secret, hash, nonces, attributes)
             .finalize()
@@ -282,7 +282,7 @@ impl Session {
     }
 
     /// Verifies the HMAC of a response, in constant time.
-    pub fn verify_response(
+    pub(crate) fn verify_response(
         &mut self,
         code: CommandCode,
         secret: &[u8],

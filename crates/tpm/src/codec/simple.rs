@@ -105,7 +105,7 @@ impl TpmCommand<'_> for GetRandom {
 }
 
 /// Parses a response that consists of one `TPM2B`.
-pub fn parse_one_sized<'a>(
+pub(crate) fn parse_one_sized<'a>(
     parameters: &'a [u8],
     name: &'static str,
 ) -> Result<&'a [u8], Malformed> {

@@ -12,7 +12,7 @@ use std::vec::Vec;
 
 /// How the device misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Defect {
+pub(crate) enum Defect {
     None,
     Vanishes(usize),
     NoLocality,
@@ -46,10 +46,10 @@ struct State {
 }
 
 #[derive(Clone)]
-pub struct CrbModel(Rc<RefCell<State>>);
+pub(crate) struct CrbModel(Rc<RefCell<State>>);
 
 impl CrbModel {
-    pub fn new(defect: Defect, seed: u64) -> Self {
+    pub(crate) fn new(defect: Defect, seed: u64) -> Self {
         Self(Rc::new(RefCell::new(State {
             defect,
             now: Instant::ZERO,
@@ -64,11 +64,11 @@ impl CrbModel {
         })))
     }
 
-    pub fn set_defect(&self, defect: Defect) {
+    pub(crate) fn set_defect(&self, defect: Defect) {
         self.0.borrow_mut().defect = defect;
     }
 
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         let state = self.0.borrow();
         !state.is_assigned && state.is_idle
     }

@@ -13,19 +13,19 @@ use rayos_base::tpm::{TpmFault, TpmPort};
 use std::vec::Vec;
 
 /// A register-level device model, with a clock and an access counter.
-pub trait Model {
+pub(crate) trait Model {
     fn set_now(&self, now: Instant);
     fn take_accesses(&self) -> usize;
 }
 
 /// The result and duration of one command.
-pub struct Run {
+pub(crate) struct Run {
     pub result: Result<Vec<u8>, TpmFault>,
     pub took: Duration,
 }
 
 /// Sends a command and polls as the kernel does, until it completes or fails.
-pub fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[u8]) -> Run {
+pub(crate) fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[u8]) -> Run {
     const POLLS_MAX: usize = 20_000;
     let mut now = from;
     let end = |now: Instant, result| Run {
@@ -53,7 +53,7 @@ pub fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[
 }
 
 /// Builds a command of the given length.
-pub fn command(bytes: usize) -> Vec<u8> {
+pub(crate) fn command(bytes: usize) -> Vec<u8> {
     let mut command = std::vec![0x80, 0x01];
     command.extend((bytes as u32).to_be_bytes());
     // GetRandom, which has a short timeout.
@@ -64,7 +64,7 @@ pub fn command(bytes: usize) -> Vec<u8> {
 }
 
 /// A valid response that echoes the command, so that every byte is checked.
-pub fn echo(command: &[u8]) -> Vec<u8> {
+pub(crate) fn echo(command: &[u8]) -> Vec<u8> {
     let mut response = std::vec![0x80, 0x01];
     response.extend((10 + command.len() as u32).to_be_bytes());
     response.extend([0; 4]);

@@ -11,7 +11,7 @@ use std::vec::Vec;
 
 /// How the device misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Defect {
+pub(crate) enum Defect {
     None,
     /// Reads as all ones after this many accesses.
     Vanishes(usize),
@@ -58,10 +58,10 @@ struct State {
 }
 
 #[derive(Clone)]
-pub struct TisModel(Rc<RefCell<State>>);
+pub(crate) struct TisModel(Rc<RefCell<State>>);
 
 impl TisModel {
-    pub fn new(defect: Defect, seed: u64) -> Self {
+    pub(crate) fn new(defect: Defect, seed: u64) -> Self {
         Self(Rc::new(RefCell::new(State {
             defect,
             now: Instant::ZERO,
@@ -78,11 +78,11 @@ impl TisModel {
         })))
     }
 
-    pub fn set_defect(&self, defect: Defect) {
+    pub(crate) fn set_defect(&self, defect: Defect) {
         self.0.borrow_mut().defect = defect;
     }
 
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         let state = self.0.borrow();
         !state.is_active && matches!(state.stage, Stage::Idle | Stage::Ready)
     }

@@ -10,11 +10,11 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 /// Contents of a volume or snapshot: a map from block to tag.
-pub type Contents = BTreeMap<u64, u64>;
+pub(crate) type Contents = BTreeMap<u64, u64>;
 
 /// Contents of all volumes and snapshots, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PoolContents {
+pub(crate) struct PoolContents {
     pub volumes: BTreeMap<String, Contents>,
     pub snapshots: BTreeMap<String, Contents>,
 }
@@ -82,7 +82,7 @@ impl Reader<'_> {
 
 /// Reads everything from one member's disk; the volumes must be idle. Checks the accounting, and that exactly the
 /// reachable blocks are in use.
-pub fn audit(rig: &Rig, disk: usize) -> PoolContents {
+pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
     let volumes = &rig.volumes;
     assert!(
         volumes.is_quiescent() && volumes.is_ready(),

@@ -11,7 +11,7 @@ use std::vec::Vec;
 const REQUESTS_MAX: usize = 24;
 
 #[derive(Clone, Default)]
-pub struct Image {
+pub(crate) struct Image {
     /// The contents that reads return.
     pub bytes: Vec<u8>,
     /// All versions of each sector written since the last flush.
@@ -21,7 +21,7 @@ pub struct Image {
 }
 
 #[derive(Default)]
-pub struct Disks {
+pub(crate) struct Disks {
     pub images: Vec<Image>,
     pub waiting: VecDeque<IoRequest>,
     pub spare: Vec<Buffer>,
@@ -31,7 +31,7 @@ pub struct Disks {
 }
 
 impl Image {
-    pub fn new(sectors: u64) -> Self {
+    pub(crate) fn new(sectors: u64) -> Self {
         Self {
             bytes: std::vec![0; sectors as usize * SECTOR_BYTES],
             ..Self::default()
@@ -61,7 +61,7 @@ impl Image {
     }
 
     /// Simulates a power cut: each unflushed sector independently keeps one of its versions.
-    pub fn cut(&mut self, prng: &mut Prng) {
+    pub(crate) fn cut(&mut self, prng: &mut Prng) {
         for (sector, versions) in core::mem::take(&mut self.unflushed) {
             let version = &versions[prng.below(versions.len() as u64) as usize];
             let at = sector as usize * SECTOR_BYTES;
@@ -71,7 +71,7 @@ impl Image {
 }
 
 impl Disks {
-    pub fn new(images: Vec<Image>) -> Self {
+    pub(crate) fn new(images: Vec<Image>) -> Self {
         Self {
             images,
             transfer_bytes_max: 1 << 20,
@@ -80,7 +80,7 @@ impl Disks {
     }
 
     /// The disk images after a power cut now. In-flight writes may have been applied.
-    pub fn after_cut(&self, prng: &mut Prng) -> Vec<Image> {
+    pub(crate) fn after_cut(&self, prng: &mut Prng) -> Vec<Image> {
         let mut images = self.images.clone();
         for request in &self.waiting {
             if let (DiskOperation::Write, Some(data)) = (request.operation, &request.data) {
@@ -93,7 +93,7 @@ impl Disks {
     }
 
     /// Executes the waiting request at `index`.
-    pub fn execute(&mut self, index: usize) -> Option<IoDone> {
+    pub(crate) fn execute(&mut self, index: usize) -> Option<IoDone> {
         let mut request = self.waiting.remove(index)?;
         let image = &mut self.images[request.disk];
         let (first, end) = (request.sector, request.sector + request.sectors);

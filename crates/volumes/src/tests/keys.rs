@@ -22,7 +22,7 @@ impl Rig {
         let key = VolumeKey::truncated(key);
         if let Err((error, data)) = self
             .volumes
-            .start_object(7, volume, key, operation, Some(data))
+            .start_object(volume, key, operation, Some(data))
         {
             self.data.extend(data);
             return Err(error);
@@ -163,7 +163,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         };
         let started =
             rig.volumes
-                .start_object(0, volume, VolumeKey::truncated(&key), operation, Some(data));
+                .start_object(volume, VolumeKey::truncated(&key), operation, Some(data));
         assert!(started.is_ok());
         rig.step();
         // Cut the power during or after the operation.
@@ -282,9 +282,7 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
             is_last: true,
         };
         let key = VolumeKey::truncated("a");
-        let started = rig
-            .volumes
-            .start_object(0, volume, key, operation, Some(data));
+        let started = rig.volumes.start_object(volume, key, operation, Some(data));
         assert!(started.is_ok());
         for _ in 0..events {
             rig.run_event();

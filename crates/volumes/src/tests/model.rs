@@ -14,14 +14,14 @@ const VOLUME_BLOCKS: u64 = 70_000;
 const BOUNDARIES: [u64; 5] = [0, 240, 500, 63_490, 69_960];
 
 /// Runs random operations on a rig, and records the states allowed after a power cut.
-pub struct Model {
+pub(crate) struct Model {
     pub prng: Prng,
     tag: u64,
     names: u64,
 }
 
 impl Model {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             prng: Prng::new(seed),
             tag: 0,
@@ -52,7 +52,7 @@ impl Model {
     }
 
     /// Runs one random operation.
-    pub fn run_operation(&mut self, rig: &mut Rig) {
+    pub(crate) fn run_operation(&mut self, rig: &mut Rig) {
         match self.prng.below(24) {
             0 if rig.latest_state().volumes.len() < 4 => self.create(rig),
             0..=8 => self.write(rig),

@@ -10,7 +10,7 @@ use rayos_base::seeds::{chosen_seed, seeds};
 use std::vec::Vec;
 
 /// Simulates power cuts on copies of a rig.
-pub struct PowerCutter {
+pub(crate) struct PowerCutter {
     spare: Vec<Buffer>,
     prng: Prng,
     cuts: u64,
@@ -26,7 +26,7 @@ impl PowerCutter {
     }
 
     /// Checks the state that would be recovered after a power cut now.
-    pub fn cut(&mut self, rig: &Rig) {
+    pub(crate) fn cut(&mut self, rig: &Rig) {
         let images = rig.disks.after_cut(&mut self.prng);
         let mut journal = rig.journal.clone();
         journal.cut(&mut self.prng);

@@ -12,11 +12,11 @@ use rayos_block::{IoMemory, IoPriority};
 use std::vec::Vec;
 
 /// Sectors in front of the pool, so that a forgotten offset is noticed.
-pub const FIRST: u64 = 24;
+pub(crate) const FIRST: u64 = 24;
 
 /// Records in memory; some are not durable yet.
 #[derive(Clone, Default)]
-pub struct MemoryJournal {
+pub(crate) struct MemoryJournal {
     /// Each record with its LSN.
     pub records: Vec<(u64, Vec<u8>)>,
     pub durable: u64,
@@ -24,7 +24,7 @@ pub struct MemoryJournal {
     pub checkpoint_every: usize,
 }
 
-pub struct Rig {
+pub(crate) struct Rig {
     pub volumes: Box<Volumes>,
     pub disks: Disks,
     pub journal: MemoryJournal,
@@ -38,7 +38,7 @@ pub struct Rig {
 }
 
 impl MemoryJournal {
-    pub fn cut(&mut self, prng: &mut Prng) {
+    pub(crate) fn cut(&mut self, prng: &mut Prng) {
         let unflushed = self
             .records
             .iter()
@@ -80,7 +80,7 @@ impl Journal for MemoryJournal {
 }
 
 impl Rig {
-    pub fn new(seed: u64, blocks: u64, members: usize) -> Self {
+    pub(crate) fn new(seed: u64, blocks: u64, members: usize) -> Self {
         let image = || Image::new(FIRST + blocks * BLOCK_SECTORS);
         let images = (0..members).map(|_| image()).collect();
         let mut rig = Self::with(
@@ -95,7 +95,7 @@ impl Rig {
         rig
     }
 
-    pub fn with(
+    pub(crate) fn with(
         images: Vec<Image>,
         journal: MemoryJournal,
         prng: Prng,
@@ -116,27 +116,27 @@ impl Rig {
         }
     }
 
-    pub fn latest_state(&self) -> &PoolContents {
+    pub(crate) fn latest_state(&self) -> &PoolContents {
         self.allowed_states.last().expect("there is one")
     }
 
-    pub fn push_state(&mut self, change: impl FnOnce(&mut PoolContents)) {
+    pub(crate) fn push_state(&mut self, change: impl FnOnce(&mut PoolContents)) {
         let mut next = self.latest_state().clone();
         change(&mut next);
         self.allowed_states.push(next);
     }
 
     /// Removes the last allowed state, because its operation failed.
-    pub fn pop_state(&mut self) {
+    pub(crate) fn pop_state(&mut self) {
         self.allowed_states.pop();
     }
 
     /// Leaves only the latest state allowed.
-    pub fn mark_durable(&mut self) {
+    pub(crate) fn mark_durable(&mut self) {
         self.allowed_states.drain(..self.allowed_states.len() - 1);
     }
 
-    pub fn check(&self, found: &PoolContents) {
+    pub(crate) fn check(&self, found: &PoolContents) {
         assert!(
             self.allowed_states.contains(found),
             "not one of {} possible states; the last one is {:?} and found was {found:?}",
@@ -145,7 +145,7 @@ impl Rig {
         );
     }
 
-    pub fn locations(&self) -> MemberLocations {
+    pub(crate) fn locations(&self) -> MemberLocations {
         let region = |disk| DiskRegion {
             disk,
             first: FIRST,
@@ -162,7 +162,7 @@ impl Rig {
         locations
     }
 
-    pub fn mount(&mut self) {
+    pub(crate) fn mount(&mut self) {
         for (_, record) in &self.journal.records {
             assert_eq!(self.volumes.replay(record), Ok(()));
         }
@@ -174,7 +174,7 @@ impl Rig {
     }
 
     /// Consumes the rig and returns its buffers.
-    pub fn into_memory(mut self) -> Vec<Buffer> {
+    pub(crate) fn into_memory(mut self) -> Vec<Buffer> {
         let mut spare = core::mem::take(&mut self.disks.spare);
         let waiting = self.disks.waiting.drain(..);
         spare.extend(waiting.filter_map(|request| request.data));
@@ -183,13 +183,13 @@ impl Rig {
         spare
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.volumes
             .step(self.now, &mut self.disks, &mut self.journal);
     }
 
     /// Runs one external event: a disk request completes, a record becomes durable, or time passes.
-    pub fn run_event(&mut self) -> bool {
+    pub(crate) fn run_event(&mut self) -> bool {
         let waiting = self.disks.waiting.len() as u64;
         let has_records = self.journal.durable < self.journal.next;
         if has_records && (waiting == 0 || self.prng.one_in(3)) {
@@ -213,7 +213,7 @@ impl Rig {
         true
     }
 
-    pub fn run_until_idle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         self.step();
         for _ in 0..200_000 {
             if !self.run_event() {
@@ -223,13 +223,13 @@ impl Rig {
         panic!("it never comes to rest");
     }
 
-    pub fn buffer(&mut self) -> Buffer {
+    pub(crate) fn buffer(&mut self) -> Buffer {
         let bytes = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
         let spare = self.data.pop();
         spare.unwrap_or_else(|| self.disks.take_buffer(bytes).expect("the host has memory"))
     }
 
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         volume: &str,
         operation: VolumeOperation,
@@ -259,7 +259,7 @@ impl Rig {
     }
 
     /// Runs until a request completes.
-    pub fn wait(&mut self) -> VolumeDone {
+    pub(crate) fn wait(&mut self) -> VolumeDone {
         self.step();
         for _ in 0..100_000 {
             if let Some(done) = self.volumes.next_done() {
@@ -270,7 +270,7 @@ impl Rig {
         panic!("there is no answer");
     }
 
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         volume: &str,
         block: u64,
@@ -289,7 +289,12 @@ impl Rig {
     }
 
     /// Returns the tags of the blocks.
-    pub fn read(&mut self, volume: &str, block: u64, blocks: u64) -> Result<Vec<u64>, VolumeError> {
+    pub(crate) fn read(
+        &mut self,
+        volume: &str,
+        block: u64,
+        blocks: u64,
+    ) -> Result<Vec<u64>, VolumeError> {
         let mut data = self.buffer();
         data.bytes_mut().fill(0xee);
         self.submit(volume, VolumeOperation::Read, block, blocks, Some(data))?;
@@ -306,7 +311,7 @@ impl Rig {
         Ok(tags)
     }
 
-    pub fn execute(
+    pub(crate) fn execute(
         &mut self,
         volume: &str,
         operation: VolumeOperation,
@@ -321,11 +326,11 @@ impl Rig {
         done.result
     }
 
-    pub fn flush(&mut self, volume: &str) -> Result<(), VolumeError> {
+    pub(crate) fn flush(&mut self, volume: &str) -> Result<(), VolumeError> {
         self.execute(volume, VolumeOperation::Flush, 0, 0)
     }
 
-    pub fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
+    pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
         let id = self.volumes.change(change)?;
         self.step();
         for _ in 0..100_000 {
@@ -340,7 +345,7 @@ impl Rig {
         panic!("the change is never made");
     }
 
-    pub fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {
+    pub(crate) fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {
         self.change(VolumeChange::Create {
             name: VolumeName::truncated(name),
             kind: VolumeKind::Block,
@@ -349,7 +354,7 @@ impl Rig {
     }
 
     /// Cuts the power and remounts.
-    pub fn cut(mut self) -> Self {
+    pub(crate) fn cut(mut self) -> Self {
         let mut prng = self.prng.clone();
         let images = self.disks.after_cut(&mut prng);
         let mut journal = self.journal.clone();
@@ -366,7 +371,7 @@ impl Rig {
 }
 
 /// Fills a block with a pattern derived from `tag`; tag 0 gives zeroes.
-pub fn fill(bytes: &mut [u8], tag: u64) {
+pub(crate) fn fill(bytes: &mut [u8], tag: u64) {
     for (at, word) in bytes.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         *word = match tag {
             0 => [0; 8],
@@ -375,7 +380,7 @@ pub fn fill(bytes: &mut [u8], tag: u64) {
     }
 }
 
-pub fn tag_of(bytes: &[u8]) -> u64 {
+pub(crate) fn tag_of(bytes: &[u8]) -> u64 {
     let tag = u64::from_le_bytes(*bytes.first_chunk().expect("it is a block"));
     let mut expected = [0; BLOCK_BYTES];
     fill(&mut expected, tag);

@@ -7,11 +7,11 @@ use rayos_block::region::DiskRegion;
 use rayos_block::rig::Rig;
 use std::vec::Vec;
 
-pub const FIRST: u64 = 7;
+pub(crate) const FIRST: u64 = 7;
 /// Sectors of the longest batch.
-pub const BATCH: u64 = 4;
+pub(crate) const BATCH: u64 = 4;
 
-pub struct Bench {
+pub(crate) struct Bench {
     pub rig: Rig,
     pub log: Log,
     pub now: Instant,
@@ -22,7 +22,7 @@ pub struct Bench {
 }
 
 /// `sectors` covers the superblocks and the first copy; the second copy follows.
-pub fn setup(sectors: u64) -> LogSetup {
+pub(crate) fn setup(sectors: u64) -> LogSetup {
     LogSetup {
         id: LogId(1),
         region: DiskRegion {
@@ -35,13 +35,13 @@ pub fn setup(sectors: u64) -> LogSetup {
     }
 }
 
-pub const fn region_sectors(sectors: u64) -> u64 {
+pub(crate) const fn region_sectors(sectors: u64) -> u64 {
     16 + 2 * (sectors - 16)
 }
 
 impl Bench {
     /// A fresh log, opened.
-    pub fn new(sectors: u64) -> Self {
+    pub(crate) fn new(sectors: u64) -> Self {
         let mut rig = Rig::new(&[FIRST + region_sectors(sectors) + 3]);
         let disk = &mut rig.disks[0];
         Log::format(&setup(sectors), 0x1234_5678_9abc, &mut |sector, bytes| {
@@ -54,7 +54,7 @@ impl Bench {
     }
 
     /// Opens the log on the disk, without running recovery yet.
-    pub fn on(mut rig: Rig, sectors: u64) -> Self {
+    pub(crate) fn on(mut rig: Rig, sectors: u64) -> Self {
         let log = Log::open(&setup(sectors), &mut rig).expect("there is memory");
         Self {
             rig,
@@ -66,7 +66,7 @@ impl Bench {
     }
 
     /// Reopens the log as after a restart; in-flight requests are lost.
-    pub fn reopened(self) -> Self {
+    pub(crate) fn reopened(self) -> Self {
         let sectors = 16 + (self.log.view().region.sectors - 16) / 2;
         let disks = self.rig.disks;
         let bad_sectors = self.rig.bad_sectors;
@@ -82,7 +82,7 @@ impl Bench {
         bench
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.now = self.now + Duration::from_micros(10);
         let recovered = match self.log.damage() {
             None => &mut self.recovered,
@@ -94,7 +94,7 @@ impl Bench {
     }
 
     /// Runs the disk and the log until both are idle. Almost no time passes.
-    pub fn run_until_idle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..1_000_000 {
             self.step();
             if let Some(done) = self.rig.complete_next() {
@@ -107,13 +107,13 @@ impl Bench {
     }
 
     /// Advances time until a seal is written.
-    pub fn wait_for_seal(&mut self) {
+    pub(crate) fn wait_for_seal(&mut self) {
         self.run_until_idle();
         self.now = self.now + Duration::from_millis(200);
         self.run_until_idle();
     }
 
-    pub fn append(&mut self, record: &[u8]) -> u64 {
+    pub(crate) fn append(&mut self, record: &[u8]) -> u64 {
         for _ in 0..1000 {
             match self.log.append(record) {
                 Ok(lsn) => return lsn.0,
@@ -125,7 +125,7 @@ impl Bench {
     }
 
     /// Appends records one by one, each in a batch of its own.
-    pub fn append_each(&mut self, count: u64) {
+    pub(crate) fn append_each(&mut self, count: u64) {
         for _ in 0..count {
             let next = self.log.next_lsn().0;
             self.append(&record(next));
@@ -133,7 +133,7 @@ impl Bench {
         }
     }
 
-    pub fn read_all(&mut self, from: u64, through: u64) -> (Vec<(u64, Vec<u8>)>, ReadEnd) {
+    pub(crate) fn read_all(&mut self, from: u64, through: u64) -> (Vec<(u64, Vec<u8>)>, ReadEnd) {
         let mut read = Vec::new();
         self.log.read(Lsn(from), Lsn(through)).expect("a read");
         for _ in 0..10_000 {
@@ -146,30 +146,30 @@ impl Bench {
         panic!("a read has no end");
     }
 
-    pub fn state(&self) -> LogStateView {
+    pub(crate) fn state(&self) -> LogStateView {
         self.log.view().state
     }
 
     /// Damages a sector of the log's area in both copies.
-    pub fn damage(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
+    pub(crate) fn damage(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
         let second = self.log.area.sectors;
         change(self.sector_mut(sector));
         change(self.sector_mut(sector + second));
     }
 
     /// A sector relative to the start of the first copy.
-    pub fn sector_mut(&mut self, sector: u64) -> &mut [u8] {
+    pub(crate) fn sector_mut(&mut self, sector: u64) -> &mut [u8] {
         let at = (FIRST + 16 + sector) as usize * SECTOR_BYTES;
         &mut self.rig.disks[0][at..at + SECTOR_BYTES]
     }
 }
 
 /// A record that contains its own LSN.
-pub fn record(number: u64) -> Vec<u8> {
+pub(crate) fn record(number: u64) -> Vec<u8> {
     std::format!("record {number}").into_bytes()
 }
 
 /// The records in a range, as recovery delivers them.
-pub fn records(numbers: core::ops::RangeInclusive<u64>) -> Vec<(u64, Vec<u8>)> {
+pub(crate) fn records(numbers: core::ops::RangeInclusive<u64>) -> Vec<(u64, Vec<u8>)> {
     numbers.map(|number| (number, record(number))).collect()
 }

@@ -15,7 +15,7 @@ const NANOS: u128 = 1_000_000_000;
 /// Number of charges recorded individually before they are compacted.
 const CHARGES_MAX: usize = 32;
 
-pub struct ModelRight {
+pub(crate) struct ModelRight {
     pub number: u64,
     pub to: Subject,
     pub capabilities: CapabilitySet,
@@ -75,9 +75,9 @@ impl BandwidthHistory {
 }
 
 /// The rights whose concurrency slots an operation occupies.
-pub type Slots = Vec<u64>;
+pub(crate) type Slots = Vec<u64>;
 
-pub struct Model {
+pub(crate) struct Model {
     pub rights: Vec<ModelRight>,
     pub standing: [CapabilitySet; SUBJECTS_MAX],
     pub mandatory: [CapabilitySet; SUBJECTS_MAX],
@@ -88,7 +88,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new(standing: [CapabilitySet; SUBJECTS_MAX]) -> Self {
+    pub(crate) fn new(standing: [CapabilitySet; SUBJECTS_MAX]) -> Self {
         Self {
             rights: Vec::new(),
             standing,
@@ -100,7 +100,7 @@ impl Model {
         }
     }
 
-    pub fn find(&self, number: u64) -> Option<&ModelRight> {
+    pub(crate) fn find(&self, number: u64) -> Option<&ModelRight> {
         let index = self
             .rights
             .binary_search_by_key(&number, |right| right.number);
@@ -131,12 +131,12 @@ impl Model {
         chain.iter().map(|right| right.number).collect()
     }
 
-    pub fn is_live(&self, number: u64, now: Instant) -> bool {
+    pub(crate) fn is_live(&self, number: u64, now: Instant) -> bool {
         self.chain(number, now).is_some()
     }
 
     /// Removes expired and orphaned rights, and counts the expired ones.
-    pub fn on_time(&mut self, now: Instant) {
+    pub(crate) fn on_time(&mut self, now: Instant) {
         if self.rights.iter().all(|right| now < right.expires_at) {
             return;
         }
@@ -151,7 +151,7 @@ impl Model {
         self.version += u64::from(expired > 0);
     }
 
-    pub fn held(&self, subject: Subject, now: Instant) -> CapabilitySet {
+    pub(crate) fn held(&self, subject: Subject, now: Instant) -> CapabilitySet {
         let own = self.rights.iter().filter(|right| right.to == subject);
         let own = own.filter(|right| self.is_live(right.number, now));
         let held = own.fold(self.standing[subject.index()], |held, right| {
@@ -160,11 +160,11 @@ impl Model {
         held.intersection(self.mandatory[subject.index()])
     }
 
-    pub fn is_administrator(&self, subject: Subject, now: Instant) -> bool {
+    pub(crate) fn is_administrator(&self, subject: Subject, now: Instant) -> bool {
         self.held(subject, now).contains(Capability::Administer)
     }
 
-    pub fn create(
+    pub(crate) fn create(
         &mut self,
         now: Instant,
         by: Subject,
@@ -268,7 +268,7 @@ impl Model {
     }
 
     /// Revokes a right; returns all rights that ended, with their holders.
-    pub fn revoke(
+    pub(crate) fn revoke(
         &mut self,
         now: Instant,
         by: Subject,
@@ -295,7 +295,7 @@ impl Model {
         Ok(ended)
     }
 
-    pub fn set_standing(
+    pub(crate) fn set_standing(
         &mut self,
         subject: Subject,
         wanted: CapabilitySet,
@@ -319,7 +319,7 @@ impl Model {
         Ok(())
     }
 
-    pub fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
+    pub(crate) fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
         self.version += u64::from(self.mandatory[subject.index()] != allowed);
         self.mandatory[subject.index()] = allowed;
     }
@@ -334,7 +334,7 @@ impl Model {
         })
     }
 
-    pub fn explain(
+    pub(crate) fn explain(
         &self,
         now: Instant,
         request: &CapabilityRequest,
@@ -389,7 +389,11 @@ impl Model {
     }
 
     /// The expected cache word of a subject: its unconstrained and its constrained capabilities.
-    pub fn words_of(&self, subject: Subject, now: Instant) -> (CapabilitySet, CapabilitySet) {
+    pub(crate) fn words_of(
+        &self,
+        subject: Subject,
+        now: Instant,
+    ) -> (CapabilitySet, CapabilitySet) {
         let (mut free, mut limited) = (self.standing[subject.index()], CapabilitySet::NONE);
         for right in self.rights.iter().filter(|right| right.to == subject) {
             let Some(chain) = self.chain(right.number, now) else {
@@ -409,7 +413,7 @@ impl Model {
     }
 
     /// The expected cache words of all subjects.
-    pub fn words(&self, now: Instant) -> [(CapabilitySet, CapabilitySet); SUBJECTS_MAX] {
+    pub(crate) fn words(&self, now: Instant) -> [(CapabilitySet, CapabilitySet); SUBJECTS_MAX] {
         let mut words = [(CapabilitySet::NONE, CapabilitySet::NONE); SUBJECTS_MAX];
         for subject in subjects() {
             words[subject.index()] = self.words_of(subject, now);
@@ -418,7 +422,12 @@ impl Model {
     }
 
     /// Charges the right found by `explain`; returns the rights in which a slot was taken.
-    pub fn charge(&mut self, now: Instant, number: u64, request: &CapabilityRequest) -> Slots {
+    pub(crate) fn charge(
+        &mut self,
+        now: Instant,
+        number: u64,
+        request: &CapabilityRequest,
+    ) -> Slots {
         let numbers = self.chain_numbers(number, now);
         let mut slots = Vec::new();
         for number in numbers {
@@ -435,7 +444,7 @@ impl Model {
     }
 
     /// Undoes the last `charge`.
-    pub fn refund(&mut self, now: Instant, number: u64, slots: &Slots) {
+    pub(crate) fn refund(&mut self, now: Instant, number: u64, slots: &Slots) {
         let numbers = self.chain_numbers(number, now);
         for number in numbers {
             let right = self.find_mut(number).unwrap();
@@ -446,7 +455,7 @@ impl Model {
         self.release(slots);
     }
 
-    pub fn release(&mut self, slots: &Slots) {
+    pub(crate) fn release(&mut self, slots: &Slots) {
         for number in slots {
             if let Some(right) = self.find_mut(*number) {
                 right.in_flight -= 1;
@@ -454,7 +463,7 @@ impl Model {
         }
     }
 
-    pub fn in_flight(&self, number: u64) -> Option<u32> {
+    pub(crate) fn in_flight(&self, number: u64) -> Option<u32> {
         let right = self.find(number)?;
         right.constraints.concurrency.map(|_| right.in_flight)
     }
@@ -477,7 +486,7 @@ fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
 }
 
 /// A small set, so that operations collide: the kernel, the last tenants and all non-tenants.
-pub fn subjects() -> impl Iterator<Item = Subject> {
+pub(crate) fn subjects() -> impl Iterator<Item = Subject> {
     let last = Subject::all().skip(crate::limits::TENANTS_MAX - 7);
     core::iter::once(Subject::KERNEL).chain(last)
 }

@@ -11,7 +11,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 /// An idle disk of 512 MiB.
-pub const DISK: DispatchState = DispatchState {
+pub(crate) const DISK: DispatchState = DispatchState {
     head: 0,
     sectors: 1 << 20,
     in_flight: 0,
@@ -19,11 +19,11 @@ pub const DISK: DispatchState = DispatchState {
     in_flight_by_kind: [0; 3],
 };
 
-pub fn at(millis: u64) -> Instant {
+pub(crate) fn at(millis: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(millis)
 }
 
-pub fn read(slot: u16, sector: u64) -> WaitingIo {
+pub(crate) fn read(slot: u16, sector: u64) -> WaitingIo {
     WaitingIo {
         slot: SlotIndex(slot),
         operation: DiskOperation::Read,
@@ -36,7 +36,7 @@ pub fn read(slot: u16, sector: u64) -> WaitingIo {
     }
 }
 
-pub fn write(slot: u16, sector: u64) -> WaitingIo {
+pub(crate) fn write(slot: u16, sector: u64) -> WaitingIo {
     WaitingIo {
         operation: DiskOperation::Write,
         ..read(slot, sector)
@@ -44,7 +44,7 @@ pub fn write(slot: u16, sector: u64) -> WaitingIo {
 }
 
 /// The template of a tenant's repeated reads.
-pub fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
+pub(crate) fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
     let tenant = Tenant::new(usize::from(tenant)).expect("there is such a tenant");
     WaitingIo {
         tenant,
@@ -54,7 +54,7 @@ pub fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
     }
 }
 
-pub fn done(of: &WaitingIo) -> FinishedIo {
+pub(crate) fn done(of: &WaitingIo) -> FinishedIo {
     FinishedIo {
         operation: of.operation,
         sectors: of.sectors,
@@ -66,18 +66,18 @@ pub fn done(of: &WaitingIo) -> FinishedIo {
 }
 
 /// Counts a request as in flight.
-pub fn sent(disk: &mut DispatchState, picked: &WaitingIo) {
+pub(crate) fn sent(disk: &mut DispatchState, picked: &WaitingIo) {
     disk.in_flight += 1;
     disk.in_flight_by_kind[IoKind::of(picked.operation) as usize] += 1;
 }
 
 /// The sectors of all waiting requests, in dispatch order.
-pub fn order(scheduler: &mut dyn IoScheduler, disk: DispatchState) -> Vec<u64> {
+pub(crate) fn order(scheduler: &mut dyn IoScheduler, disk: DispatchState) -> Vec<u64> {
     core::iter::from_fn(|| Some(scheduler.next(at(20), disk)?.sector)).collect()
 }
 
 /// Runs flows that each keep 16 random requests queued; returns the sectors and the disk time that each received.
-pub fn served(
+pub(crate) fn served(
     scheduler: &mut dyn IoScheduler,
     readers: &[WaitingIo],
     takes: impl Fn(usize) -> Duration,

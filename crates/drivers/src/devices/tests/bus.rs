@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Where a model's BARs begin.
-pub const BASE: u64 = 0xfe00_0000;
-pub const SECTORS: u64 = 64;
+pub(crate) const BASE: u64 = 0xfe00_0000;
+pub(crate) const SECTORS: u64 = 64;
 
 /// A model of a correct device.
-pub trait Model: Send {
+pub(crate) trait Model: Send {
     fn reset(&mut self, bus: &mut Bus);
     /// Handles a register write; returns the value for later reads.
     fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32;
@@ -25,7 +25,7 @@ pub trait Model: Send {
     fn step(&mut self, bus: &mut Bus);
 }
 
-pub struct Bus {
+pub(crate) struct Bus {
     pub registers: BTreeMap<usize, u32>,
     pub prng: Prng,
     /// On average, one in this many register reads and memory writes is corrupted.
@@ -43,15 +43,15 @@ pub struct Bus {
 }
 
 impl Bus {
-    pub fn get(&self, offset: usize) -> u32 {
+    pub(crate) fn get(&self, offset: usize) -> u32 {
         self.registers.get(&offset).copied().unwrap_or(0)
     }
 
-    pub fn address(&self, offset: usize) -> u64 {
+    pub(crate) fn address(&self, offset: usize) -> u64 {
         (u64::from(self.get(offset + 4)) << 32 | u64::from(self.get(offset))) & u64::MAX >> 8
     }
 
-    pub fn set(&mut self, offset: usize, value: u32) {
+    pub(crate) fn set(&mut self, offset: usize, value: u32) {
         self.registers.insert(offset, value);
     }
 
@@ -70,26 +70,26 @@ impl Bus {
         self.faults += u64::from(*bytes != *original);
     }
 
-    pub fn read(&mut self, address: u64, count: usize) -> Vec<u8> {
+    pub(crate) fn read(&mut self, address: u64, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         self.stray_accesses += u64::from(!read_as_device(address, &mut bytes));
         bytes
     }
 
     /// Reads a little-endian number of `count` bytes.
-    pub fn number(&mut self, address: u64, count: usize) -> u64 {
+    pub(crate) fn number(&mut self, address: u64, count: usize) -> u64 {
         self.read(address, count)
             .iter()
             .rfold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 
-    pub fn write(&mut self, address: u64, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, address: u64, bytes: &[u8]) {
         let mut bytes = bytes.to_vec();
         self.corrupt(&mut bytes);
         self.write_intact(address, &bytes);
     }
 
-    pub fn write_words(&mut self, address: u64, words: &[u32]) {
+    pub(crate) fn write_words(&mut self, address: u64, words: &[u32]) {
         self.write(
             address,
             &words
@@ -108,7 +108,12 @@ impl Bus {
     }
 
     /// Transfers sectors and returns whether that succeeded. The data is never corrupted, as no driver could detect it.
-    pub fn transfer(&mut self, mut sector: u64, segments: &[(u64, u64)], is_write: bool) -> bool {
+    pub(crate) fn transfer(
+        &mut self,
+        mut sector: u64,
+        segments: &[(u64, u64)],
+        is_write: bool,
+    ) -> bool {
         segments.iter().all(|&(address, bytes)| {
             let sectors = sector..sector.saturating_add(bytes / 512);
             sector = sectors.end;
@@ -132,10 +137,10 @@ impl Bus {
 
 /// A machine with one device, and a range of that device's registers.
 #[derive(Clone)]
-pub struct Board(Arc<Mutex<(Bus, Box<dyn Model>)>>, Range<usize>);
+pub(crate) struct Board(Arc<Mutex<(Bus, Box<dyn Model>)>>, Range<usize>);
 
 impl Board {
-    pub fn new(mut model: Box<dyn Model>) -> Self {
+    pub(crate) fn new(mut model: Box<dyn Model>) -> Self {
         let mut bus = Bus {
             registers: BTreeMap::new(),
             prng: Prng::new(1),
@@ -153,7 +158,7 @@ impl Board {
         Self(Arc::new(Mutex::new((bus, model))), 0..0)
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, (Bus, Box<dyn Model>)> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, (Bus, Box<dyn Model>)> {
         self.0.lock().unwrap()
     }
 

@@ -4,7 +4,7 @@ use super::bus::{Bus, Model, SECTORS};
 
 /// Two namespaces on the same sectors, short queues, and commands of at most four pages.
 #[derive(Default)]
-pub struct Nvme {
+pub(crate) struct Nvme {
     io: [u64; 2],
     done: [u64; 2],
 }
@@ -76,7 +76,7 @@ impl Model for Nvme {
 
 /// A disk at the first of two ports.
 #[derive(Default)]
-pub struct Ahci;
+pub(crate) struct Ahci;
 
 impl Model for Ahci {
     fn reset(&mut self, bus: &mut Bus) {
@@ -148,7 +148,7 @@ impl Model for Ahci {
 }
 
 /// Executes a SCSI command, skipping `done` sectors of its data. Returns whether it succeeded.
-pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bool {
+pub(crate) fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bool {
     let response: &[u8] = match cdb[0] {
         0x28 | 0x2a => return bus.transfer(u64::from(cdb[5]) + done, segments, cdb[0] == 0x2a),
         0x03 => &[0x70, 0, 3],
@@ -165,7 +165,7 @@ pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bo
 
 /// The registers hold the last queue that was set up, which is the request queue.
 #[derive(Default)]
-pub struct VirtioScsi(u16);
+pub(crate) struct VirtioScsi(u16);
 
 impl Model for VirtioScsi {
     fn reset(&mut self, bus: &mut Bus) {
@@ -211,7 +211,7 @@ impl Model for VirtioScsi {
 
 #[derive(Default)]
 /// The field is true for an igb.
-pub struct E1000(pub bool);
+pub(crate) struct E1000(pub bool);
 
 impl Model for E1000 {
     fn reset(&mut self, bus: &mut Bus) {
@@ -246,7 +246,7 @@ impl Model for E1000 {
 
 /// Holds the positions in the transmit and receive rings.
 #[derive(Default)]
-pub struct Realtek([u64; 2]);
+pub(crate) struct Realtek([u64; 2]);
 
 impl Model for Realtek {
     fn reset(&mut self, bus: &mut Bus) {
@@ -289,7 +289,7 @@ impl Model for Realtek {
 
 /// The second BAR is at 0x4000.
 #[derive(Default)]
-pub struct Vmxnet3(u32);
+pub(crate) struct Vmxnet3(u32);
 
 impl Model for Vmxnet3 {
     fn reset(&mut self, bus: &mut Bus) {

@@ -8,18 +8,18 @@ use super::models::scsi;
 use std::collections::BTreeMap;
 
 /// The descriptors that follow the configuration descriptor.
-pub const DISK: &[u8] = &[
+pub(crate) const DISK: &[u8] = &[
     9, 4, 0, 0, 2, 8, 6, 0x50, 0, 7, 5, 0x81, 2, 64, 0, 0, 7, 5, 2, 2, 64, 0, 0,
 ];
-pub const KEYBOARD: &[u8] = &[9, 4, 0, 0, 1, 3, 1, 1, 0, 7, 5, 0x81, 3, 8, 0, 10];
-pub const HUB: &[u8] = &[9, 4, 0, 0, 1, 9, 0, 0, 0, 7, 5, 0x81, 3, 2, 0, 12];
+pub(crate) const KEYBOARD: &[u8] = &[9, 4, 0, 0, 1, 3, 1, 1, 0, 7, 5, 0x81, 3, 8, 0, 10];
+pub(crate) const HUB: &[u8] = &[9, 4, 0, 0, 1, 9, 0, 0, 0, 7, 5, 0x81, 3, 2, 0, 12];
 /// Test-only register that injects keys: the first half of the keyboard's next report.
-pub const TYPED: usize = 0x3000;
+pub(crate) const TYPED: usize = 0x3000;
 const SUCCESS: u32 = 1;
 const STALL: u32 = 6;
 
 #[derive(Default)]
-pub struct Usb {
+pub(crate) struct Usb {
     /// Descriptors of the devices on the hub's ports. A nested hub has one port, with yet another hub.
     devices: Vec<Vec<u8>>,
     /// The route of each enabled slot.
@@ -33,7 +33,7 @@ pub struct Usb {
 }
 
 impl Usb {
-    pub fn with(devices: Vec<Vec<u8>>) -> Self {
+    pub(crate) fn with(devices: Vec<Vec<u8>>) -> Self {
         Self {
             devices,
             ..Self::default()

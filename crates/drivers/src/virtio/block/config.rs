@@ -15,7 +15,7 @@ const BLOCK_SIZE: u64 = 1 << 6;
 const FLUSH: u64 = 1 << 9;
 const DISCARD: u64 = 1 << 13;
 const WRITE_ZEROES: u64 = 1 << 14;
-pub const WANTED: u64 =
+pub(crate) const WANTED: u64 =
     SIZE_MAX | SEGMENTS_MAX | READ_ONLY | BLOCK_SIZE | FLUSH | DISCARD | WRITE_ZEROES;
 
 const CAPACITY_AT: usize = 0;
@@ -31,7 +31,7 @@ const BLOCK_BYTES_MAX: u32 = 64 << 10;
 const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR_BYTES as u64;
 
 #[derive(Clone, Copy, Default)]
-pub struct Config {
+pub(crate) struct Config {
     features: u64,
     sectors: u64,
     /// Sectors per block of the device.
@@ -46,7 +46,10 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn read(transport: &mut dyn Transport, features: u64) -> Result<Self, ProtocolError> {
+    pub(crate) fn read(
+        transport: &mut dyn Transport,
+        features: u64,
+    ) -> Result<Self, ProtocolError> {
         let sectors = read_capacity(transport)?;
         let mut config = Self {
             features,
@@ -99,7 +102,7 @@ impl Config {
     }
 
     /// Limits the segments to what fits into the queue together with header and status.
-    pub fn fit(&mut self, queue_entries: usize) {
+    pub(crate) fn fit(&mut self, queue_entries: usize) {
         self.segments_max = self
             .segments_max
             .min(queue_entries.saturating_sub(2))
@@ -107,7 +110,10 @@ impl Config {
     }
 
     /// Reads the capacity again: a disk can be resized while it is in use.
-    pub fn reread_capacity(&mut self, transport: &mut dyn Transport) -> Result<(), ProtocolError> {
+    pub(crate) fn reread_capacity(
+        &mut self,
+        transport: &mut dyn Transport,
+    ) -> Result<(), ProtocolError> {
         self.sectors = read_capacity(transport)?;
         Ok(())
     }
@@ -117,11 +123,11 @@ impl Config {
     }
 
     /// Whether the disk has a write cache that can be flushed.
-    pub const fn has_flush(&self) -> bool {
+    pub(crate) const fn has_flush(&self) -> bool {
         self.has(FLUSH)
     }
 
-    pub fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskInfo {
+    pub(crate) fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskInfo {
         DiskInfo {
             name,
             sectors: self.sectors,
@@ -137,7 +143,7 @@ impl Config {
     }
 
     /// Checks that the disk supports the request and that its range is valid.
-    pub fn check(&self, request: &DiskRequest) -> Result<(), DiskError> {
+    pub(crate) fn check(&self, request: &DiskRequest) -> Result<(), DiskError> {
         let is_write = request.operation != DiskOperation::Read;
         let max_sectors = match request.operation {
             DiskOperation::Flush => return Ok(()),

@@ -25,9 +25,9 @@ const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
 
 /// The receive queue and the transmit queue of a port.
-pub type ConsoleQueues = [Virtqueue; 2];
+pub(crate) type ConsoleQueues = [Virtqueue; 2];
 
-pub struct ConsolePorts {
+pub(crate) struct ConsolePorts {
     control: ConsoleQueues,
     /// The queues of port 1 and up.
     pairs: Vec<ConsoleQueues>,
@@ -38,7 +38,10 @@ pub struct ConsolePorts {
 }
 
 impl ConsolePorts {
-    pub fn new(transport: &mut dyn Transport, has_event_index: bool) -> Result<Self, StartError> {
+    pub(crate) fn new(
+        transport: &mut dyn Transport,
+        has_event_index: bool,
+    ) -> Result<Self, StartError> {
         let ports = (transport.queues() / 2).saturating_sub(2).min(PORTS_MAX);
         let mut pair = |[receive, transmit]: [u16; 2], size: usize| {
             let mut start =
@@ -58,14 +61,14 @@ impl ConsolePorts {
     }
 
     /// Asks the device for its ports.
-    pub fn begin(&mut self, transport: &mut dyn Transport) {
+    pub(crate) fn begin(&mut self, transport: &mut dyn Transport) {
         (0..usize::from(self.control[0].size())).for_each(|index| self.post_buffer(index));
         self.send(0, DEVICE_READY);
         self.flush(transport);
     }
 
     /// Handles control messages. Returns the queues of the agent's port once, to be swapped with those of port 0.
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         transport: &mut dyn Transport,
     ) -> Result<Option<&mut ConsoleQueues>, ProtocolError> {

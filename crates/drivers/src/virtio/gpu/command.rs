@@ -4,12 +4,12 @@ use crate::virtio::protocol_error::ProtocolError;
 use rayos_console::screen::dirty::Rectangle;
 
 /// The size of the longest command.
-pub const COMMAND_BYTES_MAX: usize = 56;
+pub(crate) const COMMAND_BYTES_MAX: usize = 56;
 const HEADER_BYTES: usize = 24;
 const SCANOUTS: usize = 16;
 const MODE_BYTES: usize = 24;
 /// The size of the longest response: the display info.
-pub const RESPONSE_BYTES_MAX: usize = HEADER_BYTES + SCANOUTS * MODE_BYTES;
+pub(crate) const RESPONSE_BYTES_MAX: usize = HEADER_BYTES + SCANOUTS * MODE_BYTES;
 
 const OK: u32 = 0x1100;
 const OK_DISPLAY_INFO: u32 = 0x1101;
@@ -20,7 +20,7 @@ const FORMAT: u32 = 2;
 const SIDE_MAX: u32 = 16_384;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GpuCommand {
+pub(crate) enum GpuCommand {
     DisplayInfo,
     Create {
         resource: u32,
@@ -50,13 +50,13 @@ pub enum GpuCommand {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Size {
+pub(crate) struct Size {
     pub width: u32,
     pub height: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GpuResponse {
+pub(crate) enum GpuResponse {
     Done,
     /// The size of the first display; `None` if it is off.
     Display(Option<Size>),
@@ -64,11 +64,11 @@ pub enum GpuResponse {
 }
 
 impl Size {
-    pub const fn bytes(self) -> u64 {
+    pub(crate) const fn bytes(self) -> u64 {
         self.width as u64 * self.height as u64 * 4
     }
 
-    pub const fn rectangle(self) -> Rectangle {
+    pub(crate) const fn rectangle(self) -> Rectangle {
         Rectangle {
             x: 0,
             y: 0,
@@ -92,7 +92,7 @@ impl GpuCommand {
     }
 
     /// Encodes the command; returns its length.
-    pub fn emit(&self, bytes: &mut [u8; COMMAND_BYTES_MAX]) -> usize {
+    pub(crate) fn emit(&self, bytes: &mut [u8; COMMAND_BYTES_MAX]) -> usize {
         let mut writer = WordWriter { bytes, length: 0 };
         writer.push(self.number());
         // No flags, no fence, no context.
@@ -136,7 +136,7 @@ impl GpuCommand {
     }
 
     /// The size of the response buffer.
-    pub const fn response_bytes(&self) -> usize {
+    pub(crate) const fn response_bytes(&self) -> usize {
         match self {
             Self::DisplayInfo => RESPONSE_BYTES_MAX,
             _ => HEADER_BYTES,
@@ -144,7 +144,7 @@ impl GpuCommand {
     }
 
     /// Parses the response; `bytes` is the part that the device says it has written.
-    pub fn parse(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
+    pub(crate) fn parse(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
         let error = |name, value: u32| ProtocolError::Field {
             name,
             value: u64::from(value),

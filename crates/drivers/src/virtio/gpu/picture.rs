@@ -12,7 +12,7 @@ use rayos_platform::memory::{allocate_buffer, release_buffer};
 
 const PIXEL_BYTES: usize = 4;
 
-pub struct Picture {
+pub(crate) struct Picture {
     /// The size that the display asked for.
     wanted: Size,
     /// The actual size.
@@ -23,7 +23,7 @@ pub struct Picture {
     panel: Panel,
 }
 
-pub struct PictureMemory(Buffer);
+pub(crate) struct PictureMemory(Buffer);
 
 impl AsMut<[u8]> for PictureMemory {
     fn as_mut(&mut self) -> &mut [u8] {
@@ -33,7 +33,7 @@ impl AsMut<[u8]> for PictureMemory {
 
 impl Picture {
     /// `None` if there is not enough memory, or no text would fit.
-    pub fn new(wanted: Size, size: Size, resource: u32) -> Option<Self> {
+    pub(crate) fn new(wanted: Size, size: Size, resource: u32) -> Option<Self> {
         if size.bytes() > GPU_DISPLAY_BYTES_MAX as u64 {
             return None;
         }
@@ -66,34 +66,34 @@ impl Picture {
     }
 
     /// Frees the memory; the device must not read it any more.
-    pub fn release(self) {
+    pub(crate) fn release(self) {
         free_memory(self.painter.into_memory());
     }
 
-    pub const fn wanted(&self) -> Size {
+    pub(crate) const fn wanted(&self) -> Size {
         self.wanted
     }
 
-    pub const fn size(&self) -> Size {
+    pub(crate) const fn size(&self) -> Size {
         self.size
     }
 
-    pub fn columns(&self) -> usize {
+    pub(crate) fn columns(&self) -> usize {
         self.painter.columns()
     }
 
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.painter.rows()
     }
 
-    pub const fn create(&self) -> GpuCommand {
+    pub(crate) const fn create(&self) -> GpuCommand {
         GpuCommand::Create {
             resource: self.resource,
             size: self.size,
         }
     }
 
-    pub const fn attach(&self) -> GpuCommand {
+    pub(crate) const fn attach(&self) -> GpuCommand {
         GpuCommand::Attach {
             resource: self.resource,
             address: self.address,
@@ -101,21 +101,21 @@ impl Picture {
         }
     }
 
-    pub const fn scanout(&self) -> GpuCommand {
+    pub(crate) const fn scanout(&self) -> GpuCommand {
         GpuCommand::Scanout {
             resource: self.resource,
             size: self.size,
         }
     }
 
-    pub const fn unref(&self) -> GpuCommand {
+    pub(crate) const fn unref(&self) -> GpuCommand {
         GpuCommand::Unref {
             resource: self.resource,
         }
     }
 
     /// The commands that show a part of the picture.
-    pub const fn show(&self, part: Rectangle) -> [GpuCommand; 2] {
+    pub(crate) const fn show(&self, part: Rectangle) -> [GpuCommand; 2] {
         let resource = self.resource;
         let first = part.y * self.size.width as usize + part.x;
         let offset = (first * PIXEL_BYTES) as u64;
@@ -129,26 +129,26 @@ impl Picture {
         ]
     }
 
-    pub fn is_dirty(&self) -> bool {
+    pub(crate) fn is_dirty(&self) -> bool {
         self.painter.is_dirty()
     }
 
-    pub fn take_dirty(&mut self) -> DirtyRectangles {
+    pub(crate) fn take_dirty(&mut self) -> DirtyRectangles {
         self.painter.take_dirty()
     }
 
     /// Forces a repaint of the panel and the text.
-    pub fn invalidate(&mut self, text: &mut TextConsole) {
+    pub(crate) fn invalidate(&mut self, text: &mut TextConsole) {
         self.painter.invalidate(text.terminal_mut());
         self.panel = Panel::new(&mut self.painter);
     }
 
-    pub fn show_panel(&mut self, items: &PanelItems) {
+    pub(crate) fn show_panel(&mut self, items: &PanelItems) {
         self.panel.show(items, &mut self.painter);
     }
 
     /// Paints up to `cells_max` cells of text; returns an upper bound on the remaining cells.
-    pub fn paint(&mut self, text: &mut TextConsole, cells_max: usize) -> usize {
+    pub(crate) fn paint(&mut self, text: &mut TextConsole, cells_max: usize) -> usize {
         self.painter.paint(text.terminal_mut(), cells_max)
     }
 }

@@ -24,7 +24,7 @@ const SCANOUTS_MAX: u32 = 16;
 
 /// The next step once no command is pending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ScanoutStep {
+pub(crate) enum ScanoutStep {
     /// Query the size of the display.
     QuerySize,
     /// The display has this size.
@@ -43,7 +43,7 @@ pub enum ScanoutStep {
     Blank,
 }
 
-pub struct Scanout {
+pub(crate) struct Scanout {
     transport: Box<dyn Transport>,
     queue: Virtqueue,
     memory: SharedMemory,
@@ -57,7 +57,7 @@ pub struct Scanout {
 }
 
 /// Checks that the device has a valid number of scanouts.
-pub fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> {
+pub(crate) fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> {
     let error = |name, value| Err(ProtocolError::Field { name, value });
     if transport.config_bytes() < CONFIG_BYTES {
         return error("configuration length", transport.config_bytes() as u64);
@@ -70,7 +70,10 @@ pub fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> 
 
 impl Scanout {
     /// Starts the device, whose queue is set up.
-    pub fn new(mut transport: Box<dyn Transport>, queue: Virtqueue) -> Result<Self, StartError> {
+    pub(crate) fn new(
+        mut transport: Box<dyn Transport>,
+        queue: Virtqueue,
+    ) -> Result<Self, StartError> {
         let memory = SharedMemory::allocate(GPU_COMMANDS_MAX * SLOT_BYTES)?;
         negotiation::finish(transport.as_mut());
         Ok(Self {
@@ -86,33 +89,33 @@ impl Scanout {
     }
 
     /// Whether commands can be sent now.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         !self.is_stopped && self.pending.iter().all(Option::is_none)
     }
 
-    pub const fn is_shown(&self) -> bool {
+    pub(crate) const fn is_shown(&self) -> bool {
         matches!(self.step, ScanoutStep::Shown)
     }
 
-    pub const fn is_stopped(&self) -> bool {
+    pub(crate) const fn is_stopped(&self) -> bool {
         self.is_stopped
     }
 
-    pub const fn stop(&mut self) {
+    pub(crate) const fn stop(&mut self) {
         self.is_stopped = true;
     }
 
-    pub const fn queue_view(&self) -> QueueView {
+    pub(crate) const fn queue_view(&self) -> QueueView {
         self.queue.view()
     }
 
     /// A new resource ID.
-    pub const fn next_resource(&mut self) -> u32 {
+    pub(crate) const fn next_resource(&mut self) -> u32 {
         self.resources = self.resources.wrapping_add(1);
         self.resources
     }
 
-    pub fn take_step(&mut self) -> ScanoutStep {
+    pub(crate) fn take_step(&mut self) -> ScanoutStep {
         if self.is_size_stale && matches!(self.step, ScanoutStep::Shown | ScanoutStep::Blank) {
             self.is_size_stale = false;
             self.step = ScanoutStep::QuerySize;
@@ -120,16 +123,16 @@ impl Scanout {
         self.step
     }
 
-    pub const fn set_shown(&mut self) {
+    pub(crate) const fn set_shown(&mut self) {
         self.step = ScanoutStep::Shown;
     }
 
-    pub const fn set_blank(&mut self) {
+    pub(crate) const fn set_blank(&mut self) {
         self.step = ScanoutStep::Blank;
     }
 
     /// Sends commands; the response to the last one decides on the next step.
-    pub fn send(&mut self, commands: &[GpuCommand]) {
+    pub(crate) fn send(&mut self, commands: &[GpuCommand]) {
         for command in commands {
             let Some(index) = self.pending.iter().position(Option::is_none) else {
                 return;
@@ -159,12 +162,14 @@ impl Scanout {
         self.queue.flush(self.transport.as_mut());
     }
 
-    pub fn send_and_then(&mut self, commands: &[GpuCommand], step: ScanoutStep) {
+    pub(crate) fn send_and_then(&mut self, commands: &[GpuCommand], step: ScanoutStep) {
         self.step = step;
         self.send(commands);
     }
 
-    pub fn next_response(&mut self) -> Result<Option<(GpuCommand, GpuResponse)>, ProtocolError> {
+    pub(crate) fn next_response(
+        &mut self,
+    ) -> Result<Option<(GpuCommand, GpuResponse)>, ProtocolError> {
         loop {
             let Some(used) = self.queue.pop()? else {
                 if self.queue.enable_interrupt()? {
@@ -186,7 +191,7 @@ impl Scanout {
         }
     }
 
-    pub fn on_response(&mut self, command: GpuCommand, response: GpuResponse) {
+    pub(crate) fn on_response(&mut self, command: GpuCommand, response: GpuResponse) {
         self.step = match (command, response) {
             (_, GpuResponse::Display(Some(size))) => ScanoutStep::Fit(size),
             (_, GpuResponse::Display(None)) => ScanoutStep::Off,
@@ -197,7 +202,7 @@ impl Scanout {
         };
     }
 
-    pub fn on_config_changed(&mut self) {
+    pub(crate) fn on_config_changed(&mut self) {
         if self.transport.config_u32(EVENTS_AT) & EVENT_DISPLAY != 0 {
             self.transport.write_config_u32(CLEAR_AT, EVENT_DISPLAY);
             self.is_size_stale = true;

@@ -6,28 +6,28 @@
 use super::header;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-pub use rayos_base::network_port::FRAME_START;
+pub(crate) use rayos_base::network_port::FRAME_START;
 use rayos_base::network_port::Frame;
 use rayos_platform::memory::{MemoryError, allocate_buffer, release_buffer};
 
-pub const ETHERNET_BYTES: usize = 14;
+pub(crate) const ETHERNET_BYTES: usize = 14;
 /// A VLAN tag.
 const TAG_BYTES: usize = 4;
 /// The largest packet with segmentation or receive offload.
 const SEGMENT_BYTES_MAX: usize = 65_535;
 
-pub const HEADER_START: usize = FRAME_START - header::BYTES;
+pub(crate) const HEADER_START: usize = FRAME_START - header::BYTES;
 
 /// The buffer size for packets of up to `packet_bytes`.
-pub const fn buffer_bytes(packet_bytes: usize) -> usize {
+pub(crate) const fn buffer_bytes(packet_bytes: usize) -> usize {
     FRAME_START + ETHERNET_BYTES + TAG_BYTES + packet_bytes
 }
 
-pub const LARGE_BYTES: usize = buffer_bytes(SEGMENT_BYTES_MAX);
+pub(crate) const LARGE_BYTES: usize = buffer_bytes(SEGMENT_BYTES_MAX);
 
 /// A pool of buffers of one size.
 #[derive(Default)]
-pub struct FramePool {
+pub(crate) struct FramePool {
     free: Vec<Buffer>,
     /// The size of each buffer; 0 while there are none.
     bytes: usize,
@@ -58,11 +58,11 @@ impl FramePool {
     }
 
     #[inline]
-    pub fn take(&mut self) -> Option<Buffer> {
+    pub(crate) fn take(&mut self) -> Option<Buffer> {
         self.free.pop()
     }
 
-    pub fn free(&self) -> usize {
+    pub(crate) fn free(&self) -> usize {
         self.free.len()
     }
 
@@ -74,7 +74,7 @@ impl FramePool {
 
 /// The number and size of buffers that a port wants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BufferPlan {
+pub(crate) struct BufferPlan {
     pub packet_bytes: usize,
     pub receives_large: bool,
     pub sends_large: bool,
@@ -86,7 +86,7 @@ pub struct BufferPlan {
 impl BufferPlan {
     /// Halves the counts until the buffers fit in a fifth of the free memory. Drops the large buffers if the minimum
     /// counts do not fit.
-    pub fn fit(mut self, free_bytes: u64) -> Self {
+    pub(crate) fn fit(mut self, free_bytes: u64) -> Self {
         const COUNT_MIN: usize = 16;
         let budget = free_bytes / 5;
         while self.bytes() > budget && self.receive > COUNT_MIN {
@@ -122,7 +122,7 @@ impl BufferPlan {
 
 /// The buffer pools of a port.
 #[derive(Default)]
-pub struct FramePools {
+pub(crate) struct FramePools {
     small: FramePool,
     large: FramePool,
     receives_large: bool,
@@ -136,7 +136,7 @@ pub struct FramePools {
 
 impl FramePools {
     /// Allocates buffers as planned; suitable existing ones are reused.
-    pub fn prepare(&mut self, plan: &BufferPlan) -> Result<(), MemoryError> {
+    pub(crate) fn prepare(&mut self, plan: &BufferPlan) -> Result<(), MemoryError> {
         let (small, large) = plan.counts();
         self.small.grow(small, buffer_bytes(plan.packet_bytes))?;
         if large > 0 {
@@ -147,19 +147,19 @@ impl FramePools {
     }
 
     /// The total size of all buffers.
-    pub const fn bytes(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> u64 {
         let small = self.small.total * self.small.bytes;
         (small + self.large.total * self.large.bytes) as u64
     }
 
     /// Sets the number of buffers that the receive queue still needs.
-    pub const fn set_wanted(&mut self, wanted: usize) {
+    pub(crate) const fn set_wanted(&mut self, wanted: usize) {
         self.wanted = wanted;
     }
 
     /// A buffer for the receive queue.
     #[inline]
-    pub fn take_to_receive(&mut self) -> Option<Buffer> {
+    pub(crate) fn take_to_receive(&mut self) -> Option<Buffer> {
         let pool = match self.receives_large {
             true => &mut self.large,
             false => &mut self.small,
@@ -168,7 +168,7 @@ impl FramePools {
     }
 
     /// A frame of `bytes` to fill; never takes a buffer that the receive queue needs.
-    pub fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
+    pub(crate) fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
         let needed = FRAME_START + bytes;
         let is_small = needed <= self.small.bytes;
         let (pool, is_shared) = match is_small {
@@ -185,7 +185,7 @@ impl FramePools {
 
     /// Returns a buffer to its pool; frees it if its size is no longer used.
     #[inline]
-    pub fn put(&mut self, buffer: Buffer) {
+    pub(crate) fn put(&mut self, buffer: Buffer) {
         if self.small.owns(&buffer) {
             self.small.free.push(buffer);
         } else if self.large.owns(&buffer) {
@@ -198,13 +198,13 @@ impl FramePools {
 }
 
 /// Buffers in flight, by queue token.
-pub struct InFlightBuffers {
+pub(crate) struct InFlightBuffers {
     slots: Vec<Option<Buffer>>,
     free: Vec<u32>,
 }
 
 impl InFlightBuffers {
-    pub fn new(count: usize) -> Self {
+    pub(crate) fn new(count: usize) -> Self {
         Self {
             slots: (0..count).map(|_| None).collect(),
             free: (0..count as u32).rev().collect(),
@@ -213,7 +213,7 @@ impl InFlightBuffers {
 
     /// Stores a buffer and returns its token; there is a slot for each queue entry.
     #[inline]
-    pub fn insert(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
+    pub(crate) fn insert(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
         match self.free.pop() {
             Some(token) => {
                 self.slots[token as usize] = Some(buffer);
@@ -224,7 +224,7 @@ impl InFlightBuffers {
     }
 
     #[inline]
-    pub fn remove(&mut self, token: u32) -> Option<Buffer> {
+    pub(crate) fn remove(&mut self, token: u32) -> Option<Buffer> {
         let buffer = self.slots.get_mut(token as usize)?.take()?;
         self.free.push(token);
         Some(buffer)

@@ -2,7 +2,7 @@
 
 use rayos_base::network_port::{ChecksumStatus, Offload};
 
-pub const BYTES: usize = 12;
+pub(crate) const BYTES: usize = 12;
 
 /// The checksum still has to be computed.
 const NEEDS_CHECKSUM: u8 = 1;
@@ -14,7 +14,7 @@ const SEGMENTS_TCP4: u8 = 1;
 const SEGMENTS_TCP6: u8 = 4;
 
 /// Encodes the offloads of a frame to send.
-pub fn emit(header: &mut [u8; BYTES], offload: Offload) {
+pub(crate) fn emit(header: &mut [u8; BYTES], offload: Offload) {
     let words = match offload {
         Offload::None => [0; 4],
         Offload::Checksum { start, offset } => [0, 0, start, offset],
@@ -39,7 +39,7 @@ pub fn emit(header: &mut [u8; BYTES], offload: Offload) {
 }
 
 /// The checksum state of a received frame.
-pub const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
+pub(crate) const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
     match header[0] & (NEEDS_CHECKSUM | DATA_VALID) {
         0 => ChecksumStatus::Unchecked,
         _ => ChecksumStatus::Trusted,
@@ -48,7 +48,7 @@ pub const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
 
 /// The offloads that are still pending on a received frame.
 #[inline]
-pub fn pending(header: &[u8; BYTES]) -> Offload {
+pub(crate) fn pending(header: &[u8; BYTES]) -> Offload {
     if header[0] & NEEDS_CHECKSUM == 0 {
         return Offload::None;
     }

@@ -4,7 +4,7 @@
 //! 64 KiB, are contiguous; frames are sent from the buffer in which they were built.
 //! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
 
-pub mod frames;
+pub(crate) mod frames;
 mod header;
 mod pairs;
 mod receive;
@@ -36,9 +36,9 @@ use send::VirtioTxQueue;
 use settings::VirtioNetConfig;
 
 /// The virtio device ID.
-pub const KIND: u16 = 1;
+pub(crate) const KIND: u16 = 1;
 
-pub const NAMES: [&str; NETWORK_PORTS_MAX] = ["eth0", "eth1", "eth2", "eth3"];
+pub(crate) const NAMES: [&str; NETWORK_PORTS_MAX] = ["eth0", "eth1", "eth2", "eth3"];
 /// The largest frame that can be sent with segmentation offload, including headers.
 const SEGMENT_FRAME_BYTES_MAX: usize = 65_535;
 
@@ -72,7 +72,7 @@ impl Session {
 }
 
 /// One queue pair of a card. The first pair also owns the additional ones.
-pub struct NetworkCard {
+pub(crate) struct NetworkCard {
     facts: NicInfo,
     frames: FramePools,
     counters: NicCounters,
@@ -82,7 +82,7 @@ pub struct NetworkCard {
 
 impl NetworkCard {
     /// Creates port number `instance`, without a card; `None` if there are too many.
-    pub fn new(instance: usize) -> Option<Self> {
+    pub(crate) fn new(instance: usize) -> Option<Self> {
         let facts = NicInfo {
             name: NAMES.get(instance)?,
             hardware_address: [0; 6],

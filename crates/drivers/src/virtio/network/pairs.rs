@@ -33,7 +33,7 @@ const KEY: [[u8; 2]; 20] = [[0x6d, 0x5a]; 20];
 const ACK_AT: usize = 512;
 
 #[derive(Default)]
-pub struct ExtraQueuePairs {
+pub(crate) struct ExtraQueuePairs {
     all: Vec<Arc<IrqLock<NetworkCard>>>,
     control: Option<(Virtqueue, SharedMemory)>,
     /// The requested number of pairs; `steered` is the number last configured in the device.
@@ -45,7 +45,7 @@ pub struct ExtraQueuePairs {
 
 impl ExtraQueuePairs {
     /// Sets up the queues in a device that is starting.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         device: &mut dyn Transport,
         settings: &VirtioNetConfig,
@@ -81,22 +81,22 @@ impl ExtraQueuePairs {
         Ok(())
     }
 
-    pub fn spread(&mut self, pairs: usize) -> Vec<QueuePair> {
+    pub(crate) fn spread(&mut self, pairs: usize) -> Vec<QueuePair> {
         self.is_changed |= core::mem::replace(&mut self.wanted, pairs) != pairs;
         let used = self.all.iter().take(pairs);
         used.map(|it| it.clone() as QueuePair).collect()
     }
 
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.all.len()
     }
 
-    pub const fn are_used(&self) -> bool {
+    pub(crate) const fn are_used(&self) -> bool {
         self.steered > 0
     }
 
     /// Whether a command is ready to be sent.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.is_changed
             && self
                 .control
@@ -104,17 +104,17 @@ impl ExtraQueuePairs {
                 .is_some_and(|it| it.0.in_flight() == 0)
     }
 
-    pub fn for_each(&self, mut work: impl FnMut(&mut NetworkCard)) {
+    pub(crate) fn for_each(&self, mut work: impl FnMut(&mut NetworkCard)) {
         self.all.iter().for_each(|it| it.with(&mut work));
     }
 
-    pub fn reclaim(&mut self) {
+    pub(crate) fn reclaim(&mut self) {
         self.for_each(NetworkCard::reclaim);
         (self.control, self.steered) = (None, 0);
     }
 
     /// Applies the requested steering, and reports the errors of all pairs.
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         device: &mut dyn Transport,
         settings: &VirtioNetConfig,

@@ -13,7 +13,7 @@ use rayos_base::network_port::{Frame, NicCounters};
 /// Buffers that are published together.
 const BATCH: u16 = 16;
 
-pub struct VirtioRxQueue {
+pub(crate) struct VirtioRxQueue {
     queue: Virtqueue,
     buffers: InFlightBuffers,
     /// The number of buffers that the queue should have.
@@ -31,7 +31,7 @@ pub struct VirtioRxQueue {
 }
 
 impl VirtioRxQueue {
-    pub fn start(
+    pub(crate) fn start(
         transport: &mut dyn Transport,
         settings: &VirtioNetConfig,
         pair: u16,
@@ -57,16 +57,16 @@ impl VirtioRxQueue {
     }
 
     /// Whether the queue has all its buffers.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         usize::from(self.queue.in_flight()) + self.lent >= self.target
     }
 
-    pub const fn target(&self) -> usize {
+    pub(crate) const fn target(&self) -> usize {
         self.target
     }
 
     /// Adds free buffers until the queue has enough.
-    pub fn refill(&mut self, frames: &mut FramePools) {
+    pub(crate) fn refill(&mut self, frames: &mut FramePools) {
         while !self.is_full() {
             let Some(buffer) = frames.take_to_receive() else {
                 break;
@@ -95,13 +95,13 @@ impl VirtioRxQueue {
     }
 
     /// Publishes new buffers once there is a batch of them.
-    pub fn publish_batch(&mut self, transport: &mut dyn Transport) {
+    pub(crate) fn publish_batch(&mut self, transport: &mut dyn Transport) {
         if self.unpublished >= BATCH {
             self.publish(transport);
         }
     }
 
-    pub fn publish(&mut self, transport: &mut dyn Transport) {
+    pub(crate) fn publish(&mut self, transport: &mut dyn Transport) {
         if self.unpublished > 0 {
             self.unpublished = 0;
             self.queue
@@ -110,7 +110,7 @@ impl VirtioRxQueue {
     }
 
     /// The next frame; invalid ones are counted and skipped.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         frames: &mut FramePools,
         counters: &mut NicCounters,
@@ -141,7 +141,7 @@ impl VirtioRxQueue {
     }
 
     /// Enables the interrupt for the next frame; true if there is one already.
-    pub fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
+    pub(crate) fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if self.is_polled {
             self.is_armed = false;
             self.queue.disable_interrupts();
@@ -156,7 +156,7 @@ impl VirtioRxQueue {
     }
 
     /// Takes back all buffers; the device cannot access them any more.
-    pub fn drain(&mut self, frames: &mut FramePools) {
+    pub(crate) fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
             if let Some(buffer) = self.buffers.remove(token) {
                 frames.put(buffer);
@@ -164,7 +164,7 @@ impl VirtioRxQueue {
         }
     }
 
-    pub const fn view(&self) -> QueueView {
+    pub(crate) const fn view(&self) -> QueueView {
         self.queue.view()
     }
 }

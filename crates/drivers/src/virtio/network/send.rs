@@ -19,7 +19,7 @@ const BORROWED: u32 = 1 << 16;
 const GATHERED: u32 = 1 << 17;
 const OWNER_SHIFT: u32 = 24;
 
-pub struct VirtioTxQueue {
+pub(crate) struct VirtioTxQueue {
     queue: Virtqueue,
     buffers: InFlightBuffers,
     /// Scatter-gather fragments in flight: the token of their frame, and their address.
@@ -29,7 +29,7 @@ pub struct VirtioTxQueue {
 }
 
 impl VirtioTxQueue {
-    pub fn start(
+    pub(crate) fn start(
         transport: &mut dyn Transport,
         settings: &VirtioNetConfig,
         pair: u16,
@@ -51,12 +51,12 @@ impl VirtioTxQueue {
         })
     }
 
-    pub const fn is_full(&self) -> bool {
+    pub(crate) const fn is_full(&self) -> bool {
         self.queue.space() == 0
     }
 
     /// Whether `tail` can be sent by scatter-gather while leaving half of the queue free.
-    pub fn can_gather(&self, tail: &[&[u8]]) -> bool {
+    pub(crate) fn can_gather(&self, tail: &[&[u8]]) -> bool {
         let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
         tail.len() < FRAGMENTS_MAX.min(spare.into())
             && tail
@@ -66,13 +66,13 @@ impl VirtioTxQueue {
 
     /// Queues an own or borrowed frame; returns it if the queue is full.
     #[inline]
-    pub fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
+    pub(crate) fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
         let flags = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
         self.add(frame, &mut [DmaRegion::default()], flags)
             .map(|_| ())
     }
 
-    pub fn send_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
+    pub(crate) fn send_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
         let mut fragments = [DmaRegion::default(); FRAGMENTS_MAX];
         for (index, bytes) in tail.iter().enumerate() {
             let Some((fragment, address)) =
@@ -142,12 +142,12 @@ impl VirtioTxQueue {
     }
 
     /// Publishes all added frames and notifies the device.
-    pub fn flush(&mut self, transport: &mut dyn Transport) {
+    pub(crate) fn flush(&mut self, transport: &mut dyn Transport) {
         self.queue.flush(transport);
     }
 
     /// Reclaims the buffers of sent frames.
-    pub fn reclaim(&mut self, frames: &mut FramePools) -> Result<(), ProtocolError> {
+    pub(crate) fn reclaim(&mut self, frames: &mut FramePools) -> Result<(), ProtocolError> {
         while let Some(used) = self.queue.pop()? {
             self.release(used.token, frames);
         }
@@ -155,13 +155,13 @@ impl VirtioTxQueue {
     }
 
     /// Sets whether the stack waits for a free buffer.
-    pub const fn set_awaited(&mut self, is_awaited: bool) {
+    pub(crate) const fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
     }
 
     /// If the stack waits, enables an interrupt for when half of the pending frames are sent;
     /// true if they are already.
-    pub fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
+    pub(crate) fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if !self.is_awaited || self.queue.in_flight() == 0 {
             return Ok(false);
         }
@@ -172,13 +172,13 @@ impl VirtioTxQueue {
     }
 
     /// Reclaims all buffers, once the device can no longer access them.
-    pub fn drain(&mut self, frames: &mut FramePools) {
+    pub(crate) fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
             self.release(token, frames);
         }
     }
 
-    pub const fn view(&self) -> QueueView {
+    pub(crate) const fn view(&self) -> QueueView {
         self.queue.view()
     }
 }

@@ -41,14 +41,14 @@ const RSS_TABLE_AT: usize = 18;
 const RSS_HASHES_AT: usize = 20;
 const LINK_UP: u16 = 1;
 
-pub const DEFAULT_MTU: usize = 1500;
+pub(crate) const DEFAULT_MTU: usize = 1500;
 /// The smallest MTU of IPv4 (RFC 791); anything lower is invalid.
 const MTU_MIN: usize = 68;
 /// The largest MTU that the length fields allow.
 const MTU_MAX: usize = 65_535;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct VirtioNetConfig {
+pub(crate) struct VirtioNetConfig {
     offered: u64,
     features: u64,
     pub hardware_address: [u8; 6],
@@ -60,14 +60,14 @@ pub struct VirtioNetConfig {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RssCapabilities {
+pub(crate) struct RssCapabilities {
     pub table_entries: u16,
     pub hash_types: u32,
 }
 
 impl VirtioNetConfig {
     /// Negotiates the features and reads the configuration.
-    pub fn negotiate(
+    pub(crate) fn negotiate(
         transport: &mut dyn Transport,
         offered: u64,
         has_large_buffers: bool,
@@ -128,7 +128,7 @@ impl VirtioNetConfig {
         })
     }
 
-    pub fn visit_offloads(
+    pub(crate) fn visit_offloads(
         &self,
         (sends_large, is_spread): (bool, bool),
         visit: &mut dyn FnMut(&OffloadView),
@@ -151,40 +151,40 @@ impl VirtioNetConfig {
         self.features & features == features
     }
 
-    pub const fn has_event_index(&self) -> bool {
+    pub(crate) const fn has_event_index(&self) -> bool {
         self.has(EVENT_INDEX)
     }
 
-    pub const fn completes_checksums(&self) -> bool {
+    pub(crate) const fn completes_checksums(&self) -> bool {
         self.has(CHECKSUM)
     }
 
     /// Whether the card supports segmentation offload for both IPv4 and IPv6.
-    pub const fn has_tso(&self) -> bool {
+    pub(crate) const fn has_tso(&self) -> bool {
         self.has(CHECKSUM | HOST_TSO4 | HOST_TSO6)
     }
 
     /// Whether received segments may be coalesced into one frame.
-    pub const fn has_lro(&self) -> bool {
+    pub(crate) const fn has_lro(&self) -> bool {
         self.features & (GUEST_TSO4 | GUEST_TSO6) != 0
     }
 
     /// Whether the card reports the checksum state of received frames.
-    pub const fn reports_checksums(&self) -> bool {
+    pub(crate) const fn reports_checksums(&self) -> bool {
         self.has(GUEST_CHECKSUM)
     }
 
     /// Reads whether the link is up.
-    pub fn read_link(&self, transport: &mut dyn Transport) -> bool {
+    pub(crate) fn read_link(&self, transport: &mut dyn Transport) -> bool {
         !self.has(STATUS) || transport.config_u16(STATUS_AT) & LINK_UP != 0
     }
 
     /// Whether the card could coalesce received segments, given large buffers.
-    pub const fn offers_lro(offered: u64) -> bool {
+    pub(crate) const fn offers_lro(offered: u64) -> bool {
         offered & GUEST_CHECKSUM != 0 && offered & (GUEST_TSO4 | GUEST_TSO6) != 0
     }
 
-    pub const fn offers_tso(offered: u64) -> bool {
+    pub(crate) const fn offers_tso(offered: u64) -> bool {
         let both = CHECKSUM | HOST_TSO4 | HOST_TSO6;
         offered & both == both
     }

@@ -10,10 +10,10 @@ use rayos_base::width::text_cells;
 use std::boxed::Box;
 use std::string::{String, ToString};
 
-pub const PROMPT: &str = "rayos> ";
+pub(crate) const PROMPT: &str = "rayos> ";
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
 
-pub struct TestCompleter;
+pub(crate) struct TestCompleter;
 
 impl Complete for TestCompleter {
     fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
@@ -27,7 +27,7 @@ impl Complete for TestCompleter {
     }
 }
 
-pub struct Rig {
+pub(crate) struct Rig {
     pub editor: Box<LineEditor>,
     pub terminal: Terminal,
     pub now: Instant,
@@ -41,7 +41,7 @@ pub struct Rig {
 
 impl Rig {
     /// Sets the editor's width to `columns`, if given; the default is 80.
-    pub fn new(columns: Option<u16>) -> Self {
+    pub(crate) fn new(columns: Option<u16>) -> Self {
         let cells = columns.unwrap_or(80).into();
         let mut rig = Self {
             editor: Box::default(),
@@ -62,7 +62,7 @@ impl Rig {
     }
 
     /// Uses a terminal of the given width, unknown to the editor.
-    pub fn at_terminal(columns: usize) -> Self {
+    pub(crate) fn at_terminal(columns: usize) -> Self {
         let mut rig = Self::new(None);
         rig.terminal = Terminal::new(columns);
         rig.columns = columns;
@@ -71,18 +71,18 @@ impl Rig {
     }
 
     /// Feeds the terminal's responses to the editor.
-    pub fn answer_queries(&mut self) {
+    pub(crate) fn answer_queries(&mut self) {
         let answers = core::mem::take(&mut self.terminal.responses);
         self.type_bytes(&answers);
     }
 
-    pub fn type_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn type_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.type_byte(*byte);
         }
     }
 
-    pub fn type_byte(&mut self, byte: u8) -> Option<EditorEvent> {
+    pub(crate) fn type_byte(&mut self, byte: u8) -> Option<EditorEvent> {
         let event = self
             .editor
             .step(self.now, byte, &TestCompleter, &mut self.out);
@@ -123,7 +123,7 @@ impl Rig {
     }
 
     /// Advances time without input.
-    pub fn wait(&mut self, span: Duration) {
+    pub(crate) fn wait(&mut self, span: Duration) {
         self.now = self.now + span;
         if self.editor.next_deadline().is_some_and(|at| self.now >= at) {
             self.editor.on_time(self.now, &mut self.out);
@@ -132,7 +132,7 @@ impl Rig {
     }
 
     /// Types a key with less output space than the editor requires.
-    pub fn type_with_output_space(&mut self, byte: u8, space: usize) {
+    pub(crate) fn type_with_output_space(&mut self, byte: u8, space: usize) {
         while self.out.space() > space {
             let _ = self.out.push(b' ');
         }
@@ -144,7 +144,7 @@ impl Rig {
     }
 
     /// Writes other output while a line is being edited.
-    pub fn interject(&mut self, text: &str) {
+    pub(crate) fn interject(&mut self, text: &str) {
         self.editor.hide(&mut self.out);
         self.drain();
         self.terminal.write(text.as_bytes());
@@ -185,7 +185,7 @@ impl Rig {
     }
 
     /// Asserts that the terminal shows the editor's line and cursor.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let editor = &self.editor;
         let prompt = editor.shown_prompt();
         let (before, after) = self.terminal.around_cursor();

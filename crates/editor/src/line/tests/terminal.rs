@@ -21,7 +21,7 @@ enum Cell {
     Half,
 }
 
-pub struct Terminal {
+pub(crate) struct Terminal {
     columns: usize,
     rows: VecDeque<Vec<Cell>>,
     row: usize,
@@ -38,7 +38,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    pub fn new(columns: usize) -> Self {
+    pub(crate) fn new(columns: usize) -> Self {
         Self {
             columns,
             rows: VecDeque::from([vec![Cell::Blank; columns]]),
@@ -53,7 +53,7 @@ impl Terminal {
         }
     }
 
-    pub fn write(&mut self, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.pending.push(*byte);
             self.take_pending();
@@ -61,18 +61,18 @@ impl Terminal {
     }
 
     /// The cursor's column.
-    pub const fn cursor(&self) -> usize {
+    pub(crate) const fn cursor(&self) -> usize {
         self.column
     }
 
     /// The text of the cursor's row before and from the cursor.
-    pub fn around_cursor(&self) -> (String, String) {
+    pub(crate) fn around_cursor(&self) -> (String, String) {
         let row = &self.rows[self.row];
         (text(&row[..self.column]), text(&row[self.column..]))
     }
 
     /// All rows, with `|` marking the cursor.
-    pub fn screen(&self) -> Vec<String> {
+    pub(crate) fn screen(&self) -> Vec<String> {
         let rows = self.rows.iter().enumerate().map(|(index, row)| {
             if index != self.row {
                 return text(row).trim_end().into();

@@ -24,7 +24,7 @@ use transfer::CopyOrMove;
 use write::removal;
 
 /// The volume state that a step works on.
-pub struct FatContext<'a> {
+pub(crate) struct FatContext<'a> {
     pub sectors: &'a mut dyn Sectors,
     pub geometry: &'a FatGeometry,
     /// The shared allocation cursor.
@@ -39,7 +39,7 @@ pub struct FatContext<'a> {
 
 /// The state of an operation after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FileStep {
+pub(crate) enum FileStep {
     More,
     /// Waiting for more input.
     Idle,
@@ -70,7 +70,7 @@ enum Phase {
     Ended,
 }
 
-pub struct FileOperation {
+pub(crate) struct FileOperation {
     /// `None` once no caller waits for the operation.
     pub id: Option<FileId>,
     /// Signalled when there is output.
@@ -120,7 +120,12 @@ pub struct FileOperation {
 }
 
 impl FileOperation {
-    pub fn new(id: Option<FileId>, request: FileRequest, buffer: Buffer, generation: u64) -> Self {
+    pub(crate) fn new(
+        id: Option<FileId>,
+        request: FileRequest,
+        buffer: Buffer,
+        generation: u64,
+    ) -> Self {
         let mut operation = Self {
             id,
             notifier: None,
@@ -170,22 +175,22 @@ impl FileOperation {
     }
 
     /// Whether the caller has output to consume or input to supply.
-    pub fn needs_caller(&self) -> bool {
+    pub(crate) fn needs_caller(&self) -> bool {
         let is_streaming = self.streams_output() || self.notifier.is_some();
         self.id.is_some() && (self.is_ended() || is_streaming && self.is_idle())
     }
 
     /// Like `needs_caller`, but false while a notification is pending: a slow reader or writer must not keep the main
     /// loop spinning.
-    pub fn needs_notification(&self) -> bool {
+    pub(crate) fn needs_notification(&self) -> bool {
         self.needs_caller() && !self.notifier.as_ref().is_some_and(Sender::has_unread)
     }
 
-    pub const fn is_ended(&self) -> bool {
+    pub(crate) const fn is_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended) && !self.is_committing
     }
 
-    pub const fn free_space(&self) -> usize {
+    pub(crate) const fn free_space(&self) -> usize {
         match self.is_input_complete || self.is_ended() {
             true => 0,
             false => self.buffer.capacity() - self.filled,
@@ -193,7 +198,7 @@ impl FileOperation {
     }
 
     /// Buffers file contents; returns the number of bytes accepted.
-    pub fn push_input(&mut self, bytes: &[u8]) -> usize {
+    pub(crate) fn push_input(&mut self, bytes: &[u8]) -> usize {
         let count = self.free_space().min(bytes.len());
         let free_space = &mut self.buffer.bytes_mut()[self.filled..];
         free_space[..count].copy_from_slice(&bytes[..count]);
@@ -201,12 +206,12 @@ impl FileOperation {
         count
     }
 
-    pub const fn end_input(&mut self) {
+    pub(crate) const fn end_input(&mut self) {
         self.is_input_complete = true;
     }
 
     /// Stops the operation and frees its unpublished clusters.
-    pub fn fail(&mut self, error: FileError) {
+    pub(crate) fn fail(&mut self, error: FileError) {
         if self.result.is_ok() {
             self.result = Err(error);
         }
@@ -219,21 +224,21 @@ impl FileOperation {
     }
 
     /// Records that the transaction was committed.
-    pub const fn on_committed(&mut self) {
+    pub(crate) const fn on_committed(&mut self) {
         self.is_committing = false;
         self.committed_chain = self.new_chain;
     }
 
     /// Handles a partly written transaction. The clusters it allocated may still be free on disk and go to other
     /// operations, so only those committed earlier are freed.
-    pub fn on_commit_failed(&mut self, error: FileError) {
+    pub(crate) fn on_commit_failed(&mut self, error: FileError) {
         self.is_committing = false;
         self.new_chain = self.committed_chain;
         self.fail(error);
     }
 
     /// Detaches the caller, and cancels the operation unless it is almost done.
-    pub fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.id = None;
         let is_almost_done = matches!(
             self.phase,
@@ -245,7 +250,7 @@ impl FileOperation {
     }
 
     /// Ends the operation at once, without cleanup, as when its disk is gone.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         if !self.is_ended() {
             self.result = Err(FileError::DiskGone);
             self.phase = Phase::Ended;
@@ -261,7 +266,7 @@ impl FileOperation {
     }
 
     /// Whether the operation waits for the caller to supply or consume data.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         match self.phase {
             Phase::Writing => {
                 let has_space = self.filled < self.buffer.capacity();
@@ -273,7 +278,7 @@ impl FileOperation {
     }
 
     /// Runs one step. Its changes take effect only if it returns `Ok`.
-    pub fn step(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
+    pub(crate) fn step(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
         if self.seen_generation != cx.generation && self.depends_on_directories() {
             self.restart();
         }

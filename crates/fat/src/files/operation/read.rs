@@ -10,13 +10,13 @@ use rayos_base::digest::Hasher;
 use rayos_base::disk::SECTOR_BYTES;
 
 /// File chunks or directory entries handled per step.
-pub const CHUNKS_PER_STEP: usize = 64;
+pub(crate) const CHUNKS_PER_STEP: usize = 64;
 /// The largest chunk: a sector of a file, or an entry with the longest name.
-pub const CHUNK_BYTES_MAX: usize = 1024;
+pub(crate) const CHUNK_BYTES_MAX: usize = 1024;
 
 impl FileOperation {
     /// Whether the output is delivered in chunks.
-    pub const fn streams_output(&self) -> bool {
+    pub(crate) const fn streams_output(&self) -> bool {
         matches!(
             self.request.action,
             FileAction::List | FileAction::Show | FileAction::Send
@@ -24,25 +24,25 @@ impl FileOperation {
     }
 
     /// Whether the caller must consume output before another chunk fits.
-    pub const fn is_full(&self) -> bool {
+    pub(crate) const fn is_full(&self) -> bool {
         self.buffer.capacity() - self.filled < CHUNK_BYTES_MAX
     }
 
     /// Drops the first `bytes` of output, which the caller has consumed.
-    pub fn consume_output(&mut self, bytes: usize) {
+    pub(crate) fn consume_output(&mut self, bytes: usize) {
         self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
         self.filled -= bytes;
         self.has_shown = true;
     }
 
     /// Ends the operation because no more output is wanted.
-    pub fn stop_output(&mut self) {
+    pub(crate) fn stop_output(&mut self) {
         self.phase = Phase::Ended;
         self.filled = 0;
     }
 
     /// Returns and clears the flag that earlier output is stale and will be sent again.
-    pub const fn take_stale(&mut self) -> bool {
+    pub(crate) const fn take_stale(&mut self) -> bool {
         core::mem::replace(&mut self.is_output_stale, false)
     }
 

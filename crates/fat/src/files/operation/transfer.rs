@@ -14,7 +14,7 @@ use alloc::boxed::Box;
 use alloc::format;
 
 /// The state of a copy or move.
-pub struct CopyOrMove {
+pub(crate) struct CopyOrMove {
     /// The destination, with the source's name appended if it is a directory.
     pub to: Box<str>,
     is_in_directory: bool,
@@ -23,7 +23,7 @@ pub struct CopyOrMove {
 }
 
 impl CopyOrMove {
-    pub fn new(to: &str) -> Box<Self> {
+    pub(crate) fn new(to: &str) -> Box<Self> {
         Box::new(Self {
             to: to.into(),
             is_in_directory: false,
@@ -32,7 +32,7 @@ impl CopyOrMove {
     }
 
     /// The path being resolved: first the source, then the destination.
-    pub fn current_path<'a>(&'a self, source: &'a str) -> &'a str {
+    pub(crate) fn current_path<'a>(&'a self, source: &'a str) -> &'a str {
         match self.source {
             Some(_) => &self.to,
             None => source,
@@ -49,7 +49,7 @@ impl CopyOrMove {
 
 impl FileOperation {
     /// The path being resolved, which errors refer to.
-    pub fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         match &self.transfer {
             Some(transfer) => transfer.current_path(&self.request.path),
             None => &self.request.path,

@@ -145,7 +145,7 @@ impl FileOperation {
 }
 
 /// Returns the first phase of removing `item`.
-pub fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatError> {
+pub(crate) fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatError> {
     if item.is_read_only {
         return Err(FatError::ReadOnly);
     }
@@ -160,6 +160,6 @@ pub fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, Fat
     Ok(Phase::CheckingEmpty(item, walk))
 }
 
-pub fn deduct_free(free: &mut Option<u32>, clusters: u32) {
+pub(crate) fn deduct_free(free: &mut Option<u32>, clusters: u32) {
     *free = free.map(|free| free.saturating_sub(clusters));
 }

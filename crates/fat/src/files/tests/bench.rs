@@ -17,19 +17,19 @@ use std::vec;
 use std::vec::Vec;
 
 /// Sectors before the partition; non-zero to expose offset errors.
-pub const FIRST: u64 = 7;
+pub(crate) const FIRST: u64 = 7;
 /// Steps after which a test counts as hung.
 const STEPS_MAX: usize = 200_000;
 
 /// A request that the disk has executed.
 #[derive(Clone, Debug)]
-pub enum DiskEvent {
+pub(crate) enum DiskEvent {
     /// The first sector and the data.
     Write(u64, Vec<u8>),
     Flush,
 }
 
-pub struct Bench {
+pub(crate) struct Bench {
     pub events: Vec<DiskEvent>,
     pub files: Files,
     pub rig: Rig,
@@ -37,7 +37,7 @@ pub struct Bench {
 }
 
 /// A small volume of the given type.
-pub fn format(kind: FatType) -> FatFormat {
+pub(crate) fn format(kind: FatType) -> FatFormat {
     let (sectors, per_cluster) = match kind {
         FatType::Fat12 => (2000, 2),
         FatType::Fat16 => (6000, 1),
@@ -51,7 +51,7 @@ pub fn format(kind: FatType) -> FatFormat {
 }
 
 impl Bench {
-    pub fn new(kind: FatType) -> Self {
+    pub(crate) fn new(kind: FatType) -> Self {
         let format = format(kind);
         let sectors = format.sectors();
         let mut rig = Rig::new(&[FIRST + sectors + 3]);
@@ -65,7 +65,7 @@ impl Bench {
     }
 
     /// Mounts an existing volume.
-    pub fn on(mut rig: Rig, sectors: u64) -> Self {
+    pub(crate) fn on(mut rig: Rig, sectors: u64) -> Self {
         let region = DiskRegion {
             disk: 0,
             first: FIRST,
@@ -81,13 +81,13 @@ impl Bench {
         }
     }
 
-    pub fn volume(&self) -> &[u8] {
+    pub(crate) fn volume(&self) -> &[u8] {
         let end = FIRST + self.region.sectors;
         &self.rig.disks[0][FIRST as usize * 512..end as usize * 512]
     }
 
     /// Steps the file system and completes one disk request.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.files.step(Instant::ZERO, &mut self.rig);
         self.record();
         if let Some(done) = self.rig.complete_next() {
@@ -111,13 +111,13 @@ impl Bench {
     }
 
     /// Runs a command to completion and returns its output.
-    pub fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
+    pub(crate) fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
         let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
         let id = self.files.start(request, None)?;
         self.wait_for(id)
     }
 
-    pub fn wait_for(&mut self, id: FileId) -> Result<String, String> {
+    pub(crate) fn wait_for(&mut self, id: FileId) -> Result<String, String> {
         let mut report = Report::new();
         for _ in 0..STEPS_MAX {
             self.step();
@@ -135,7 +135,7 @@ impl Bench {
     }
 
     /// Steps until no work is left.
-    pub fn run_until_idle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
             let is_still = self.files.next_deadline(Instant::ZERO).is_none();
@@ -146,18 +146,18 @@ impl Bench {
         panic!("it does not come to rest");
     }
 
-    pub fn put(&mut self, path: &str, text: &str) -> Result<String, String> {
+    pub(crate) fn put(&mut self, path: &str, text: &str) -> Result<String, String> {
         let text = text.into();
         self.run(path, FileAction::Put { text })
     }
 
-    pub fn append(&mut self, path: &str, text: &str) -> Result<String, String> {
+    pub(crate) fn append(&mut self, path: &str, text: &str) -> Result<String, String> {
         let text = text.into();
         self.run(path, FileAction::Append { text })
     }
 
     /// Writes a file as `net fetch` does.
-    pub fn receive(&mut self, path: &str, contents: &[u8]) -> Result<u64, String> {
+    pub(crate) fn receive(&mut self, path: &str, contents: &[u8]) -> Result<u64, String> {
         let request =
             FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
         let id = self.files.start(request, None)?;
@@ -178,7 +178,7 @@ impl Bench {
     }
 
     /// Free clusters as `df` counts them.
-    pub fn free(&mut self) -> u64 {
+    pub(crate) fn free(&mut self) -> u64 {
         self.run("", FileAction::CountFree)
             .expect("the volume is well");
         match self.files.view().state {
@@ -189,12 +189,12 @@ impl Bench {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.files.view().operations == 0 && self.rig.space(0) > 0 && FILE_WORKS_MAX > 0
     }
 }
 
-pub fn text(report: &Report) -> String {
+pub(crate) fn text(report: &Report) -> String {
     let mut lines = Vec::new();
     for block in report.blocks() {
         for row in 0..block.row_count() {
@@ -210,7 +210,7 @@ pub fn text(report: &Report) -> String {
 }
 
 /// Asserts that the volume is consistent and holds exactly `files`.
-pub fn expect(bench: &Bench, files: &[(&str, &[u8])]) {
+pub(crate) fn expect(bench: &Bench, files: &[(&str, &[u8])]) {
     let contents = check(bench.volume()).expect("the volume keeps the rules");
     let found: Vec<_> = contents
         .files
@@ -222,7 +222,7 @@ pub fn expect(bench: &Bench, files: &[(&str, &[u8])]) {
     assert!(contents.tables_match);
 }
 
-pub fn noise(bytes: usize) -> Vec<u8> {
+pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let mut noise = vec![0; bytes];
     Prng::new(bytes as u64).fill(&mut noise);
     noise

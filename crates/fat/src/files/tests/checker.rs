@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 /// The contents of a volume.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Contents {
+pub(crate) struct Contents {
     /// Directories end in a slash and have no bytes.
     pub files: BTreeMap<String, Vec<u8>>,
     /// Allocated clusters that are unreachable.
@@ -37,7 +37,7 @@ fn number(bytes: &[u8], at: usize, length: usize) -> usize {
 }
 
 /// Reads the whole volume; returns the first inconsistency as an error.
-pub fn check(bytes: &[u8]) -> Result<Contents, String> {
+pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
     let (reserved, tables) = (number(bytes, 14, 2), number(bytes, 16, 1));
     let root_entries = number(bytes, 17, 2);
     let is_fat32 = number(bytes, 22, 2) == 0;

@@ -35,7 +35,7 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
 }
 
 /// A volume of which only some clusters are free: the others are marked as defective.
-pub fn scattered(is_free: impl Fn(u32) -> bool) -> Bench {
+pub(crate) fn scattered(is_free: impl Fn(u32) -> bool) -> Bench {
     let mut bench = Bench::new(FatType::Fat16);
     let table = (super::bench::FIRST as usize + 1) * 512;
     let table_bytes = usize::from(bench.volume()[22]) * 512;
@@ -165,13 +165,13 @@ fn device_names_cannot_be_created_but_existing_ones_work() {
 }
 
 /// The slot of a short name.
-pub fn slot<'a>(bench: &'a mut Bench, name: &[u8; 11]) -> &'a mut [u8] {
+pub(crate) fn slot<'a>(bench: &'a mut Bench, name: &[u8; 11]) -> &'a mut [u8] {
     let (slots, _) = bench.rig.disks[0].as_chunks_mut::<32>();
     let mut named = slots.iter_mut().filter(|slot| slot.starts_with(name));
     named.next().expect("it has a slot of its own")
 }
 
-pub fn remount(bench: &mut Bench) {
+pub(crate) fn remount(bench: &mut Bench) {
     let region = bench.region;
     bench.files.mount(region, &mut bench.rig);
 }

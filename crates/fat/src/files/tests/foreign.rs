@@ -47,7 +47,7 @@ fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT
 }
 
 /// Puts a file into the root directory of FAT16, with a short name of its own.
-pub fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents: &[u8]) {
+pub(crate) fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents: &[u8]) {
     bench.receive("TAKEN", contents).unwrap();
     let taken = super::errors::slot(bench, b"TAKEN      ");
     let first = u32::from(u16::from_le_bytes([taken[26], taken[27]]));

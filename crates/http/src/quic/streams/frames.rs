@@ -14,18 +14,18 @@ use core::ops::Range;
 const FRAME_BYTES_MAX: usize = 1 + 8 + 8 + 2;
 
 impl StreamTable {
-    pub fn on_parameters(&mut self, peer: &TransportParameters) {
+    pub(crate) fn on_parameters(&mut self, peer: &TransportParameters) {
         (self.peer_windows, self.peer_limit) = (peer.windows, peer.max_data);
         self.on_max_streams(0, peer.streams[0]);
         self.on_max_streams(1, peer.streams[1]);
     }
 
-    pub fn on_max_streams(&mut self, direction: usize, limit: u64) {
+    pub(crate) fn on_max_streams(&mut self, direction: usize, limit: u64) {
         let allowed = &mut self.allowed[direction << 1 | self.side as usize];
         *allowed = limit.max(*allowed);
     }
 
-    pub fn on_max_data(&mut self, limit: u64) {
+    pub(crate) fn on_max_data(&mut self, limit: u64) {
         self.peer_limit = self.peer_limit.max(limit);
         self.sendable.extend(self.all.keys());
     }
@@ -50,7 +50,7 @@ impl StreamTable {
     }
 
     /// Returns whether the bytes were accepted.
-    pub fn on_data(
+    pub(crate) fn on_data(
         &mut self,
         id: u64,
         (offset, data): (u64, &[u8]),
@@ -67,7 +67,7 @@ impl StreamTable {
         Ok(is_taken)
     }
 
-    pub fn on_reset(
+    pub(crate) fn on_reset(
         &mut self,
         id: u64,
         size: u64,
@@ -82,7 +82,7 @@ impl StreamTable {
         Ok(())
     }
 
-    pub fn on_stop(
+    pub(crate) fn on_stop(
         &mut self,
         id: u64,
         code: u64,
@@ -94,7 +94,7 @@ impl StreamTable {
         Ok(())
     }
 
-    pub fn on_max_stream_data(
+    pub(crate) fn on_max_stream_data(
         &mut self,
         id: u64,
         limit: u64,
@@ -107,7 +107,7 @@ impl StreamTable {
         Ok(())
     }
 
-    pub fn on_delivered(
+    pub(crate) fn on_delivered(
         &mut self,
         id: u64,
         range: Range<u64>,
@@ -139,14 +139,14 @@ impl StreamTable {
         self.on_change(id, shared);
     }
 
-    pub fn on_reset_delivered(&mut self, id: u64, shared: &mut QuicShared) {
+    pub(crate) fn on_reset_delivered(&mut self, id: u64, shared: &mut QuicShared) {
         if let Some(stream) = self.all.get_mut(&id) {
             stream.send_state = SendState::Reset;
             self.on_change(id, shared);
         }
     }
 
-    pub fn on_lost(&mut self, id: u64, range: Range<u64>, is_last: bool) {
+    pub(crate) fn on_lost(&mut self, id: u64, range: Range<u64>, is_last: bool) {
         if let Some(stream) = self.all.get_mut(&id) {
             stream.send_buffer.on_lost(range);
             if is_last && stream.send_state == SendState::Finished {
@@ -156,12 +156,12 @@ impl StreamTable {
         }
     }
 
-    pub fn may_send(&self) -> bool {
+    pub(crate) fn may_send(&self) -> bool {
         !self.sendable.is_empty() || !self.controls.is_empty()
     }
 
     /// Appends the frame, unless it is no longer needed.
-    pub fn put_control(&self, control: ControlFrame, out: &mut Vec<u8>) {
+    pub(crate) fn put_control(&self, control: ControlFrame, out: &mut Vec<u8>) {
         let find = |id| self.all.get(&id);
         match control {
             ControlFrame::MaxStreams(kind) => put_varints(
@@ -194,7 +194,12 @@ impl StreamTable {
     }
 
     /// Appends STREAM frames until `out` has `capacity` bytes.
-    pub fn put_data(&mut self, capacity: usize, out: &mut Vec<u8>, frames: &mut Vec<SentFrame>) {
+    pub(crate) fn put_data(
+        &mut self,
+        capacity: usize,
+        out: &mut Vec<u8>,
+        frames: &mut Vec<SentFrame>,
+    ) {
         while let Some(length_max @ 1..) = capacity.checked_sub(out.len() + FRAME_BYTES_MAX)
             && let Some(&id) = self
                 .sendable

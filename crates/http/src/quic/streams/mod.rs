@@ -14,16 +14,16 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Initial size of windows and send buffers, which double while they are the bottleneck.
-pub const BUFFER_INITIAL: usize = 16 * 1024;
+pub(crate) const BUFFER_INITIAL: usize = 16 * 1024;
 const BUFFER_LARGEST: usize = 1 << 20;
 /// Window of a unidirectional stream; included in the connection's charge.
-pub const UNI_WINDOW: usize = 1024;
+pub(crate) const UNI_WINDOW: usize = 1024;
 /// Bytes of an incoming message that the layer above may buffer.
-pub const READER_BYTES: usize = 32 * 1024;
+pub(crate) const READER_BYTES: usize = 32 * 1024;
 const STREAM_BYTES: usize = 1024 + 2 * BUFFER_INITIAL + READER_BYTES;
 
 /// The stream id bit that marks unidirectional streams.
-pub const UNIDIRECTIONAL: u64 = 2;
+pub(crate) const UNIDIRECTIONAL: u64 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SendState {
@@ -37,7 +37,7 @@ enum SendState {
     Reset,
 }
 
-pub struct QuicStream {
+pub(crate) struct QuicStream {
     receive_buffer: QuicReceiveBuffer,
     window: usize,
     /// Flow control limit advertised to the peer.
@@ -58,28 +58,28 @@ pub struct QuicStream {
 }
 
 impl QuicStream {
-    pub fn readable(&self) -> &[u8] {
+    pub(crate) fn readable(&self) -> &[u8] {
         self.receive_buffer.readable()
     }
 
-    pub fn is_fully_read(&self) -> bool {
+    pub(crate) fn is_fully_read(&self) -> bool {
         self.ends_after(0)
     }
 
-    pub fn ends_after(&self, count: usize) -> bool {
+    pub(crate) fn ends_after(&self, count: usize) -> bool {
         !self.is_reset && self.final_size == Some(self.receive_buffer.read + count as u64)
     }
 
     /// Whether either side has aborted our sending direction.
-    pub const fn is_cancelled(&self) -> bool {
+    pub(crate) const fn is_cancelled(&self) -> bool {
         matches!(self.send_state, SendState::Resetting(_) | SendState::Reset)
     }
 
-    pub fn unacknowledged(&self) -> usize {
+    pub(crate) fn unacknowledged(&self) -> usize {
         self.send_buffer.unacknowledged()
     }
 
-    pub fn write_space(&self) -> usize {
+    pub(crate) fn write_space(&self) -> usize {
         match self.send_state {
             SendState::Open => self.capacity.saturating_sub(self.unacknowledged()),
             _ => 0,
@@ -137,7 +137,7 @@ impl StreamTable {
     }
 
     /// Returns `None` once the stream is released.
-    pub fn get(&self, id: u64) -> Option<&QuicStream> {
+    pub(crate) fn get(&self, id: u64) -> Option<&QuicStream> {
         self.all
             .get(&id)
             .map(|it| &**it)
@@ -145,12 +145,12 @@ impl StreamTable {
     }
 
     /// Whether we have opened a bidirectional stream.
-    pub const fn has_opened(&self) -> bool {
+    pub(crate) const fn has_opened(&self) -> bool {
         self.opened[self.side as usize] > 0
     }
 
     /// `kind` is `UNIDIRECTIONAL` or 0. Returns `None` at the peer's stream limit.
-    pub fn open(&mut self, kind: u64, shared: &mut QuicShared) -> Option<u64> {
+    pub(crate) fn open(&mut self, kind: u64, shared: &mut QuicShared) -> Option<u64> {
         let kind = (kind | self.side) as usize;
         (self.opened[kind] < self.allowed[kind]).then(|| self.add(kind, shared))
     }
@@ -196,7 +196,7 @@ impl StreamTable {
     }
 
     /// Lets the peer send more once half of the window has been read.
-    pub fn consume(&mut self, id: u64, count: usize, shared: &mut QuicShared) {
+    pub(crate) fn consume(&mut self, id: u64, count: usize, shared: &mut QuicShared) {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
         };
@@ -222,7 +222,7 @@ impl StreamTable {
     }
 
     /// Releases the receive memory of a fully read stream, except for the reader's `held` bytes.
-    pub fn end_reading(&mut self, id: u64, held: usize, shared: &mut QuicShared) {
+    pub(crate) fn end_reading(&mut self, id: u64, held: usize, shared: &mut QuicShared) {
         if let Some(stream) = self.all.get_mut(&id) {
             let spare = (stream.window + READER_BYTES)
                 .saturating_sub(held)
@@ -246,7 +246,7 @@ impl StreamTable {
         }
     }
 
-    pub fn finish(&mut self, id: u64) {
+    pub(crate) fn finish(&mut self, id: u64) {
         if let Some(stream) = self
             .all
             .get_mut(&id)
@@ -259,7 +259,7 @@ impl StreamTable {
 
     /// Stops reading, and resets the sending side unless it is finished. The stream is removed once the peer has
     /// responded.
-    pub fn release(&mut self, id: u64, code: u64, shared: &mut QuicShared) {
+    pub(crate) fn release(&mut self, id: u64, code: u64, shared: &mut QuicShared) {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
         };

@@ -214,7 +214,7 @@ fn arguments(form: &str, prng: &mut Prng, args: &mut Vec<String>) {
     }
 }
 
-pub fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
+pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
     if prng.one_in(if is_in_transaction { 5 } else { 25 }) {
         let name = match (is_in_transaction, prng.below(6)) {
             (false, _) => "MULTI",

@@ -5,7 +5,7 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum ParsedReply {
+pub(crate) enum ParsedReply {
     /// A single-line reply, including its type byte.
     Line(String),
     Bytes(Vec<u8>),
@@ -37,7 +37,7 @@ const PAIRED: [&str; 3] = ["hgetall", "hscan", "zscan"];
 const TIMES: [&str; 4] = ["ttl", "pttl", "expiretime", "pexpiretime"];
 
 impl ParsedReply {
-    pub fn read(from: &mut impl BufRead) -> Self {
+    pub(crate) fn read(from: &mut impl BufRead) -> Self {
         let mut line = String::new();
         from.read_line(&mut line).unwrap();
         let line = line.trim_end().to_string();
@@ -67,7 +67,7 @@ impl ParsedReply {
     }
 
     /// Whether both are equivalent replies to `command`.
-    pub fn is_same(&self, other: &Self, command: &str, skew_ms: u64) -> bool {
+    pub(crate) fn is_same(&self, other: &Self, command: &str, skew_ms: u64) -> bool {
         if UNORDERED.contains(&command) {
             return self.sorted(command).is_equal(&other.sorted(command));
         }
@@ -87,7 +87,7 @@ impl ParsedReply {
     }
 
     /// Compares the replies to a transaction, which began with `commands[0]`.
-    pub fn is_same_list(&self, other: &Self, commands: &[String], skew_ms: u64) -> bool {
+    pub(crate) fn is_same_list(&self, other: &Self, commands: &[String], skew_ms: u64) -> bool {
         let (Self::Many(_, ours), Self::Many(_, theirs)) = (self, other) else {
             return self == other;
         };

@@ -8,10 +8,10 @@ use std::vec::Vec;
 const LATENCY: Duration = Duration::from_millis(1);
 
 /// A command and its response.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
 /// All recorded exchanges, in order.
-pub fn recording() -> Vec<Pair> {
+pub(crate) fn recording() -> Vec<Pair> {
     let lines = include_str!("swtpm.txt").lines();
     let mut lines = lines.filter(|line| !line.starts_with('#'));
     let mut pairs = Vec::new();
@@ -28,9 +28,10 @@ pub fn recording() -> Vec<Pair> {
 }
 
 /// Modifies a response before it is delivered.
-pub type Mutator<'a> = std::boxed::Box<dyn FnMut(&[u8], Vec<u8>) -> Result<Vec<u8>, TpmFault> + 'a>;
+pub(crate) type Mutator<'a> =
+    std::boxed::Box<dyn FnMut(&[u8], Vec<u8>) -> Result<Vec<u8>, TpmFault> + 'a>;
 
-pub struct ReplayPort<'a> {
+pub(crate) struct ReplayPort<'a> {
     pairs: VecDeque<Pair>,
     /// Whether only the next recorded command is accepted, rather than any with a recorded command code.
     is_strict: bool,
@@ -41,7 +42,7 @@ pub struct ReplayPort<'a> {
 
 impl<'a> ReplayPort<'a> {
     /// Expects exactly the recorded commands, in order.
-    pub fn strict() -> Self {
+    pub(crate) fn strict() -> Self {
         Self {
             is_strict: true,
             ..Self::changed(std::boxed::Box::new(|_, response| Ok(response)))
@@ -49,7 +50,7 @@ impl<'a> ReplayPort<'a> {
     }
 
     /// Responds by command code, and modifies the responses.
-    pub fn changed(change: Mutator<'a>) -> Self {
+    pub(crate) fn changed(change: Mutator<'a>) -> Self {
         Self {
             pairs: recording().into(),
             is_strict: false,
@@ -59,7 +60,7 @@ impl<'a> ReplayPort<'a> {
         }
     }
 
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.pairs.is_empty()
     }
 

@@ -12,12 +12,12 @@ use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 use std::vec::Vec;
 
-pub const INDEX: u32 = 0x0180_5250;
+pub(crate) const INDEX: u32 = 0x0180_5250;
 /// The seed used for the recording.
-pub const SEED: Digest = [7; 32];
+pub(crate) const SEED: Digest = [7; 32];
 
 /// The jobs of the recording, in order.
-pub fn recorded_jobs() -> Vec<TpmJob> {
+pub(crate) fn recorded_jobs() -> Vec<TpmJob> {
     let owner = Secret::parse_foreign("hunter2").ok();
     let store = |owner: &Option<Secret>, data| TpmJob::NvStore {
         index: INDEX,
@@ -50,14 +50,14 @@ pub fn recorded_jobs() -> Vec<TpmJob> {
     ]
 }
 
-pub fn quote(nonce: &[u8]) -> TpmJob {
+pub(crate) fn quote(nonce: &[u8]) -> TpmJob {
     let mut copy = Nonce::new();
     copy.extend_from_slice(nonce).unwrap();
     TpmJob::Quote { nonce: copy }
 }
 
 /// The digest of the text in each bank, padded or cut.
-pub fn extend(pcr: u32, text: &[u8]) -> TpmJob {
+pub(crate) fn extend(pcr: u32, text: &[u8]) -> TpmJob {
     let digest = rayos_base::digest::sha256(&[text]);
     let mut longest = [0; 64];
     longest[..32].copy_from_slice(&digest);
@@ -71,13 +71,13 @@ pub fn extend(pcr: u32, text: &[u8]) -> TpmJob {
 }
 
 /// The result and completion time of a job.
-pub struct Completion {
+pub(crate) struct Completion {
     pub result: Result<TpmOutput, TpmError>,
     pub at: Instant,
 }
 
 /// Steps as the kernel does until the job completes; panics if it never does.
-pub fn finish(
+pub(crate) fn finish(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
     from: Instant,
@@ -98,7 +98,7 @@ pub fn finish(
 }
 
 /// Queues a job and runs it to completion.
-pub fn run_job(
+pub(crate) fn run_job(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
     now: Instant,
@@ -109,7 +109,7 @@ pub fn run_job(
 }
 
 /// Runs a job and returns only its result.
-pub fn job_result(
+pub(crate) fn job_result(
     client: &mut TpmClient,
     port: &mut ReplayPort,
     job: TpmJob,

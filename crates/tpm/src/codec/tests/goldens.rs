@@ -21,7 +21,7 @@ use std::format;
 use std::vec::Vec;
 
 /// The recorded packets of one direction, selected by line prefix.
-pub fn recorded(side: &str) -> Vec<Vec<u8>> {
+pub(crate) fn recorded(side: &str) -> Vec<Vec<u8>> {
     let text = include_str!("../../client/tests/swtpm.txt");
     let lines = text.lines().filter_map(|line| line.strip_prefix(side));
     let bytes = |digits: &str| {
@@ -32,7 +32,7 @@ pub fn recorded(side: &str) -> Vec<Vec<u8>> {
     lines.map(bytes).collect()
 }
 
-pub fn bytes_written(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
+pub(crate) fn bytes_written(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     let mut buffer = [0xa5; 4096];
     let mut out = Writer::new(&mut buffer);
     write(&mut out);
