@@ -2,32 +2,21 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 
 /// Upper bound of terms and indices, so that incrementing never overflows.
 const NUMBER_MAX: u64 = 1 << 62;
 
 /// Why a message or record cannot be decoded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// A later version of RayOS wrote it.
+    #[error("version {0} of the format is newer than this kernel; update this node")]
     NewerVersion(u8),
+    #[error("malformed")]
     Malformed,
     /// A record that does not follow the one before it.
+    #[error("records are missing before it")]
     OutOfOrder,
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NewerVersion(version) => write!(
-                f,
-                "version {version} of the format is newer than this kernel; update this node"
-            ),
-            Self::Malformed => f.write_str("malformed"),
-            Self::OutOfOrder => f.write_str("records are missing before it"),
-        }
-    }
 }
 
 /// A value that is encoded as several fields.

@@ -4,7 +4,6 @@ use crate::buffer::Buffer;
 use crate::fixed::{Full, Vec};
 use crate::limits::IO_PIECES_MAX;
 use alloc::boxed::Box;
-use core::fmt;
 
 /// The size of a sector, the unit of disk addressing.
 pub const SECTOR_BYTES: usize = 512;
@@ -215,36 +214,23 @@ pub struct DiskCompletion {
     pub result: Result<(), DiskError>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DiskError {
     /// The device's queue is full; retry after a completion.
+    #[error("the disk takes no more requests now; try again")]
     Busy,
     /// Past the last sector, or not a whole number of sectors.
-    OutOfRange {
-        sector: u64,
-    },
+    #[error("sector {sector} is not on the disk; see disk list")]
+    OutOfRange { sector: u64 },
+    #[error("the disk is read-only; attach it writable")]
     ReadOnly,
     /// The device does not support the operation.
+    #[error("the disk cannot do that")]
     Unsupported,
     /// The device reported a failure at or after this sector.
-    Device {
-        sector: u64,
-    },
+    #[error("the disk failed at sector {sector}")]
+    Device { sector: u64 },
     /// The device was unplugged or reset before the request completed.
+    #[error("the disk was unplugged or reset; see device list")]
     Gone,
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy => f.write_str("the disk takes no more requests now; try again"),
-            Self::OutOfRange { sector } => {
-                write!(f, "sector {sector} is not on the disk; see disk list")
-            }
-            Self::ReadOnly => f.write_str("the disk is read-only; attach it writable"),
-            Self::Unsupported => f.write_str("the disk cannot do that"),
-            Self::Device { sector } => write!(f, "the disk failed at sector {sector}"),
-            Self::Gone => f.write_str("the disk was unplugged or reset; see device list"),
-        }
-    }
 }

@@ -2,7 +2,6 @@
 
 use crate::pause::Pause;
 use crate::time::Instant;
-use core::fmt;
 
 /// The transport to a real or simulated TPM. It runs one command at a time.
 pub trait TpmPort {
@@ -35,63 +34,35 @@ pub struct TpmInfo {
 }
 
 /// A failure of the TPM transport.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TpmFault {
     /// The previous command has not completed.
+    #[error("the TPM is still busy with the last command; try again")]
     Busy,
     /// The command is malformed, or too long for the device.
+    #[error("the TPM does not accept a command of {bytes} bytes")]
     BadCommand { bytes: usize },
     /// The TPM did not grant access to its interface, or did not become ready for a command.
+    #[error("the TPM is not ready (timeout: {waited_for}); try again")]
     NotReady { waited_for: &'static str },
     /// The TPM started the command but did not respond in time.
+    #[error("the TPM does not respond (timeout: {waited_for}); try again")]
     TimedOut { waited_for: &'static str },
     /// A register or field has an invalid value.
+    #[error("protocol error from the TPM: {name} is {value:#x}; try again")]
     InvalidValue { name: &'static str, value: u64 },
     /// The response is longer than announced, or than any expected response.
+    #[error("the TPM's answer is too long ({bytes} bytes); try again")]
     TooLong { bytes: u64 },
     /// The response was shorter than announced, on two attempts.
+    #[error("the TPM's answer is truncated after {bytes} bytes; try again")]
     TooShort { bytes: usize },
     /// The TPM cancelled the command, or its interface was seized.
+    #[error("the TPM cancelled the command; try again")]
     Aborted,
     /// The device has disappeared.
+    #[error("the TPM is gone; check the device")]
     Gone,
-}
-
-impl fmt::Display for TpmFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy => f.write_str("the TPM is still busy with the last command; try again"),
-            Self::BadCommand { bytes } => {
-                write!(f, "the TPM does not accept a command of {bytes} bytes")
-            }
-            Self::NotReady { waited_for } => {
-                write!(f, "the TPM is not ready (timeout: {waited_for}); try again")
-            }
-            Self::TimedOut { waited_for } => {
-                write!(
-                    f,
-                    "the TPM does not respond (timeout: {waited_for}); try again"
-                )
-            }
-            Self::InvalidValue { name, value } => {
-                write!(
-                    f,
-                    "protocol error from the TPM: {name} is {value:#x}; try again"
-                )
-            }
-            Self::TooLong { bytes } => {
-                write!(f, "the TPM's answer is too long ({bytes} bytes); try again")
-            }
-            Self::TooShort { bytes } => {
-                write!(
-                    f,
-                    "the TPM's answer is truncated after {bytes} bytes; try again"
-                )
-            }
-            Self::Aborted => f.write_str("the TPM cancelled the command; try again"),
-            Self::Gone => f.write_str("the TPM is gone; check the device"),
-        }
-    }
 }
 
 /// The interface of the TPM.

@@ -2,7 +2,6 @@
 
 use crate::IoPriority;
 use crate::overwrite::OverwritePermit;
-use core::fmt;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_base::tenant::Tenant;
@@ -84,31 +83,17 @@ pub struct IoDone {
     pub result: Result<(), IoError>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IoError {
+    #[error("{0}")]
     Disk(DiskError),
     /// The disk's queue is full; the request was not accepted.
+    #[error("the disk's queue is full; try again later")]
     Full,
     /// There is no such disk.
+    #[error("no such disk; see disk list")]
     NoDisk,
     /// The request exceeds the disk's maximum transfer size.
-    TooLong {
-        bytes_max: usize,
-    },
-}
-
-impl fmt::Display for IoError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(error) => error.fmt(f),
-            Self::Full => f.write_str("the disk's queue is full; try again later"),
-            Self::TooLong { bytes_max } => {
-                write!(
-                    f,
-                    "request too long; the disk transfers up to {bytes_max} bytes at a time"
-                )
-            }
-            Self::NoDisk => f.write_str("no such disk; see disk list"),
-        }
-    }
+    #[error("request too long; the disk transfers up to {bytes_max} bytes at a time")]
+    TooLong { bytes_max: usize },
 }

@@ -17,13 +17,17 @@ pub struct LongName {
 }
 
 /// The reason why a name cannot be created. Other systems may have created such names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FileNameError {
+    #[error("{0:?} is not allowed in file names")]
     Character(char),
     /// The name begins with a space, or ends with a space or a dot.
+    #[error("file names do not begin with a space or end with a space or a dot")]
     BadStartOrEnd,
+    #[error("file name too long; up to {WRITTEN_UNITS_MAX} characters")]
     TooLong,
     /// Windows reserves the name for a device.
+    #[error("Windows reserves this name for a device")]
     Device,
 }
 
@@ -133,23 +137,5 @@ impl fmt::Display for LongName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.chars()
             .try_for_each(|character| f.write_char(character))
-    }
-}
-
-impl fmt::Display for FileNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Character(character) => {
-                write!(f, "{character:?} is not allowed in file names")
-            }
-            Self::BadStartOrEnd => {
-                f.write_str("file names do not begin with a space or end with a space or a dot")
-            }
-            Self::TooLong => write!(
-                f,
-                "file name too long; up to {WRITTEN_UNITS_MAX} characters"
-            ),
-            Self::Device => f.write_str("Windows reserves this name for a device"),
-        }
     }
 }

@@ -7,7 +7,6 @@ use crate::statement::{Signer, StatementVerifier};
 use crate::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, QuorumSizes};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 
@@ -24,12 +23,15 @@ pub struct EntryCertificate {
 }
 
 /// Why a certificate is invalid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProofError {
+    #[error("too few members have signed it")]
     Signatures,
     /// The entry does not hash to the signed head.
+    #[error("the members have signed something else")]
     Entry,
     /// A membership change lacks signatures.
+    #[error("earlier members have not agreed to those who signed it")]
     Members,
 }
 
@@ -108,16 +110,6 @@ impl EntryCertificate {
                 .map(|_| reader.array())
                 .collect::<Result<_, _>>()?,
             checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
-        })
-    }
-}
-
-impl fmt::Display for ProofError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Signatures => "too few members have signed it",
-            Self::Entry => "the members have signed something else",
-            Self::Members => "earlier members have not agreed to those who signed it",
         })
     }
 }

@@ -71,7 +71,6 @@ pub use status::{
 };
 pub use verification::VerifiedMessages;
 
-use core::fmt;
 use rayos_base::time::Duration;
 
 limits! {
@@ -159,41 +158,29 @@ impl Default for BftConfig {
 }
 
 /// Why an entry, a read or a membership change is rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BftError {
+    #[error("{BFT_REQUESTS_MAX} entries of this node wait for the others; see bft consensus")]
     Full,
+    #[error("an entry has at most {BFT_TEXT_BYTES_MAX} bytes")]
     TooLong,
+    #[error("this node has stopped taking part; see bft status")]
     Stopped,
+    #[error("this node is not a member; see bft status")]
     NotMember,
     /// The text would count as consent to a change.
+    #[error("this text is reserved for bft admit and bft remove")]
     Reserved,
+    #[error("{BFT_READS_MAX} reads are already waiting; try again")]
     TooManyReads,
+    #[error("a member already has that key; see bft members")]
     KeyInUse,
+    #[error("node {0} is not a member; see bft members")]
     NoSuchMember(u8),
+    #[error("the last member cannot be removed")]
     LastMember,
+    #[error("a ledger has at most {BFT_MEMBERS_MAX} members")]
     TooManyMembers,
+    #[error("certificates have no room for another change of the members")]
     TooManyChanges,
-}
-
-impl fmt::Display for BftError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => write!(
-                f,
-                "{BFT_REQUESTS_MAX} entries of this node wait for the others; see bft consensus"
-            ),
-            Self::TooLong => write!(f, "an entry has at most {BFT_TEXT_BYTES_MAX} bytes"),
-            Self::Stopped => f.write_str("this node has stopped taking part; see bft status"),
-            Self::NotMember => f.write_str("this node is not a member; see bft status"),
-            Self::Reserved => f.write_str("this text is reserved for bft admit and bft remove"),
-            Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads are already waiting; try again"),
-            Self::KeyInUse => f.write_str("a member already has that key; see bft members"),
-            Self::NoSuchMember(node) => write!(f, "node {node} is not a member; see bft members"),
-            Self::LastMember => f.write_str("the last member cannot be removed"),
-            Self::TooManyMembers => write!(f, "a ledger has at most {BFT_MEMBERS_MAX} members"),
-            Self::TooManyChanges => {
-                f.write_str("certificates have no room for another change of the members")
-            }
-        }
-    }
 }

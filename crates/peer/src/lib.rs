@@ -45,7 +45,6 @@ pub use payload::FRAGMENT_BYTES;
 pub use status::{ClusterPeerStatus, PeerState};
 
 use admission::PendingJoin;
-use core::fmt;
 use core::net::IpAddr;
 use datagram::{
     ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, ClusterDatagramError, DatagramBody, is_authentic,
@@ -144,16 +143,23 @@ pub struct TransportConfig {
 }
 
 /// Why a message was not accepted for sending.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClusterSendError {
     /// This machine is not in a cluster.
+    #[error(
+        "this machine is not in a cluster; boot with node=NUMBER cluster-key=SECRET, or see raft join"
+    )]
     NoCluster,
     /// No node with that ID has been seen.
+    #[error("no such node; see cluster peers")]
     UnknownNode,
     /// The node is not responding.
+    #[error("the node does not answer")]
     Unreachable,
     /// Too many messages are in flight; retry shortly.
+    #[error("too many messages are on their way; try again")]
     Full,
+    #[error("the message is too long")]
     TooLong,
 }
 
@@ -397,19 +403,5 @@ impl ClusterTransport {
         for peer in self.peers.iter() {
             visit(&peer.send_queue.level());
         }
-    }
-}
-
-impl fmt::Display for ClusterSendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoCluster => {
-                "this machine is not in a cluster; boot with node=NUMBER cluster-key=SECRET, or see raft join"
-            },
-            Self::UnknownNode => "no such node; see cluster peers",
-            Self::Unreachable => "the node does not answer",
-            Self::Full => "too many messages are on their way; try again",
-            Self::TooLong => "the message is too long",
-        })
     }
 }

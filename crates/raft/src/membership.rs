@@ -1,7 +1,6 @@
 //! Cluster membership: voters, learners and joint configurations.
 
 use crate::{Member, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, quorum};
-use core::fmt;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
 
@@ -37,11 +36,15 @@ pub enum MembershipChange {
     Remove(NodeId),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembershipError {
+    #[error("a cluster has at most {RAFT_VOTERS_MAX} voters and {RAFT_MEMBERS_MAX} members")]
     Full,
+    #[error("node {0} is not a member")]
     Unknown(NodeId),
+    #[error("the cluster needs a voter")]
     NoVoters,
+    #[error("nothing to change")]
     Unchanged,
 }
 
@@ -194,19 +197,5 @@ impl MemberRole {
             .into_iter()
             .find(|role| *role as u8 == code)
             .ok_or(DecodeError::Malformed)
-    }
-}
-
-impl fmt::Display for MembershipError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => write!(
-                f,
-                "a cluster has at most {RAFT_VOTERS_MAX} voters and {RAFT_MEMBERS_MAX} members"
-            ),
-            Self::Unknown(node) => write!(f, "node {node} is not a member"),
-            Self::NoVoters => f.write_str("the cluster needs a voter"),
-            Self::Unchanged => f.write_str("nothing to change"),
-        }
     }
 }

@@ -15,7 +15,6 @@ use crate::resp::RespVersion;
 use crate::sharding::{is_global, keys_of};
 use crate::state::system::SystemRequest;
 use alloc::vec::Vec;
-use core::fmt;
 
 /// Raise this when a command is added or changes its behaviour. A node stops at an entry of an unknown version instead
 /// of diverging from the others.
@@ -104,22 +103,13 @@ impl EntryStamp {
 }
 
 /// Why an entry cannot be applied. The node must stop, or it would diverge from the others.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
     /// Written by a newer version of RayOS; this node has to be updated.
+    #[error("the entry has version {0}; update this node")]
     Version(u8),
+    #[error("the entry is malformed")]
     Malformed,
-}
-
-impl fmt::Display for EntryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => {
-                write!(f, "the entry has version {version}; update this node")
-            }
-            Self::Malformed => f.write_str("the entry is malformed"),
-        }
-    }
 }
 
 /// Writes `stamp` into the entry's header.

@@ -1,6 +1,5 @@
 //! Public TCP types: ids, states, errors and events.
 
-use core::fmt;
 use rayos_base::fixed::Handle;
 use rayos_base::time::Duration;
 
@@ -135,28 +134,21 @@ impl Default for TcpOptions {
 }
 
 /// An error from `listen` or `connect`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TcpError {
     /// The port already has a listener.
+    #[error("the port is already in use; choose another")]
     PortInUse,
     /// `TCP_LISTENERS_MAX` is reached.
+    #[error("too many listening ports; stop a service")]
     ListenersFull,
     /// No connection slot, or no memory for minimal buffers, is left.
+    #[error("too many connections; close one or wait")]
     ConnectionsFull,
     /// Every ephemeral port already has a connection to that endpoint.
+    #[error("too many connections to that endpoint; close one or wait")]
     PortsFull,
     /// Port 0 or an invalid address.
+    #[error("cannot connect to that address or port")]
     BadEndpoint,
-}
-
-impl fmt::Display for TcpError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::PortInUse => "the port is already in use; choose another",
-            Self::ListenersFull => "too many listening ports; stop a service",
-            Self::ConnectionsFull => "too many connections; close one or wait",
-            Self::PortsFull => "too many connections to that endpoint; close one or wait",
-            Self::BadEndpoint => "cannot connect to that address or port",
-        })
-    }
 }

@@ -97,16 +97,22 @@ pub enum DamageKind {
 }
 
 /// Why a pool has stopped accepting writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PoolFailure {
+    #[error("the pool stopped: {0}")]
     Disk(IoError),
+    #[error("the pool stopped: its log failed; see storage logs")]
     Journal,
     /// No memory for the counts, or too little for the blocks in use.
+    #[error("not enough memory for the pool; give the machine more")]
     Memory,
+    #[error("{0}")]
     Row(RowError),
     /// The disk holds another pool, or another member of it.
+    #[error("the disk holds a different pool than its log")]
     WrongPool,
     /// No member disk is available.
+    #[error("no disk of the pool responds; see disk list")]
     NoMember,
 }
 
@@ -208,19 +214,6 @@ impl fmt::Display for VolumeDamage {
                 f,
                 "the block map is damaged from block {block} on (disk{disk}, sector {sector}): {error}; restore a snapshot"
             ),
-        }
-    }
-}
-
-impl fmt::Display for PoolFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(error) => write!(f, "the pool stopped: {error}"),
-            Self::Journal => f.write_str("the pool stopped: its log failed; see storage logs"),
-            Self::Memory => f.write_str("not enough memory for the pool; give the machine more"),
-            Self::Row(error) => error.fmt(f),
-            Self::WrongPool => f.write_str("the disk holds a different pool than its log"),
-            Self::NoMember => f.write_str("no disk of the pool responds; see disk list"),
         }
     }
 }

@@ -4,7 +4,6 @@
 //! checked pages terminates, because levels strictly decrease.
 
 use crate::pointer::{BLOCK_BYTES, BlockPointer, POINTER_BYTES};
-use core::fmt;
 use rayos_base::crc32c::crc32c;
 
 const HEADER_BYTES: usize = 64;
@@ -21,15 +20,16 @@ pub struct PagePosition {
     pub first: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PageError {
+    #[error("checksum mismatch")]
     Checksum,
     /// The checksum matches, but the header is not that of the expected page.
+    #[error("not the expected map page")]
     HeaderMismatch,
     /// An entry points outside the pool, or is newer than the page.
-    Entry {
-        index: usize,
-    },
+    #[error("invalid entry {index}")]
+    Entry { index: usize },
 }
 
 impl PagePosition {
@@ -128,16 +128,6 @@ pub(crate) fn set_entry(bytes: &mut [u8], index: usize, pointer: &BlockPointer) 
 
 pub fn is_empty(bytes: &[u8]) -> bool {
     (0..ENTRIES).all(|index| entry(bytes, index).is_none())
-}
-
-impl fmt::Display for PageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Checksum => f.write_str("checksum mismatch"),
-            Self::HeaderMismatch => f.write_str("not the expected map page"),
-            Self::Entry { index } => write!(f, "invalid entry {index}"),
-        }
-    }
 }
 
 #[cfg(test)]

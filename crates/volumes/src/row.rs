@@ -4,7 +4,6 @@
 
 use crate::page::{LEVELS_MAX, levels_for};
 use crate::pointer::{BlockPointer, POINTER_BYTES};
-use core::fmt;
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::limits::{
     VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
@@ -99,15 +98,19 @@ pub enum JournalRow {
 }
 
 /// Why a record is invalid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RowError {
     /// Not a volume record.
+    #[error("the volumes log has a foreign record")]
     BadMagic,
     /// Truncated, or has trailing bytes.
+    #[error("the volumes log has a record of the wrong length")]
     Length,
     /// An invalid number, name or kind.
+    #[error("the volumes log has an invalid record")]
     Value,
     /// Inconsistent with earlier records.
+    #[error("the volumes log has a record that contradicts earlier ones")]
     Inconsistent,
 }
 
@@ -423,16 +426,5 @@ fn require<T>(value: T, is_valid: bool) -> Result<T, RowError> {
         Ok(value)
     } else {
         Err(RowError::Value)
-    }
-}
-
-impl fmt::Display for RowError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::BadMagic => "the volumes log has a foreign record",
-            Self::Length => "the volumes log has a record of the wrong length",
-            Self::Value => "the volumes log has an invalid record",
-            Self::Inconsistent => "the volumes log has a record that contradicts earlier ones",
-        })
     }
 }

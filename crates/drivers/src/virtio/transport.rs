@@ -2,7 +2,6 @@
 
 use super::protocol_error::ProtocolError;
 use alloc::boxed::Box;
-use core::fmt;
 use rayos_platform::memory::MemoryError;
 
 /// The addresses of the three parts of a queue.
@@ -53,21 +52,29 @@ pub(crate) trait InterruptTransport: Transport {
 }
 
 /// Why a device could not be started.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StartError {
     /// The device lacks something that its driver needs.
+    #[error("the device lacks {0}")]
     Lacks(&'static str),
     /// The device rejected the negotiated features.
+    #[error("feature negotiation failed")]
     FeaturesRefused,
     /// The device did not complete its reset.
+    #[error("the device does not complete its reset")]
     ResetTimeout,
     /// A required queue is missing.
+    #[error("the device has no queue {0}")]
     NoQueue(u16),
+    #[error("{0}")]
     Memory(MemoryError),
     /// The limit on devices of this type is reached.
+    #[error("too many devices of this type; see {0} in limits")]
     TooMany(&'static str),
+    #[error("protocol error: {0}")]
     Protocol(ProtocolError),
     /// The device was removed.
+    #[error("the device is gone")]
     Gone,
 }
 
@@ -80,23 +87,6 @@ impl From<MemoryError> for StartError {
 impl From<ProtocolError> for StartError {
     fn from(error: ProtocolError) -> Self {
         Self::Protocol(error)
-    }
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Lacks(what) => write!(f, "the device lacks {what}"),
-            Self::FeaturesRefused => f.write_str("feature negotiation failed"),
-            Self::ResetTimeout => f.write_str("the device does not complete its reset"),
-            Self::NoQueue(queue) => write!(f, "the device has no queue {queue}"),
-            Self::Memory(error) => error.fmt(f),
-            Self::TooMany(limit) => {
-                write!(f, "too many devices of this type; see {limit} in limits")
-            }
-            Self::Protocol(error) => write!(f, "protocol error: {error}"),
-            Self::Gone => f.write_str("the device is gone"),
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! A description of the machine, the same for every boot path.
 
 use super::hand_over::HandOver;
-use core::fmt;
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{COMMAND_LINE_MAX, MEMORY_RANGES_MAX};
@@ -33,12 +32,17 @@ pub struct BootDescription {
     pub missing_config: Option<(&'static str, &'static str)>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BootError {
+    #[error("the boot loader's start info is invalid")]
     StartInfo,
+    #[error("the command line is not valid UTF-8")]
     CommandLine,
+    #[error("the boot loader provides no memory map; use QEMU 4 or later")]
     NoMemoryMap,
+    #[error("the memory map has more ranges than MEMORY_RANGES_MAX")]
     MemoryMapTooLong,
+    #[error("the boot loader did not map physical memory")]
     NoDirectMap,
 }
 
@@ -47,18 +51,6 @@ pub enum BootError {
 pub enum SettingsError {
     NoText,
     TooLong,
-}
-
-impl fmt::Display for BootError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::StartInfo => "the boot loader's start info is invalid",
-            Self::CommandLine => "the command line is not valid UTF-8",
-            Self::NoMemoryMap => "the boot loader provides no memory map; use QEMU 4 or later",
-            Self::MemoryMapTooLong => "the memory map has more ranges than MEMORY_RANGES_MAX",
-            Self::NoDirectMap => "the boot loader did not map physical memory",
-        })
-    }
 }
 
 impl BootDescription {

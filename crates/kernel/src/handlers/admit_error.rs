@@ -7,11 +7,13 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdmitError {
     /// A capability is missing, or its constraints deny the operation.
+    #[error("{0}")]
     Capability(CapabilityError),
     /// A quota is exceeded.
+    #[error("{0}")]
     Quota(QuotaError),
 }
 
@@ -24,15 +26,6 @@ impl AdmitError {
                 CapabilityDenial::Bandwidth { ready_at } => ready_at,
                 _ => None,
             },
-        }
-    }
-}
-
-impl fmt::Display for AdmitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Capability(error) => error.fmt(f),
-            Self::Quota(error) => error.fmt(f),
         }
     }
 }

@@ -6,7 +6,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::fmt;
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Full, Handle, Pool};
@@ -28,21 +27,12 @@ const PREALLOCATED_QUEUES: usize = 32;
 
 pub type UdpSocket = Handle;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UdpError {
+    #[error("all UDP sockets are in use; see net sockets")]
     Full,
+    #[error("UDP port {port} is in use; choose another one")]
     PortInUse { port: u16 },
-}
-
-impl fmt::Display for UdpError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => f.write_str("all UDP sockets are in use; see net sockets"),
-            Self::PortInUse { port } => {
-                write!(f, "UDP port {port} is in use; choose another one")
-            }
-        }
-    }
 }
 
 /// A received datagram, still in its receive buffer.

@@ -2,7 +2,6 @@
 
 use super::table::{CURRENT, RUNNING_SINCE, THREADS, ThreadId, ThreadState, claim};
 use super::threads::{CORES, PRIORITY_IDLE, suspend, unpark};
-use core::fmt;
 use core::sync::atomic::Ordering::{Relaxed, Release};
 use rayos_base::fixed::Text;
 use rayos_platform::arch::{clock, core_local};
@@ -10,19 +9,12 @@ use rayos_platform::memory::stacks::Stack;
 use rayos_platform::memory::{self, MemoryError};
 use x86_64::instructions::interrupts;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SpawnError {
+    #[error("the thread table is full; see limits")]
     TableFull,
+    #[error("cannot allocate a thread stack: {0}")]
     Memory(MemoryError),
-}
-
-impl fmt::Display for SpawnError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TableFull => f.write_str("the thread table is full; see limits"),
-            Self::Memory(error) => write!(f, "cannot allocate a thread stack: {error}"),
-        }
-    }
 }
 
 /// The parameters of a new thread.

@@ -15,7 +15,6 @@ pub use guid::Guid;
 pub use header::GptHeader;
 
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
@@ -51,24 +50,22 @@ pub struct PartitionTable {
 }
 
 /// The reason why a partition table is invalid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GptError {
     /// There is no GPT signature.
+    #[error("there is no partition table")]
     Absent,
-    Field {
-        name: &'static str,
-        value: u64,
-    },
+    #[error("the partition table's {name} is {value}")]
+    Field { name: &'static str, value: u64 },
     /// A checksum does not match.
-    Checksum {
-        of: &'static str,
-    },
+    #[error("the checksum of its {of} does not hold")]
+    Checksum { of: &'static str },
     /// There are more than `PARTITIONS_MAX` partitions.
+    #[error("it has more than {PARTITIONS_MAX} partitions")]
     TooMany,
     /// Two partitions share sectors.
-    Overlap {
-        first: u64,
-    },
+    #[error("the partition at sector {first} overlaps another")]
+    Overlap { first: u64 },
 }
 
 impl PartitionTable {
@@ -154,18 +151,4 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
     bytes[at..]
         .first_chunk()
         .map_or(0, |bytes| u64::from_le_bytes(*bytes))
-}
-
-impl fmt::Display for GptError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Absent => f.write_str("there is no partition table"),
-            Self::Field { name, value } => write!(f, "the partition table's {name} is {value}"),
-            Self::Checksum { of } => write!(f, "the checksum of its {of} does not hold"),
-            Self::TooMany => write!(f, "it has more than {PARTITIONS_MAX} partitions"),
-            Self::Overlap { first } => {
-                write!(f, "the partition at sector {first} overlaps another")
-            }
-        }
-    }
 }

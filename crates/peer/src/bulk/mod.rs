@@ -11,7 +11,6 @@ mod tests;
 
 use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport};
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
@@ -38,13 +37,16 @@ pub struct BulkId {
     number: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BulkError {
     /// `BULK_STREAMS_MAX` are open.
+    #[error("too many transfers are under way; try again")]
     Full,
     /// The other node has closed or refused the stream, or has restarted.
+    #[error("the other node has ended the transfer")]
     Closed,
     /// The other node has been silent for five seconds.
+    #[error("the other node does not answer")]
     TimedOut,
 }
 
@@ -202,15 +204,5 @@ impl BulkStreams {
     pub fn usage(&self) -> Usage {
         let usage = Usage::of("BULK_STREAMS_MAX", BULK_STREAMS_MAX);
         usage.used(self.streams.len() as u64).refused(self.refused)
-    }
-}
-
-impl fmt::Display for BulkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Full => "too many transfers are under way; try again",
-            Self::Closed => "the other node has ended the transfer",
-            Self::TimedOut => "the other node does not answer",
-        })
     }
 }

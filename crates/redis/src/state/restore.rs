@@ -14,41 +14,31 @@ use super::value::{Bytes, Hash, Item, Set, Stored, Value};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::crc32c;
 
 /// A string may be longer than a command; keys, fields and members each arrived in one command.
 const RECORD_BYTES_MAX: usize = STORE_STRING_BYTES_MAX + STORE_COMMAND_BYTES_MAX;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
+    #[error("this is not a backup of the store")]
     NotASnapshot,
     /// Written by a newer version of RayOS.
+    #[error("the backup has version {0}; update this node")]
     Version(u8),
+    #[error("the backup is damaged")]
     Damaged,
     /// The input is truncated.
+    #[error("the end of the backup is missing")]
     Incomplete,
     /// The backup does not fit beside the current data.
+    #[error(
+        "the backup and the present data do not fit into the store together; run kv backup, then FLUSHALL with a Redis client, and restore again"
+    )]
     TooLarge,
     /// Another restore has begun, or the next chunk took too long.
+    #[error("another restore has begun, or this one took too long")]
     Interrupted,
-}
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotASnapshot => f.write_str("this is not a backup of the store"),
-            Self::Version(version) => {
-                write!(f, "the backup has version {version}; update this node")
-            }
-            Self::Damaged => f.write_str("the backup is damaged"),
-            Self::Incomplete => f.write_str("the end of the backup is missing"),
-            Self::TooLarge => f.write_str(
-                "the backup and the present data do not fit into the store together; run kv backup, then FLUSHALL with a Redis client, and restore again",
-            ),
-            Self::Interrupted => f.write_str("another restore has begun, or this one took too long"),
-        }
-    }
 }
 
 /// The key whose elements are being read.

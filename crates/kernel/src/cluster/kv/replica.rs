@@ -10,7 +10,6 @@ use super::message::ProposalId;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
@@ -50,14 +49,20 @@ pub struct Replica {
 }
 
 /// Why a replica cannot apply an entry without diverging from the others.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
+    #[error("an entry cannot be read: {0}")]
     Decode(DecodeError),
+    #[error("an entry cannot be executed: {0}")]
     Entry(EntryError),
+    #[error("a snapshot cannot be read: {0}")]
     Snapshot(RestoreError),
+    #[error("entry {0} crashed this node twice; reboot to retry, or see raft skip")]
     EntryCrashed(Index),
+    #[error("snapshot {0} crashed this node twice; reboot with more memory or a newer kernel")]
     SnapshotCrashed(Index),
     /// This replica has applied an entry that the others skip.
+    #[error("this node applied entry {0}, which the others skip; reboot it")]
     Diverged(Index),
 }
 
@@ -303,28 +308,6 @@ pub fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
         .rev()
         .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
     reader.take(length)
-}
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Decode(error) => write!(f, "an entry cannot be read: {error}"),
-            Self::Entry(error) => write!(f, "an entry cannot be executed: {error}"),
-            Self::Snapshot(error) => write!(f, "a snapshot cannot be read: {error}"),
-            Self::EntryCrashed(index) => write!(
-                f,
-                "entry {index} crashed this node twice; reboot to retry, or see raft skip"
-            ),
-            Self::SnapshotCrashed(index) => write!(
-                f,
-                "snapshot {index} crashed this node twice; reboot with more memory or a newer kernel"
-            ),
-            Self::Diverged(index) => write!(
-                f,
-                "this node applied entry {index}, which the others skip; reboot it"
-            ),
-        }
-    }
 }
 
 #[cfg(test)]

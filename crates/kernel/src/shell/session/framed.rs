@@ -13,24 +13,12 @@ pub const START: &[u8] = b"\x02";
 pub const END: u8 = 0x03;
 
 /// Why a line was rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FramedLineError {
+    #[error("the line has {bytes} bytes; at most {LINE_MAX} are taken")]
     TooLong { bytes: usize },
+    #[error("the line is not UTF-8 text at byte {position}")]
     NotText { position: usize },
-}
-
-impl core::fmt::Display for FramedLineError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::TooLong { bytes } => write!(
-                f,
-                "the line has {bytes} bytes; at most {LINE_MAX} are taken"
-            ),
-            Self::NotText { position } => {
-                write!(f, "the line is not UTF-8 text at byte {position}")
-            }
-        }
-    }
 }
 
 /// The line that is being received.
