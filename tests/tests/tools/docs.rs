@@ -341,9 +341,8 @@ fn the_documented_settings_match_the_parser() {
 #[test]
 fn the_diagram_shows_the_layers_that_lint_checks() {
     let rules = Document::read("xtask/lint/src/layers.rs").text;
-    let layers = rules
-        .lines()
-        .filter(|line| line.trim().starts_with("Layer::"));
+    let calls = rules.split("Layer::").skip(1);
+    let layers = calls.map(|call| call.split_once(')').unwrap().0);
     let page = Document::read("docs/architecture.md").text;
     for layer in layers {
         let mut quoted = layer.split('"').skip(1).step_by(2);
