@@ -1,4 +1,4 @@
-# A RayOS node; see docs/fleets.md. This manifest has not been tried on a cluster.
+# A RayOS node; see docs/guide/fleets.md. This manifest has not been tried on a cluster.
 apiVersion: kubevirt.io/v1
 kind: VirtualMachine
 metadata:

@@ -1,4 +1,4 @@
-<!-- A RayOS node; see docs/fleets.md. Without KVM, use type='qemu'. -->
+<!-- A RayOS node; see docs/guide/fleets.md. Without KVM, use type='qemu'. -->
 <domain type='kvm'>
   <name>node7</name>
   <memory unit='MiB'>512</memory>

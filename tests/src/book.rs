@@ -8,7 +8,7 @@ use xtask::workspace;
 /// A fenced block: ```` ```language argument ````.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// Start of the block, for error messages: `docs/testing.md:12`.
+    /// Start of the block, for error messages: `docs/contributing/testing.md:12`.
     pub location: String,
     pub language: String,
     /// The text after the language; a path in the guides.
@@ -26,8 +26,9 @@ pub struct Document {
 pub fn documents() -> Vec<Document> {
     let root = workspace::root();
     let mut paths: Vec<PathBuf> = ["README.md", "CONTRIBUTING.md"].map(PathBuf::from).into();
-    let folder = fs::read_dir(root.join("docs")).unwrap();
-    paths.extend(folder.map(|entry| Path::new("docs").join(entry.unwrap().file_name())));
+    for file in workspace::files_below(&root.join("docs")) {
+        paths.push(file.strip_prefix(&root).unwrap().to_path_buf());
+    }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.sort();
     paths.iter().map(|path| document(path)).collect()

@@ -1,4 +1,6 @@
-//! Fuzz targets for the code that reads untrusted input; see docs/testing.md.
+//! Fuzz targets for the code that reads untrusted input.
+//!
+//! See docs/contributing/testing.md.
 
 pub mod corpus;
 mod targets;

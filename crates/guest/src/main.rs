@@ -1,6 +1,6 @@
 //! A small system for virtual machines: it uses each device and reports.
 //!
-//! It answers pings and HTTP, and takes commands on the serial line; see `docs/virtual-machines.md`.
+//! It answers pings and HTTP, and takes commands on the serial line; see `docs/guide/virtual-machines.md`.
 
 #![no_std]
 #![no_main]

@@ -1,7 +1,7 @@
 //! A write-ahead log in a region of a disk.
 //!
 //! Records are numbered from 1 and grouped into batches of whole sectors. Every batch is written to two circular copies
-//! that follow two superblocks, so damage in one location loses nothing. `docs/storage-log.md` has the format, the
+//! that follow two superblocks, so damage in one location loses nothing. `docs/design/storage-log.md` has the format, the
 //! guarantees and what is not guaranteed.
 //!
 //! Limits: `LOG_BATCHES_MAX` batches in flight, `LOG_RECORD_BYTES_MAX` per record.

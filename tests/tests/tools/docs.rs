@@ -258,7 +258,7 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn the_documented_dependencies_match_the_manifests() {
-    let page = Document::read("docs/dependencies.md");
+    let page = Document::read("docs/contributing/dependencies.md");
     let mut problems = Vec::new();
     let folders = ". crates/allocators crates/compiler crates/guest crates/image crates/sim \
         crates/fuzz crates/symbols crates/tls xtask xtask/lint xtask/verify tests";
@@ -274,8 +274,8 @@ fn the_documented_dependencies_match_the_manifests() {
         let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
         for name in used.symmetric_difference(&listed) {
             let mismatch = match used.contains(name) {
-                true => "in its Cargo.toml and not in docs/dependencies.md",
-                false => "in docs/dependencies.md and not in its Cargo.toml",
+                true => "in its Cargo.toml and not in docs/contributing/dependencies.md",
+                false => "in docs/contributing/dependencies.md and not in its Cargo.toml",
             };
             problems.push(format!("{folder}: {name} is {mismatch}"));
         }
@@ -309,7 +309,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_documented_settings_match_the_parser() {
-    let page = Document::read("docs/configuration.md");
+    let page = Document::read("docs/reference/configuration.md");
     let rows = rows(&page, "# Configuration");
     let parser = Document::read("crates/kernel/src/config/mod.rs").text;
     let arms = parser
@@ -343,7 +343,7 @@ fn the_diagram_shows_the_layers_that_lint_checks() {
     let rules = Document::read("xtask/lint/src/layers.rs").text;
     let calls = rules.split("Layer::").skip(1);
     let layers = calls.map(|call| call.split_once(')').unwrap().0);
-    let page = Document::read("docs/architecture.md").text;
+    let page = Document::read("docs/design/architecture.md").text;
     for layer in layers {
         let mut quoted = layer.split('"').skip(1).step_by(2);
         let number = quoted.next().expect("a floor has a name");
@@ -379,7 +379,10 @@ fn the_diagram_shows_the_layers_that_lint_checks() {
 
 #[test]
 fn every_kind_of_trace_event_is_explained() {
-    let rows = rows(&Document::read("docs/debugging.md"), "## The trace ring");
+    let rows = rows(
+        &Document::read("docs/contributing/debugging.md"),
+        "## The trace ring",
+    );
     let explained: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     assert_eq!(explained, TraceEventKind::ALL.map(TraceEventKind::name));
 }

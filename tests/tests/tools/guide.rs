@@ -11,7 +11,10 @@ use rayos_tests::form;
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
-const GUIDES: [&str; 2] = ["docs/adding-a-subsystem.md", "docs/adding-a-command.md"];
+const GUIDES: [&str; 2] = [
+    "docs/contributing/adding-a-subsystem.md",
+    "docs/contributing/adding-a-command.md",
+];
 /// The files and folders needed for a host build.
 const COPIED: [&str; 7] = [
     ".cargo",

@@ -9,7 +9,7 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "layers";
 
-/// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/architecture.md`.
+/// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
 const LAYERS: [Layer; 10] = [
     Layer::closed("1", &["config", "sched", "handlers"]),
     Layer::closed("2", &["subsystem"]),
@@ -27,7 +27,7 @@ const LAYERS: [Layer; 10] = [
 ];
 
 struct Layer {
-    /// The layer's number in `docs/architecture.md`.
+    /// The layer's number in `docs/design/architecture.md`.
     name: &'static str,
     modules: &'static [&'static str],
     /// Whether its modules may use each other: only on the top layer.
@@ -78,7 +78,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
                 &source.path,
                 1,
                 format!("`{owner}` has no layer"),
-                "add it to LAYERS in xtask/lint/src/layers.rs and to docs/architecture.md",
+                "add it to LAYERS in xtask/lint/src/layers.rs and to docs/design/architecture.md",
             ));
             continue;
         };

@@ -108,7 +108,7 @@ fn too_many_byzantine_members_fail_the_checks() {
     }
 }
 
-/// In simulated time; for the cost of signatures see `docs/BENCHMARKS.md`.
+/// In simulated time; for the cost of signatures see `docs/reference/BENCHMARKS.md`.
 #[test]
 fn members_decide_within_300_ms() -> Result<(), String> {
     for members in MEMBERS {

@@ -1,6 +1,6 @@
 //! Clusters of `Raft` nodes on simulated disks, clocks and networks, from one seed.
 //!
-//! `docs/raft.md` says what is checked and how to repeat a run.
+//! `docs/design/raft.md` says what is checked and how to repeat a run.
 
 mod bugs;
 mod checks;

@@ -1,6 +1,6 @@
 //! The table of Redis commands.
 //!
-//! Argument checks, `COMMAND` and `docs/store.md` are derived from it.
+//! Argument checks, `COMMAND` and `docs/guide/store.md` are derived from it.
 
 mod backups;
 mod expiry;
@@ -221,7 +221,7 @@ impl RedisCommand {
     }
 }
 
-/// A part of the table, with its title in `docs/store.md`.
+/// A part of the table, with its title in `docs/guide/store.md`.
 pub struct RedisCommandGroup {
     pub title: &'static str,
     pub commands: &'static [RedisCommand],

@@ -1,10 +1,10 @@
-//! Checks that `docs/store.md` lists every command.
+//! Checks that `docs/guide/store.md` lists every command.
 
 use crate::commands::GROUPS;
 use std::fmt::Write;
 use std::string::String;
 
-const BOOK: &str = "../../docs/store.md";
+const BOOK: &str = "../../docs/guide/store.md";
 const START: &str = "<!-- From the table of commands; RAYOS_REWRITE=1 cargo test -p rayos-redis book writes it. -->\n";
 
 fn table() -> String {
@@ -41,7 +41,7 @@ fn the_book_lists_all_commands() {
     } else {
         assert!(
             book == expected,
-            "docs/store.md is out of date; its table tells how to write it"
+            "docs/guide/store.md is out of date; its table tells how to write it"
         );
     }
 }

@@ -1,4 +1,6 @@
-//! Every command has help and a scenario, and docs/COMMANDS.md lists it. `RAYOS_REWRITE=1` regenerates that page.
+//! Every command has help and a scenario, and the reference lists it.
+//!
+//! `RAYOS_REWRITE=1` regenerates docs/reference/COMMANDS.md.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +10,7 @@ use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::{Command, UsageLine};
 use rayos_sim::scenario;
 
-const PAGE: &str = "../../docs/COMMANDS.md";
+const PAGE: &str = "../../docs/reference/COMMANDS.md";
 
 const INTRODUCTION: &str = "\
 # Commands
@@ -72,7 +74,7 @@ fn the_page_of_commands_is_up_to_date() {
     let is_current = fs::read_to_string(PAGE).unwrap() == render();
     assert!(
         is_current,
-        "docs/COMMANDS.md is out of date; repeat this test with RAYOS_REWRITE=1"
+        "docs/reference/COMMANDS.md is out of date; repeat this test with RAYOS_REWRITE=1"
     );
 }
 

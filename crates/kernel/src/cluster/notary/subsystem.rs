@@ -344,7 +344,7 @@ impl Subsystem for Notary {
         // An earlier version created such keys when it had no entropy.
         if secret.key.to_bytes() == [0; 32] {
             let text = format_args!(
-                "the notary's key is all zeros; docs/entropy.md says how to replace it"
+                "the notary's key is all zeros; docs/guide/entropy.md says how to replace it"
             );
             visit("bft members", text);
         }

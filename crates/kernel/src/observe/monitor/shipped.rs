@@ -2,7 +2,7 @@
 
 use crate::config::alert_rule::AlertRule;
 
-/// `docs/alerts.md` explains them.
+/// `docs/guide/alerts.md` explains them.
 const RULES: [&str; 19] = [
     "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
     "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn every_shipped_rule_is_valid_and_explained() {
         assert_eq!(rules().count(), RULES.len());
-        let page = include_str!("../../../../../docs/alerts.md");
+        let page = include_str!("../../../../../docs/guide/alerts.md");
         for rule in rules() {
             let row = std::format!("| `{}` | `{}` |", rule.name, rule.text);
             assert!(page.contains(&row), "{row}");

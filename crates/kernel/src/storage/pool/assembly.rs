@@ -1,7 +1,7 @@
 //! Decides which disks make up the pool, and whose table is current.
 //!
 //! A log that marks a member as stale has data that this member lacks. So a disk that no log marks as stale has all
-//! acknowledged data, unless a missing disk has newer information. `docs/volumes.md` explains why.
+//! acknowledged data, unless a missing disk has newer information. `docs/guide/volumes.md` explains why.
 
 use rayos_base::limits::{DISKS_MAX, VOLUME_REPLICAS_MAX};
 use rayos_volumes::PoolRow;

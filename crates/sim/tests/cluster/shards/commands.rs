@@ -108,7 +108,7 @@ fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
         world.borrow().directory().owner(b"y")
     );
     let mut client = Client::new(world, 0);
-    let rows = include_str!("../../../../../docs/transactions.md")
+    let rows = include_str!("../../../../../docs/guide/transactions.md")
         .lines()
         .filter(|it| it.contains("| `A "));
     assert!(rows.clone().count() >= 8);
