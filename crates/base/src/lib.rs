@@ -1,4 +1,4 @@
-//! L0: types shared by all layers; no devices, lock order or unsafe code.
+//! Types shared by all layers; no devices, lock order or unsafe code.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,4 +1,4 @@
-//! L2: device drivers.
+//! Device drivers.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

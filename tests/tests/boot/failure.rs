@@ -85,7 +85,7 @@ fn a_panic_reports_its_reason_and_backtrace() {
     );
     assert!(report.text().contains("core 0, thread \"control\", "));
     check_report(&report).unwrap();
-    expect_frame(&report, "rayos_kernel::failure::provoke", "panic!(").unwrap();
+    expect_frame(&report, "rayos_kernel::failure::inject_failure", "panic!(").unwrap();
     expect_frame(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
 }
 
@@ -105,7 +105,7 @@ fn a_fault_shows_its_address_and_the_registers() {
         top.source_line().unwrap().contains(".read_volatile()"),
         "{top:?}"
     );
-    report.frame_of("rayos_kernel::failure::provoke").unwrap();
+    report.frame_of("rayos_kernel::failure::inject_failure").unwrap();
 }
 
 #[test]
@@ -133,7 +133,7 @@ pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
     ensure!(reason.contains("the control loop hangs"), "{reason}");
     check_report(report)?;
     report.frame_of("rayos_kernel::failure::hang")?;
-    expect_frame(report, "rayos_kernel::failure::provoke", "hang()")?;
+    expect_frame(report, "rayos_kernel::failure::inject_failure", "hang()")?;
     expect_frame(report, "rayos_kernel::boot::control::run", ".tick()")
 }
 

@@ -314,7 +314,7 @@ fn a_machine_that_may_restart_comes_back_to_its_prompt() {
         let last = rig.ask("log panic | match failure").unwrap();
         assert_eq!(last.contains("debug panic requested"), is_panic, "{last}");
         assert_eq!(
-            last.contains("rayos_kernel::failure::provoke"),
+            last.contains("rayos_kernel::failure::inject_failure"),
             is_panic,
             "{last}"
         );

@@ -1,4 +1,4 @@
-//! L5: the certificates that TLS presents and trusts.
+//! The certificates that TLS presents and trusts.
 //!
 //! Nothing is read or computed before the first handshake needs it. From then on everything is loaded again once a day,
 //! when the node's names change, and by `tls reload`; each time the node issues itself a certificate with a new key.

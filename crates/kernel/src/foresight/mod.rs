@@ -1,4 +1,4 @@
-//! L6: resource forecasts, failure prediction, and recovery.
+//! Resource forecasts, failure prediction, and recovery.
 //!
 //! This layer is above `workloads` and `mesh` because it acts on both. One sample every `PERIOD` feeds three state
 //! machines: `predict`, `health`, and `recover`, which acts on the warnings of `health`.

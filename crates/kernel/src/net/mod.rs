@@ -1,4 +1,4 @@
-//! L3: the network stack, from NIC frames to connection byte streams.
+//! The network stack, from NIC frames to connection byte streams.
 //!
 //! `Network` holds all state. In each tick the kernel calls `receive`, `step` and `transmit`, passing the NICs and the
 //! device handlers.

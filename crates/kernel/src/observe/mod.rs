@@ -1,4 +1,4 @@
-//! L6: observes the lower layers and reports on them to operators.
+//! Observes the lower layers and reports on them to operators.
 
 pub mod commands;
 pub mod exporter;

@@ -1,4 +1,4 @@
-//! L2: the scheduler.
+//! The scheduler.
 //!
 //! `policy` and `real_time` decide on plain data; `threads` carries the decisions out.
 

@@ -1,4 +1,4 @@
-//! L3: the gate, the security policy, the audit trail and the measured boot.
+//! The gate, the security policy, the audit trail and the measured boot.
 
 mod access;
 pub mod audit;

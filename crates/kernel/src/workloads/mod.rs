@@ -1,4 +1,4 @@
-//! L5: tenant workloads.
+//! Tenant workloads.
 
 pub mod compiler;
 pub mod containers;

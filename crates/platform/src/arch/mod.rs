@@ -1,4 +1,4 @@
-//! L1: the processor. One of the two folders with unsafe code.
+//! The processor. One of the two folders with unsafe code.
 //!
 //! Everything except `view` exists on bare metal only.
 

@@ -1,4 +1,4 @@
-//! L1: memory. The other of the two folders with unsafe code.
+//! Memory. The other of the two folders with unsafe code.
 //!
 //! Everything is in `MEMORY`, behind one lock: the frame allocator, the kernel's address
 //! space, and its areas (heap, stacks, devices). Every allocated frame is charged to a

@@ -128,7 +128,7 @@ fn a_panic_shows_on_both(boot: Boot) -> anyhow::Result<()> {
             "panic: debug panic requested (crates/kernel/src/failure.rs:",
             "core 0, thread \"control\", ",
             "backtrace:",
-            "rayos_kernel::failure::provoke",
+            "rayos_kernel::failure::inject_failure",
             "halted",
         ],
         "screen-panic",
