@@ -118,6 +118,11 @@ impl<'a> WireWriter<'a> {
         Self(bytes)
     }
 
+    /// The number of bytes written so far.
+    pub const fn position(&self) -> usize {
+        self.0.len()
+    }
+
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self

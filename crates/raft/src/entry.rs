@@ -33,17 +33,25 @@ impl RaftEntry {
 
     pub(crate) fn emit_all(entries: &[Self], out: &mut WireWriter<'_>) {
         for entry in entries {
-            out.u64(entry.term);
-            match &entry.payload {
-                EntryPayload::Noop => {
-                    out.u8(0);
-                }
-                EntryPayload::Data(data) => {
-                    out.u8(1).length_prefixed(data);
-                }
-                EntryPayload::Members(members) => members.emit(out.u8(2)),
-            }
+            let data = entry.emit_header(out);
+            out.bytes(data);
         }
+    }
+
+    /// Encodes all but the entry's data, which it returns.
+    pub(crate) fn emit_header(&self, out: &mut WireWriter<'_>) -> &[u8] {
+        out.u64(self.term);
+        match &self.payload {
+            EntryPayload::Noop => {
+                out.u8(0);
+            }
+            EntryPayload::Data(data) => {
+                out.u8(1).u32(data.len() as u32);
+                return data;
+            }
+            EntryPayload::Members(members) => members.emit(out.u8(2)),
+        }
+        &[]
     }
 
     /// Parses entries until the end of the input.

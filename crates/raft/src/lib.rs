@@ -61,6 +61,7 @@ pub use message::{
 };
 pub use node::{Committed, Raft, RaftStartup};
 pub use persisted::Persisted;
+pub use persistence::AppendRecord;
 pub use reads::{ReadState, ReadTicket};
 pub use record::{RaftRecord, SnapshotEnd};
 pub use recovery::RaftRecovery;

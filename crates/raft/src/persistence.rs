@@ -10,6 +10,9 @@ use alloc::sync::Arc;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
+/// Appends one record, given in parts, to the WAL. Returns `None` if the WAL cannot take it now.
+pub type AppendRecord<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
+
 #[derive(Default)]
 pub(crate) struct RaftSnapshots {
     /// The newest complete and durable snapshot.
@@ -89,12 +92,9 @@ impl SnapshotSave {
 impl Raft {
     /// Passes pending records to `append` until it returns `None`. Messages that depend on them are held back until
     /// `step` gets a token that covers them.
-    pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
+    pub fn persist(&mut self, append: &mut AppendRecord<'_>) {
         let mut scratch = core::mem::take(&mut self.scratch);
-        let mut write = |record: &RaftRecord| {
-            record.emit(&mut scratch);
-            append(&scratch)
-        };
+        let mut write = |record: &RaftRecord| append(&record.emit_vectored(&mut scratch));
         self.persist_all(&mut write);
         self.scratch = scratch;
     }

@@ -36,8 +36,15 @@ pub struct SnapshotEnd {
 }
 
 impl RaftRecord {
+    /// Replaces `bytes` with the encoded record.
     pub fn emit(&self, bytes: &mut Vec<u8>) {
-        let mut out = WireWriter::new(bytes, VERSION);
+        *bytes = self.emit_vectored(bytes).concat();
+    }
+
+    /// The encoded record in parts. Data is borrowed; only the fields around it are written, to `scratch`.
+    pub(crate) fn emit_vectored<'a>(&'a self, scratch: &'a mut Vec<u8>) -> Vec<&'a [u8]> {
+        let mut out = WireWriter::new(scratch, VERSION);
+        let mut data_at = Vec::new();
         match self {
             Self::Vote { identity, vote } => {
                 out.u8(1).u64(*identity).u64(vote.term);
@@ -47,16 +54,28 @@ impl RaftRecord {
                 }
             }
             Self::Entries { first, entries } => {
-                RaftEntry::emit_all(entries, out.u8(2).u64(*first));
+                out.u8(2).u64(*first);
+                data_at.extend(
+                    entries
+                        .iter()
+                        .map(|entry| (entry.emit_header(&mut out), out.position())),
+                );
             }
             Self::Chunk { number, bytes } => {
-                out.u8(3).u32(*number).bytes(bytes);
+                data_at.push((bytes, out.u8(3).u32(*number).position()));
             }
             Self::Snapshot(end) => {
                 out.u8(4).put(end.at).u32(end.chunks);
                 end.members.emit(out.u8(end.replaces_log.into()));
             }
         }
+        let (mut parts, mut start) = (Vec::with_capacity(2 * data_at.len() + 1), 0);
+        for (data, position) in data_at {
+            parts.extend([&scratch[start..position], data]);
+            start = position;
+        }
+        parts.push(&scratch[start..]);
+        parts
     }
 
     pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {

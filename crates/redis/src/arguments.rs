@@ -1,5 +1,7 @@
 //! The arguments of one command, stored contiguously.
 
+pub(crate) const PREFIX_BYTES: usize = 8;
+
 /// An iterator over a command's arguments. Argument 0 of a whole command is its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arguments<'a> {
@@ -24,16 +26,22 @@ impl<'a> Arguments<'a> {
         (args.count() == args.count).then_some(args)
     }
 
+    /// The count and the size that precede the arguments in an entry.
+    pub(crate) const fn prefix(self) -> [[u8; 4]; 2] {
+        [
+            (self.count as u32).to_le_bytes(),
+            (self.bytes.len() as u32).to_le_bytes(),
+        ]
+    }
+
     pub(crate) fn write_to(self, out: &mut alloc::vec::Vec<u8>) {
-        for number in [self.count, self.bytes.len()] {
-            out.extend_from_slice(&(number as u32).to_le_bytes());
-        }
+        out.extend_from_slice(self.prefix().as_flattened());
         out.extend_from_slice(self.bytes);
     }
 
     /// Number of bytes that `write_to` appends.
     pub(crate) const fn size(self) -> usize {
-        8 + self.bytes.len()
+        PREFIX_BYTES + self.bytes.len()
     }
 
     /// The argument at `index`; empty if it is missing, which the arity check rules out.

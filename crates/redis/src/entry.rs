@@ -9,9 +9,9 @@
 //! ```
 
 use crate::STORE_ENTRY_BYTES_MAX;
-use crate::arguments::{Arguments, push_arg};
+use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
 use crate::parts::{EntryPart, PartOwner};
-use crate::resp::RespVersion;
+use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{is_global, keys_of};
 use crate::state::system::SystemRequest;
 use alloc::vec::Vec;
@@ -22,6 +22,8 @@ const VERSION: u8 = 5;
 /// Version of entries that use no newer feature, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 28;
+/// Where the arguments of the first command begin, if no key is watched.
+pub(crate) const FIRST_ARGS_OFFSET: usize = HEADER_BYTES + 2 * PREFIX_BYTES;
 const STAMP: core::ops::Range<usize> = 4..HEADER_BYTES;
 
 const RESP3: u8 = 1;
@@ -242,15 +244,34 @@ impl EntryBuilder {
         builder
     }
 
+    /// Begins an entry with `request` as its first command, in the request's buffer.
+    pub(crate) fn from_request(protocol: RespVersion, database: u8, request: RespRequest) -> Self {
+        let prefix = request.args().prefix();
+        let mut bytes = request.into_buffer();
+        // The zeros between the header and the command encode an empty list of watched keys.
+        let start = HEADER_BYTES + PREFIX_BYTES;
+        bytes[..HEADER_BYTES].copy_from_slice(&Self::header(protocol, 0, database));
+        bytes[start..FIRST_ARGS_OFFSET].copy_from_slice(prefix.as_flattened());
+        Self {
+            bytes,
+            start,
+            commands: 1,
+            part: Vec::new(),
+            sent: 0,
+        }
+    }
+
+    const fn header(protocol: RespVersion, flags: u8, database: u8) -> [u8; HEADER_BYTES] {
+        let mut header = match protocol {
+            RespVersion::Resp2 => header(flags, database),
+            RespVersion::Resp3 => header(flags | RESP3, database),
+        };
+        header[0] = VERSION;
+        header
+    }
+
     fn with(protocol: RespVersion, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
-        let flags = flags
-            | if protocol == RespVersion::Resp3 {
-                RESP3
-            } else {
-                0
-            };
-        let mut bytes = header(flags, database).to_vec();
-        bytes[0] = VERSION;
+        let mut bytes = Self::header(protocol, flags, database).to_vec();
         let mut args = Vec::new();
         for watched in watched {
             push_arg(&mut args, &watched.key);

@@ -40,10 +40,13 @@ impl LogBatch {
     }
 
     /// The caller must have checked that the record fits.
-    pub(crate) fn push(&mut self, record: &[u8]) {
+    pub(crate) fn push(&mut self, parts: &[&[u8]], record_bytes: usize) {
         let mut emitter = Emitter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
-        emitter.u32(record.len() as u32).u32(0).put(record);
-        self.bytes += FRAME_BYTES + record.len();
+        emitter.u32(record_bytes as u32).u32(0);
+        for part in parts {
+            emitter.put(part);
+        }
+        self.bytes += FRAME_BYTES + record_bytes;
         self.records += 1;
     }
 

@@ -150,19 +150,24 @@ impl Log {
 
     /// Copies a record into the current batch. It may be lost until `durable` covers it.
     pub fn append(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
+        self.append_vectored(&[record])
+    }
+
+    /// Like `append`, for a record that is the concatenation of `parts`.
+    pub fn append_vectored(&mut self, parts: &[&[u8]]) -> Result<Lsn, LogError> {
         self.check_open()?;
+        let bytes = parts.iter().map(|part| part.len()).sum();
         let bytes_max = self.record_bytes_max();
-        if record.len() > bytes_max {
-            let bytes = record.len();
+        if bytes > bytes_max {
             return Err(LogError::TooLong { bytes, bytes_max });
         }
         let lsn = self.next_lsn().0;
-        let fits = |batch: &LogBatch| batch.sectors_with(record.len()) <= self.area.batch_sectors;
+        let fits = |batch: &LogBatch| batch.sectors_with(bytes) <= self.area.batch_sectors;
         if !self.filling.as_ref().is_none_or(fits) {
             self.counters.busy += 1;
             return Err(LogError::Busy);
         }
-        self.check_space(record.len())?;
+        self.check_space(bytes)?;
         if self.filling.is_none() {
             let Some(buffer) = self.buffers.pop() else {
                 self.counters.busy += 1;
@@ -171,10 +176,10 @@ impl Log {
             self.filling = Some(LogBatch::new(buffer, lsn));
         }
         if let Some(batch) = &mut self.filling {
-            batch.push(record);
+            batch.push(parts, bytes);
         }
         self.counters.records += 1;
-        self.counters.record_bytes += record.len() as u64;
+        self.counters.record_bytes += bytes as u64;
         Ok(Lsn(lsn))
     }
 

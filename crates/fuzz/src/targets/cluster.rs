@@ -80,7 +80,7 @@ fn raft_node(input: &[u8]) -> Option<()> {
             Some(from) => _ = raft.receive(now, NodeId(2 + from % 2), message),
             None => now = now + Duration::from_secs(1),
         }
-        raft.persist(&mut |record| Some(log.append(record)));
+        raft.persist(&mut |parts| Some(log.append(&parts.concat())));
         log.flush(log.last_lsn());
         raft.step(now, log.durable());
         while raft.next_message().is_some() {}

@@ -115,7 +115,7 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
             let _ = raft.receive(now, from.node, &bytes);
             now = now + Duration::from_millis(prng.below(100));
             raft.step(now, log.durable());
-            raft.persist(&mut |record| Some(log.append(record)));
+            raft.persist(&mut |parts| Some(log.append(&parts.concat())));
             log.flush(log.last_lsn());
             while raft.next_message().is_some() {}
             while raft.next_committed().is_some() {}

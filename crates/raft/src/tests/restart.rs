@@ -23,7 +23,7 @@ fn start(log: &LogModel) -> Result<Raft, rayos_base::codec::DecodeError> {
 fn run(raft: &mut Raft, log: &mut LogModel) {
     for _ in 0..10 {
         raft.step(Instant::from_nanos(1), log.durable());
-        raft.persist(&mut |record| Some(log.append(record)));
+        raft.persist(&mut |parts| Some(log.append(&parts.concat())));
         log.flush(log.last_lsn());
     }
 }

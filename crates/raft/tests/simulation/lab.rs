@@ -143,7 +143,8 @@ impl Lab {
         loop {
             let before = node.log.durable();
             raft.step(node.now, before);
-            raft.persist(&mut |record| {
+            raft.persist(&mut |parts| {
+                let record = &parts.concat();
                 observe(&mut node.entries, record);
                 Some(node.log.append(record))
             });

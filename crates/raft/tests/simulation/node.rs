@@ -181,7 +181,8 @@ impl Node {
     fn persist(&mut self, raft: &mut Raft, cx: &mut SimContext) -> Result<(), String> {
         let mut result = Ok(());
         let is_busy = cx.prng.one_in(20);
-        raft.persist(&mut |record| {
+        raft.persist(&mut |parts| {
+            let record = &parts.concat();
             if is_busy || self.burn_fuse() {
                 return None;
             }

@@ -3,6 +3,7 @@
 use super::inline;
 use crate::STORE_WORD_BYTES_MAX;
 use crate::arguments::{Arguments, push_arg};
+use crate::entry::FIRST_ARGS_OFFSET;
 use crate::number::integer;
 use alloc::vec::Vec;
 use core::fmt;
@@ -13,7 +14,7 @@ const ARGS_MAX: i64 = 1024 * 1024;
 const HEADER_BYTES_MAX: usize = 32;
 const INLINE_BYTES_MAX: usize = 4096;
 /// Buffer capacity that an idle connection retains.
-const IDLE_CAPACITY: usize = 64;
+const IDLE_CAPACITY: usize = 128;
 
 /// A malformed request. It closes the connection, because the start of the next request is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +47,8 @@ impl fmt::Display for RespError {
 /// A complete request.
 #[derive(Default, Debug)]
 pub struct RespRequest {
-    args: Vec<u8>,
+    /// Empty, or headroom followed by the arguments. The headroom lets the buffer become a log entry without a copy.
+    buffer: Vec<u8>,
     count: usize,
     /// The request exceeded the size limit, and its arguments were discarded.
     pub is_too_long: bool,
@@ -55,15 +57,32 @@ pub struct RespRequest {
 impl RespRequest {
     /// Allocated bytes.
     pub const fn bytes(&self) -> usize {
-        self.args.capacity()
+        self.buffer.capacity()
     }
 
     pub(crate) fn args(&self) -> Arguments<'_> {
-        Arguments::new(self.count, &self.args)
+        Arguments::new(self.count, self.encoded())
+    }
+
+    fn encoded(&self) -> &[u8] {
+        self.buffer.get(FIRST_ARGS_OFFSET..).unwrap_or_default()
+    }
+
+    fn buffer_mut(&mut self) -> &mut Vec<u8> {
+        if self.buffer.is_empty() {
+            self.buffer.reserve(IDLE_CAPACITY);
+            self.buffer.resize(FIRST_ARGS_OFFSET, 0);
+        }
+        &mut self.buffer
+    }
+
+    /// The arguments, after `FIRST_ARGS_OFFSET` zeros.
+    pub(crate) fn into_buffer(mut self) -> Vec<u8> {
+        core::mem::take(self.buffer_mut())
     }
 
     pub(super) fn push(&mut self, arg: &[u8]) {
-        push_arg(&mut self.args, arg);
+        push_arg(self.buffer_mut(), arg);
         self.count += 1;
     }
 }
@@ -96,7 +115,7 @@ pub struct RespParser {
 impl RespParser {
     /// Allocated bytes.
     pub fn bytes(&self) -> usize {
-        self.request.args.capacity() + self.line.capacity()
+        self.request.buffer.capacity() + self.line.capacity()
     }
 
     /// Consumes `bytes` until a request is complete. The arguments of a request longer than `bytes_max` are discarded.
@@ -123,12 +142,12 @@ impl RespParser {
                     let (part, rest) = bytes.split_at(missing.min(bytes.len()));
                     *bytes = rest;
                     // Other clients may have taken the memory since the argument's length was read.
-                    if !part.is_empty() && self.request.args.len() + part.len() > bytes_max {
+                    if !part.is_empty() && self.request.encoded().len() + part.len() > bytes_max {
                         self.request.is_too_long = true;
-                        self.request.args = Vec::new();
+                        self.request.buffer = Vec::new();
                     }
                     if !self.request.is_too_long {
-                        self.request.args.extend_from_slice(part);
+                        self.request.buffer.extend_from_slice(part);
                     }
                     self.step = match missing - part.len() {
                         0 => Step::LineEnd { missing: 2 },
@@ -156,10 +175,10 @@ impl RespParser {
 
     /// Recycles the buffer of a finished request.
     pub(crate) fn reuse(&mut self, mut request: RespRequest) {
-        let is_idle = self.request.args.capacity() == 0;
-        if is_idle && request.args.capacity() <= IDLE_CAPACITY {
-            request.args.clear();
-            self.request.args = request.args;
+        let is_idle = self.request.buffer.capacity() == 0;
+        if is_idle && request.buffer.capacity() <= IDLE_CAPACITY {
+            request.buffer.clear();
+            self.request.buffer = request.buffer;
         }
     }
 
@@ -214,12 +233,13 @@ impl RespParser {
             .filter(|length| *length <= STORE_WORD_BYTES_MAX)
             .ok_or(RespError::ArgLength)?;
         self.line.clear();
-        let args = &mut self.request.args;
-        if self.request.is_too_long || args.len() + 4 + missing > bytes_max {
+        if self.request.is_too_long || self.request.encoded().len() + 4 + missing > bytes_max {
             self.request.is_too_long = true;
-            *args = Vec::new();
+            self.request.buffer = Vec::new();
         } else {
-            args.extend_from_slice(&(missing as u32).to_le_bytes());
+            self.request
+                .buffer_mut()
+                .extend_from_slice(&(missing as u32).to_le_bytes());
         }
         self.step = match missing {
             0 => Step::LineEnd { missing: 2 },

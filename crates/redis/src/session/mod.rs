@@ -220,15 +220,15 @@ impl RedisSession {
                     self.parser.feed(&mut rest, bytes_max).transpose()
                 }
             };
-            let Some(next) = next else { break };
+            let Some(mut next) = next else { break };
+            let work = next.as_ref().map_or(0, |it| request_work(it.args()));
             let unsent = self.output.len();
-            if !self.dispatch(&next, node, clients) {
+            if !self.dispatch(&mut next, node, clients) {
                 self.held = Some(next);
                 break;
             }
             if let Ok(request) = next {
-                clients.work +=
-                    request_work(request.args()) + BYTE_WORK * (self.output.len() - unsent);
+                clients.work += work + BYTE_WORK * (self.output.len() - unsent);
                 self.parser.reuse(request);
             }
             self.check_auth_deadline(node, clients);
@@ -416,13 +416,13 @@ impl RedisSession {
     /// Starts a command or adds it to the batch. Returns `false` if it has to wait for the batch.
     fn dispatch(
         &mut self,
-        next: &Result<RespRequest, RespError>,
+        next: &mut Result<RespRequest, RespError>,
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) -> bool {
         let is_first = self.batch.is_none();
         let next = match next {
-            Ok(request) if check::is_http(request.args()) => &Err(RespError::Http),
+            Ok(request) if check::is_http(request.args()) => &mut Err(RespError::Http),
             next => next,
         };
         let request = match next {
@@ -442,7 +442,7 @@ impl RedisSession {
                 .queue(command, args, clients)
                 .err()
                 .map(|reason| alloc::format!("{reason}")),
-            Ok(command) => return self.start(command, args, node, clients),
+            Ok(command) => return self.start(command, request, node, clients),
             Err(reason) => Some(reason),
         };
         if let Some(reason) = reason {
@@ -458,10 +458,11 @@ impl RedisSession {
     fn start(
         &mut self,
         command: &'static RedisCommand,
-        args: Arguments<'_>,
+        request: &mut RespRequest,
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) -> bool {
+        let args = request.args();
         if self.batch.is_none() {
             self.command = command.name;
         }
@@ -488,7 +489,9 @@ impl RedisSession {
                 true
             }
             None => {
-                self.begin(kind, args);
+                let request = core::mem::take(request);
+                let builder = EntryBuilder::from_request(self.protocol, self.database, request);
+                self.batch = Some(Batch { builder, kind });
                 true
             }
             // Reads need no log, as long as no write comes before them.

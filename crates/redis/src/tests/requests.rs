@@ -1,6 +1,7 @@
 //! Tests of the request parser, with fragmented and malformed input.
 
-use crate::resp::{RespError, RespParser, RespRequest};
+use crate::entry::EntryBuilder;
+use crate::resp::{RespError, RespParser, RespRequest, RespVersion};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_WORD_BYTES_MAX};
 use std::format;
 use std::vec::Vec;
@@ -64,4 +65,17 @@ fn an_oversized_request_is_read_to_its_end_and_discarded() {
     assert_eq!(requests.len(), 2);
     assert!(requests[0].is_too_long && !requests[1].is_too_long);
     assert_eq!(args(&requests[1]), [b"PING"]);
+}
+
+#[test]
+fn a_request_becomes_an_entry_without_a_copy() {
+    let input = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\nSET k inline\r\n";
+    for request in parse(&mut RespParser::default(), input).unwrap() {
+        let mut copied = EntryBuilder::new(RespVersion::Resp3, 7);
+        copied.push(request.args(), usize::MAX);
+        let value = request.args().at(2).as_ptr();
+        let entry = EntryBuilder::from_request(RespVersion::Resp3, 7, request);
+        assert_eq!(entry.bytes(), copied.bytes());
+        assert_eq!(entry.commands().next().unwrap().at(2).as_ptr(), value);
+    }
 }

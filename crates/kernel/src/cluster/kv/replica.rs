@@ -336,7 +336,7 @@ mod tests {
             if millis == 10 {
                 raft.propose(entry.into()).expect("it leads");
             }
-            raft.persist(&mut |record| Some(log.append(record)));
+            raft.persist(&mut |parts| Some(log.append(&parts.concat())));
             log.flush(log.last_lsn());
         }
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);

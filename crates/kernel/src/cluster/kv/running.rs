@@ -21,6 +21,7 @@ use super::writes::{LeaderTerm, NO_CLIENT, WriteQueue};
 use crate::cluster::Cluster;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
 use rayos_base::disk::SECTOR_BYTES;
@@ -265,7 +266,7 @@ impl RunningStore {
     /// needed.
     fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<ClusterCredential>) {
         let (view, durable, replica) = (log.view(), log.durable(), &mut self.replica);
-        let append = &mut |record: &[u8]| log.append(record).ok();
+        let append = &mut |parts: &[&[u8]]| log.append_vectored(parts).ok();
         let mut needed = if let Some(shards) = &mut self.sharding.shards {
             let used_percent = 100 * view.used_sectors / view.area_sectors;
             Some(shards.persist(
@@ -455,10 +456,10 @@ impl RunningStore {
         let leader = LeaderTerm { node, term };
         let is_local = node == raft.me().node;
         let mut message = Vec::new();
-        while let Some((number, entry)) = self.writes.next(now, leader) {
-            let cause = self.writes.cause(number);
+        while let Some(write) = self.writes.next(now, leader) {
+            let (number, cause) = (write.number, write.cause);
             let is_sent = if is_local {
-                let at = propose(raft, entry, info, prng);
+                let at = propose(raft, write.proposal, info, prng);
                 if let (Some(at), Some(cause)) = (at, cause) {
                     let cx = (&mut *spans, &mut *cluster);
                     self.write_spans
@@ -473,7 +474,7 @@ impl RunningStore {
                 if let Some(context) = forwarded {
                     cluster.send_write_context(node.0, number, context);
                 }
-                KvMessage::Write(&entry).emit(&mut message);
+                KvMessage::Write(write.proposal).emit(&mut message);
                 cluster
                     .send(node.0, ClusterChannel::Store, &message)
                     .is_ok()
@@ -600,7 +601,7 @@ fn announce(announcement: NodeAnnouncement, node: u8, cluster: &mut Cluster) {
 /// the leader.
 fn propose(
     raft: &mut Raft,
-    mut entry: Vec<u8>,
+    entry: &mut Arc<[u8]>,
     info: &NodeInfo,
     prng: &mut Prng,
 ) -> Option<LogPosition> {
@@ -609,7 +610,7 @@ fn propose(
         seed: prng.next_u64(),
         quota: info.quota,
     };
-    let payload = entry.get_mut(PROPOSAL_ID_BYTES..);
+    let payload = Arc::make_mut(entry).get_mut(PROPOSAL_ID_BYTES..);
     entry::stamp(payload?, stamp).ok()?;
-    raft.propose(entry.into()).ok()
+    raft.propose(entry.clone()).ok()
 }

@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
@@ -141,11 +142,11 @@ impl SystemQueue {
         now: Instant,
         raft: &mut Raft,
         cluster: &mut Cluster,
-        mut propose: impl FnMut(&mut Raft, Vec<u8>) -> bool,
+        mut propose: impl FnMut(&mut Raft, &mut Arc<[u8]>) -> bool,
     ) {
         let is_leader = raft.leader_node() == Some(raft.me().node);
         self.forwarded
-            .retain(|entry| is_leader && !propose(raft, entry.clone()));
+            .retain(|entry| is_leader && !propose(raft, &mut entry[..].into()));
         let Some(node) = raft.leader_node() else {
             return;
         };
@@ -153,12 +154,13 @@ impl SystemQueue {
             node,
             term: raft.term(),
         };
-        while let Some((number, entry)) = self.writes.next(now, leader) {
+        while let Some(write) = self.writes.next(now, leader) {
+            let number = write.number;
             let is_sent = if is_leader {
-                propose(raft, entry)
+                propose(raft, write.proposal)
             } else {
                 let mut message = Vec::new();
-                KvMessage::Write(&entry).emit(&mut message);
+                KvMessage::Write(write.proposal).emit(&mut message);
                 cluster
                     .send(node.0, ClusterChannel::Store, &message)
                     .is_ok()

@@ -4,8 +4,9 @@
 //! Invariant: a write is applied at most once, because its `ProposalId` stays the same.
 
 use super::DATABASE_WRITE_BYTES_MAX;
-use super::message::ProposalId;
+use super::message::{PROPOSAL_ID_BYTES, ProposalId};
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
@@ -32,13 +33,22 @@ pub struct LeaderTerm {
 
 struct PendingWrite {
     client: ClientId,
-    entry: Vec<u8>,
+    /// The `ProposalId` and the entry. On the leader, Raft's log shares this buffer.
+    proposal: Arc<[u8]>,
     since: Instant,
     sent: Option<(LeaderTerm, Instant)>,
     /// Number of transmissions; any of them may have reached the log.
     times_sent: u32,
     /// Trace context, if the write is sampled.
     cause: Option<TraceContext>,
+}
+
+/// A write that is due to be proposed or forwarded.
+pub struct OutgoingWrite<'a> {
+    pub number: u64,
+    /// The entry, prefixed with its `ProposalId`.
+    pub proposal: &'a mut Arc<[u8]>,
+    pub cause: Option<TraceContext>,
 }
 
 pub struct WriteQueue {
@@ -87,11 +97,14 @@ impl WriteQueue {
         self.last_number += 1;
         self.bytes += entry.len();
         self.high_water = self.high_water.max(self.bytes);
+        let mut proposal: Arc<[u8]> =
+            core::iter::repeat_n(0, PROPOSAL_ID_BYTES + entry.len()).collect();
+        Arc::make_mut(&mut proposal)[PROPOSAL_ID_BYTES..].copy_from_slice(entry);
         self.waiting.insert(
             self.last_number,
             PendingWrite {
                 client,
-                entry: entry.to_vec(),
+                proposal,
                 since: now,
                 sent: None,
                 times_sent: 0,
@@ -101,8 +114,8 @@ impl WriteQueue {
         Ok(())
     }
 
-    /// The next write to send to the leader: its number, and its entry prefixed with the `ProposalId`.
-    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<(u64, Vec<u8>)> {
+    /// The next write to send to the leader.
+    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<OutgoingWrite<'_>> {
         if self.leader.replace(leader) != Some(leader) {
             self.sent_through = 0;
         }
@@ -120,10 +133,15 @@ impl WriteQueue {
             number: *number,
             low_water,
         };
-        let mut bytes = Vec::with_capacity(super::message::PROPOSAL_ID_BYTES + write.entry.len());
-        proposal.emit(&mut bytes);
-        bytes.extend_from_slice(&write.entry);
-        Some((*number, bytes))
+        let mut id = Vec::with_capacity(PROPOSAL_ID_BYTES);
+        proposal.emit(&mut id);
+        // Copies the entry only if an earlier attempt is still in Raft's log.
+        Arc::make_mut(&mut write.proposal)[..PROPOSAL_ID_BYTES].copy_from_slice(&id);
+        Some(OutgoingWrite {
+            number: *number,
+            proposal: &mut write.proposal,
+            cause: write.cause,
+        })
     }
 
     /// Requeues a write that could not be sent.
@@ -133,11 +151,6 @@ impl WriteQueue {
             write.sent = None;
             write.times_sent -= 1;
         }
-    }
-
-    /// The trace context of a write.
-    pub fn cause(&self, number: u64) -> Option<TraceContext> {
-        self.waiting.get(&number)?.cause
     }
 
     pub fn is_waiting(&self, number: u64) -> bool {
@@ -154,7 +167,7 @@ impl WriteQueue {
 
     fn remove(&mut self, number: u64) -> Option<PendingWrite> {
         let write = self.waiting.remove(&number)?;
-        self.bytes -= write.entry.len();
+        self.bytes -= write.proposal.len() - PROPOSAL_ID_BYTES;
         Some(write)
     }
 
@@ -234,7 +247,7 @@ mod tests {
         writes.add(at(0), 1, b"a", None).unwrap();
         writes.add(at(0), 2, b"b", None).unwrap();
         let sent = |writes: &mut WriteQueue, now, leader| {
-            let numbers = core::iter::from_fn(|| Some(writes.next(now, leader)?.0));
+            let numbers = core::iter::from_fn(|| Some(writes.next(now, leader)?.number));
             numbers.collect::<std::vec::Vec<_>>()
         };
         assert_eq!(sent(&mut writes, at(1), leader(2, 1)), [1, 2]);
@@ -261,5 +274,29 @@ mod tests {
         assert_eq!(writes.expire(at(6000)), Some((4, Failure::Unknown)));
         writes.add(at(6000), 3, b"c", None).unwrap();
         assert_eq!(writes.expire(at(9000)), Some((3, Failure::NoLeader)));
+    }
+
+    #[test]
+    fn a_resend_leaves_the_entry_in_the_log_unchanged() {
+        let origin = Member {
+            node: NodeId(1),
+            identity: 1,
+        };
+        let leader = |term| LeaderTerm {
+            node: origin.node,
+            term,
+        };
+        let (mut writes, now) = (WriteQueue::new(origin, 100), Instant::ZERO);
+        writes.add(now, 1, b"a", None).unwrap();
+        writes.add(now, 2, b"b", None).unwrap();
+        let [first, second] =
+            [(); 2].map(|()| writes.next(now, leader(1)).unwrap().proposal.clone());
+        assert_eq!(Arc::strong_count(&second), 2, "shared with the queue");
+        writes.complete(&ProposalId::split(&first).unwrap().0);
+        let resent = writes.next(now, leader(2)).unwrap().proposal;
+        for (proposal, low_water) in [(&second, 1), (resent, 2)] {
+            let (id, entry) = ProposalId::split(proposal).unwrap();
+            assert_eq!((id.number, id.low_water, entry), (2, low_water, &b"b"[..]));
+        }
     }
 }

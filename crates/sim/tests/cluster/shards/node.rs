@@ -177,7 +177,8 @@ impl Node {
             disk.log.durable(),
             (100 * disk.bytes / disk.bytes_max) as u64,
         );
-        let append = &mut |record: &[u8]| {
+        let append = &mut |parts: &[&[u8]]| {
+            let record = &parts.concat();
             // Small batches, so that a power cut can fall into the middle of an image.
             let is_busy = disk.log.last_lsn().0 >= durable.through().0 + 4;
             let size = record.len() + RECORD_BYTES;

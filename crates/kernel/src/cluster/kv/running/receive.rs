@@ -60,9 +60,8 @@ impl RunningStore {
                 // The sender resends a write that does not appear in the log.
                 Ok(KvMessage::Write(_)) if !is_serving => {}
                 Ok(KvMessage::Write(entry)) => {
-                    let entry = entry.to_vec();
-                    let cause = cause_of(from, &entry, cluster);
-                    let at = propose(raft, entry, info, prng);
+                    let cause = cause_of(from, entry, cluster);
+                    let at = propose(raft, &mut entry.into(), info, prng);
                     if let (Some(at), Some(cause)) = (at, cause) {
                         let of = (at, Some(node));
                         self.write_spans

@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
-use rayos_raft::{Raft, RaftRecord, RaftRecovery};
+use rayos_raft::{AppendRecord, Raft, RaftRecord, RaftRecovery};
 use rayos_wal::{Durable, Lsn};
 
 const VERSION: u8 = 3;
@@ -22,22 +22,21 @@ const ENDS: u8 = 4;
 const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {
-    pub append: &'a mut dyn FnMut(&[u8]) -> Option<Lsn>,
+    pub append: &'a mut AppendRecord<'a>,
     pub durable: Durable,
     pub used_percent: u64,
 }
 
 impl SharedLog<'_> {
-    fn write(&mut self, kind: u8, replica_id: u32, record: &[u8]) -> Option<Lsn> {
+    fn write(&mut self, kind: u8, replica_id: u32, parts: &[&[u8]]) -> Option<Lsn> {
         if (kind, replica_id) == (PLAIN, 0) {
-            return (self.append)(record);
+            return (self.append)(parts);
         }
-        let mut bytes = Vec::with_capacity(6 + record.len());
-        WireWriter::new(&mut bytes, VERSION)
+        let mut header = Vec::new();
+        WireWriter::new(&mut header, VERSION)
             .u8(kind)
-            .u32(replica_id)
-            .bytes(record);
-        (self.append)(&bytes)
+            .u32(replica_id);
+        (self.append)(&[&[&header[..]], parts].concat())
     }
 }
 
@@ -125,7 +124,7 @@ impl LogRetention {
             self.image.front()?.emit(&mut bytes);
             let begins = if self.written.is_none() { BEGINS } else { 0 };
             let ends = if self.image.len() == 1 { ENDS } else { 0 };
-            let lsn = log.write(IMAGE | begins | ends, replica_id, &bytes)?;
+            let lsn = log.write(IMAGE | begins | ends, replica_id, &[&bytes])?;
             self.written = Some((self.written.map_or(lsn, |(first, _)| first), lsn));
             self.image.pop_front();
         }
