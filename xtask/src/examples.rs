@@ -91,7 +91,7 @@ fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<Pat
 /// Runs a tool; on failure, the error includes its stderr.
 pub fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let shown = process::format_command(command.get_program(), command.get_args());
-    let said = process::output(command, Deadline::after(TIMEOUT)).context(shown.clone())?;
-    ensure!(said.success, "{shown}: {}", said.stderr.trim());
+    let output = process::output(command, Deadline::after(TIMEOUT)).context(shown.clone())?;
+    ensure!(output.success, "{shown}: {}", output.stderr.trim());
     Ok(())
 }

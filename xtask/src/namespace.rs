@@ -71,11 +71,11 @@ impl Namespace {
             shown.push_str(&argument.as_ref().to_string_lossy());
             command.arg(argument);
         }
-        let said = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
-        if !said.success {
-            bail!("{shown} fails: {}", said.stderr.trim());
+        let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
+        if !output.success {
+            bail!("{shown} fails: {}", output.stderr.trim());
         }
-        Ok(said.stdout)
+        Ok(output.stdout)
     }
 
     /// Makes a tap whose frames carry virtio's header.
@@ -128,11 +128,11 @@ pub fn privileged(command: Command) -> Command {
         unshare
     };
     let is_allowed = || {
-        let said = process::output(
+        let output = process::output(
             unshare().args(["--net", "true"]),
             Deadline::after(RESPONSE_TIMEOUT),
         );
-        said.is_ok_and(|said| said.success)
+        output.is_ok_and(|output| output.success)
     };
     if rustix::process::geteuid().is_root() || !is_allowed() {
         return command;

@@ -16,7 +16,7 @@ const ZEROS: u64 = ARENA + 0x6_0000;
 const REQUESTS: u32 = 64;
 const STATUS: u64 = 0x70;
 const NEEDS_RESET: u32 = 64;
-const PATIENCE_US: u64 = 20_000;
+const TIMEOUT_US: u64 = 20_000;
 
 /// None is the number of a page that the program needs.
 const WORDS: [u32; 12] = [0, 0, 0, 1, 1, 2, 4, 8, 64, 4096, 1 << 31, u32::MAX];
@@ -84,7 +84,7 @@ impl Liar {
         self.set(0x44, 1);
         self.set(0x50, queue);
         // Sometimes the reset comes while the device works.
-        let end = now_us() + if self.below(16) == 0 { 0 } else { PATIENCE_US };
+        let end = now_us() + if self.below(16) == 0 { 0 } else { TIMEOUT_US };
         let is_broken = || peek(registers(self.slot) + STATUS) & NEEDS_RESET != 0;
         while peek(USED) >> 16 < REQUESTS && !is_broken() && now_us() < end {
             (0..8).for_each(|_| core::hint::spin_loop());

@@ -31,7 +31,7 @@ impl Host {
         );
         let version = result
             .ok()
-            .and_then(|said| said.stdout.lines().next().map(str::to_string));
+            .and_then(|output| output.stdout.lines().next().map(str::to_string));
         Host {
             processor: name.map(|(_, name)| name.trim().to_string()),
             cores: std::thread::available_parallelism()

@@ -223,7 +223,7 @@ fn privilege() -> Privilege {
         Command::new(sudo).args(["-n", "true"]),
         Deadline::after(RESPONSE_TIMEOUT),
     );
-    if result.is_ok_and(|said| said.success) {
+    if result.is_ok_and(|output| output.success) {
         Privilege::Sudo
     } else {
         Privilege::SudoWithPassword

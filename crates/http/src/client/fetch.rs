@@ -3,7 +3,7 @@
 //! Limits: `REDIRECTS_MAX`, `HTTP_HEADER_BYTES_MAX` per head. The first `HTTP_FETCH_SHOWN_BYTES` of a text body are
 //! retained; the rest is counted and dropped.
 
-use super::FetchContext as Around;
+use super::FetchContext;
 use super::fetch_error::FetchError;
 use super::request::{OutgoingRequest, PostBody};
 use super::response::{self, BodyEnd, FetchSummary};
@@ -135,7 +135,7 @@ impl Fetch {
     }
 
     /// Advances without blocking. Returns whether more work is ready.
-    pub fn step(&mut self, cx: &mut Around<'_>) -> bool {
+    pub fn step(&mut self, cx: &mut FetchContext<'_>) -> bool {
         for _ in 0..READS_PER_STEP {
             match self.advance(cx) {
                 Ok(true) => {}
@@ -160,13 +160,13 @@ impl Fetch {
     }
 
     /// Cancels the fetch and releases its resources.
-    pub fn abort(&mut self, cx: &mut Around<'_>) {
+    pub fn abort(&mut self, cx: &mut FetchContext<'_>) {
         if self.result().is_none() {
             self.finish(Err(FetchError::TimedOut), cx);
         }
     }
 
-    fn advance(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn advance(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         if let Some(file) = self.file
             && !matches!(self.phase, Phase::Saving(_) | Phase::Done(_))
         {
@@ -191,7 +191,7 @@ impl Fetch {
         }
     }
 
-    fn start(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn start(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         match &self.summary.url.host {
             Host::Address(address) => {
                 let address = *address;
@@ -205,7 +205,7 @@ impl Fetch {
         Ok(true)
     }
 
-    fn resolve(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn resolve(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         let (Phase::Resolving(lookup), Host::Name(name)) =
             (&mut self.phase, &self.summary.url.host)
         else {
@@ -220,7 +220,7 @@ impl Fetch {
         Ok(true)
     }
 
-    fn dial(&mut self, address: IpAddr, cx: &mut Around<'_>) -> Result<(), FetchError> {
+    fn dial(&mut self, address: IpAddr, cx: &mut FetchContext<'_>) -> Result<(), FetchError> {
         self.summary.server = address;
         self.summary.looked_up = cx.now.since(self.began);
         self.last_progress = cx.now;
@@ -239,7 +239,7 @@ impl Fetch {
         Ok(())
     }
 
-    fn connect(&mut self, stream: StreamId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn connect(&mut self, stream: StreamId, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         match cx.streams.state(stream) {
             StreamState::Connecting => return Ok(false),
             StreamState::Closed => {
@@ -257,7 +257,7 @@ impl Fetch {
         Ok(true)
     }
 
-    fn send(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn send(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         let Phase::Sending(stream, request) = &mut self.phase else {
             return Ok(false);
         };
@@ -276,7 +276,11 @@ impl Fetch {
         Ok(is_over || written > 0)
     }
 
-    fn receive_head(&mut self, stream: StreamId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn receive_head(
+        &mut self,
+        stream: StreamId,
+        cx: &mut FetchContext<'_>,
+    ) -> Result<bool, FetchError> {
         let arrived = cx.streams.readable(stream);
         if arrived.is_empty() {
             return match cx.streams.state(stream) {
@@ -341,7 +345,7 @@ impl Fetch {
         &mut self,
         next: Url,
         stream: StreamId,
-        cx: &mut Around<'_>,
+        cx: &mut FetchContext<'_>,
     ) -> Result<bool, FetchError> {
         if self.summary.redirects == REDIRECTS_MAX {
             return Err(FetchError::TooManyRedirects);
@@ -362,7 +366,7 @@ impl Fetch {
         Ok(true)
     }
 
-    fn receive_body(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn receive_body(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         let Phase::Body(stream, end) = &mut self.phase else {
             return Ok(false);
         };
@@ -428,7 +432,7 @@ impl Fetch {
     }
 
     /// Finishes the fetch, or starts waiting for its file to be saved.
-    fn on_body_end(&mut self, stream: StreamId, cx: &mut Around<'_>) -> bool {
+    fn on_body_end(&mut self, stream: StreamId, cx: &mut FetchContext<'_>) -> bool {
         let Some(file) = self.file else {
             self.finish(Ok(()), cx);
             return false;
@@ -441,7 +445,7 @@ impl Fetch {
     }
 
     /// Returns whether the file is durable. A write error fails the fetch.
-    fn poll_file(&mut self, file: FileId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn poll_file(&mut self, file: FileId, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         match cx.files.outcome(file) {
             None => Ok(false),
             Some(Ok(_)) => Ok(true),
@@ -452,7 +456,7 @@ impl Fetch {
         }
     }
 
-    fn finish(&mut self, result: Result<(), FetchError>, cx: &mut Around<'_>) {
+    fn finish(&mut self, result: Result<(), FetchError>, cx: &mut FetchContext<'_>) {
         self.summary.total = cx.now.since(self.began);
         match core::mem::replace(&mut self.phase, Phase::Done(result)) {
             Phase::Resolving(lookup) => (cx.released)(lookup.id()),
@@ -474,7 +478,7 @@ impl Fetch {
     }
 }
 
-fn broken(stream: StreamId, cx: &Around<'_>) -> FetchError {
+fn broken(stream: StreamId, cx: &FetchContext<'_>) -> FetchError {
     let reason = cx.streams.failure(stream);
     FetchError::Broken(reason.unwrap_or("empty reply from server"))
 }

@@ -1,6 +1,6 @@
 //! Tests of the HTTP client against scripted servers.
 
-use super::FetchContext as Around;
+use super::FetchContext;
 use super::{Fetch, FetchError, FetchSummary, PostBody, Url};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
@@ -66,7 +66,7 @@ impl Rig {
     }
 
     fn step(&mut self) {
-        let mut cx = Around {
+        let mut cx = FetchContext {
             now: self.now,
             streams: &mut self.streams,
             resolver: &mut self.resolver,

@@ -100,7 +100,7 @@ fn what_is_not_measured_or_measured_twice_is_named() {
 
 #[test]
 fn unexpected_events_are_reported() {
-    for (pcr, data, said) in [
+    for (pcr, data, expected) in [
         (
             9,
             &b"rayos gift sha256=00"[..],
@@ -121,7 +121,7 @@ fn unexpected_events_are_reported() {
     ] {
         let mut log = Log::as_built();
         log.0.push((pcr, EV_IPL, data.to_vec()));
-        assert_eq!(log.difference(), said);
+        assert_eq!(log.difference(), expected);
     }
 }
 
