@@ -9,7 +9,7 @@ mod memory;
 mod mesh;
 mod net;
 mod observe;
-mod resilience;
+mod persist;
 mod sched;
 mod security;
 mod shell;

@@ -109,9 +109,9 @@ mod tests {
         assert_eq!(stored, "echo token=(hidden) tpm-owner=(hidden)");
     }
     use std::string::String;
-    use std::vec::Vec as List;
+    use std::vec::Vec as StdVec;
 
-    fn lines(history: &History) -> List<String> {
+    fn lines(history: &History) -> StdVec<String> {
         history.oldest_first().map(String::from).collect()
     }
 
@@ -122,7 +122,10 @@ mod tests {
             history.add(line);
         }
         assert_eq!(lines(&history), ["a", "b", "a"]);
-        assert_eq!(history.newest_first().collect::<List<_>>(), ["a", "b", "a"]);
+        assert_eq!(
+            history.newest_first().collect::<StdVec<_>>(),
+            ["a", "b", "a"]
+        );
         assert_eq!((history.get(1), history.get(3)), (Some("b"), None));
     }
 

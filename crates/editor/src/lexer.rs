@@ -172,9 +172,9 @@ impl TokenBuffer {
 mod tests {
     use super::*;
     use std::string::String;
-    use std::vec::Vec as List;
+    use std::vec::Vec as StdVec;
 
-    fn words(line: &str) -> (List<String>, LexerState) {
+    fn words(line: &str) -> (StdVec<String>, LexerState) {
         let mut scratch = TokenBuffer::new();
         let ending = scratch.tokenize(line).unwrap();
         let words = scratch.tokens().iter().map(|token| match token {

@@ -7,7 +7,7 @@ mod memory;
 mod mesh;
 mod net;
 mod observe;
-mod resilience;
+mod persist;
 mod security;
 mod shell;
 mod storage;

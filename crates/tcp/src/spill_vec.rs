@@ -4,7 +4,7 @@
 
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
-use rayos_base::fixed::{Full, Vec as Short};
+use rayos_base::fixed::{Full, Vec as FixedVec};
 
 /// A pool of empty vectors of equal capacity.
 pub(crate) struct VecPool<T>(Vec<Vec<T>>);
@@ -38,7 +38,7 @@ impl<T> VecPool<T> {
 }
 
 pub(crate) struct SpillVec<T, const FEW: usize> {
-    inline: Short<T, FEW>,
+    inline: FixedVec<T, FEW>,
     /// Has no capacity while the items are inline.
     spilled: Vec<T>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct SpillVec<T, const FEW: usize> {
 impl<T, const FEW: usize> Default for SpillVec<T, FEW> {
     fn default() -> Self {
         Self {
-            inline: Short::new(),
+            inline: FixedVec::new(),
             spilled: Vec::new(),
         }
     }

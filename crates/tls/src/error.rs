@@ -1,6 +1,6 @@
 //! Why a connection failed, or a certificate cannot be used.
 
-use rustls::{AlertDescription as Alert, CertificateError as Bad, Error, PeerIncompatible};
+use rustls::{AlertDescription as Alert, CertificateError, Error, PeerIncompatible};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TlsError {
@@ -55,10 +55,15 @@ impl From<Error> for TlsError {
     fn from(error: Error) -> Self {
         match error {
             Error::InvalidCertificate(why) => match why {
-                Bad::UnknownIssuer => Self::UnknownAuthority,
-                Bad::NotValidForName | Bad::NotValidForNameContext { .. } => Self::WrongName,
-                Bad::Expired | Bad::ExpiredContext { .. } => Self::Expired,
-                Bad::NotValidYet | Bad::NotValidYetContext { .. } => Self::NotYetValid,
+                CertificateError::UnknownIssuer => Self::UnknownAuthority,
+                CertificateError::NotValidForName
+                | CertificateError::NotValidForNameContext { .. } => Self::WrongName,
+                CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                    Self::Expired
+                }
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                    Self::NotYetValid
+                }
                 _ => Self::BadCertificate,
             },
             Error::AlertReceived(alert) => match alert {

@@ -105,7 +105,9 @@ fn a_fault_shows_its_address_and_the_registers() {
         top.source_line().unwrap().contains(".read_volatile()"),
         "{top:?}"
     );
-    report.frame_of("rayos_kernel::failure::inject_failure").unwrap();
+    report
+        .frame_of("rayos_kernel::failure::inject_failure")
+        .unwrap();
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::limits::{
     LINE_MAX, REPORT_BLOCKS_MAX, REPORT_CELLS_MAX, REPORT_COLUMNS_MAX, REPORT_ERROR_MAX,
     REPORT_TEXT_BYTES,
 };
-use crate::measurement::{Counters, Value as Measured};
+use crate::measurement::{Counters, Value as MetricValue};
 use crate::metric::Usage;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -442,7 +442,7 @@ impl Fields<'_> {
     /// Adds all counters of a struct defined with `counters!`.
     pub fn counters(&mut self, counters: &dyn Counters) -> &mut Self {
         counters.visit_fields(&mut |key, value| {
-            if let Measured::Counter(count) = value {
+            if let MetricValue::Counter(count) = value {
                 self.count(key, count);
             }
         });

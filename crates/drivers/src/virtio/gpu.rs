@@ -23,7 +23,7 @@ use command::{GpuCommand, Size};
 use picture::Picture;
 use rayos_base::console::Console;
 use rayos_base::display::{Display, DisplayView, SWITCH_KEY};
-use rayos_base::fixed::Queue as Keys;
+use rayos_base::fixed::Queue as FixedQueue;
 use rayos_base::input::Keymap;
 use rayos_base::input::{InputEvent, KeyboardLeds};
 use rayos_base::limits::{GPU_COMMANDS_MAX, VIRTIO_INPUT_EVENTS_MAX};
@@ -62,7 +62,7 @@ pub(crate) struct GpuDriver {
     view: DisplayView,
     show_at: Instant,
     is_lent: bool,
-    keys: Keys<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
+    keys: FixedQueue<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
 }
 
 impl GpuDriver {
@@ -74,7 +74,7 @@ impl GpuDriver {
             view: DisplayView::default(),
             show_at: Instant::ZERO,
             is_lent: false,
-            keys: Keys::new(),
+            keys: FixedQueue::new(),
         }
     }
 

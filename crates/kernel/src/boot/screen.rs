@@ -1,7 +1,7 @@
 //! Connects the screen and its keyboard to this machine's ports and memory.
 
 use super::control;
-use super::description::FirmwareScreen as Display;
+use super::description::FirmwareScreen;
 use super::interrupt_lines::route;
 use super::notes::{Missing, note_missing};
 use core::fmt::Write;
@@ -34,7 +34,7 @@ static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queu
 
 /// Sets up the screen console and its keyboard; returns width, height and bytes per pixel.
 pub fn start(
-    display: Option<Display>,
+    display: Option<FirmwareScreen>,
     keymap: Keymap,
     acpi: &Acpi,
     missing: &mut Missing,

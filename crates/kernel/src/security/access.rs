@@ -1,7 +1,7 @@
 //! Checks a workload's accesses as its tenant, and records denials.
 
 use super::Security;
-use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as Did};
+use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as AuditVerb};
 use crate::handlers::DeviceHandlers;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -22,7 +22,7 @@ impl Security {
         let decision = self.policy.check(subject, verb, object);
         self.policy.count(&decision);
         let event = || {
-            let event = TrailEvent::new(Kind::Security, Did::Use, &object.to_string());
+            let event = TrailEvent::new(Kind::Security, AuditVerb::Use, &object.to_string());
             event.by(subject).text(format_args!("{verb} by {workload}"))
         };
         if !decision.is_allowed() {
@@ -57,7 +57,7 @@ impl Security {
             ),
             Err(denial) => format!("{subject} cannot use {name}: {denial}"),
         };
-        let event = TrailEvent::new(Kind::Security, Did::Use, name).by(subject);
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Use, name).by(subject);
         self.record_denial(now, event.text(format_args!("needed by {workload}")));
         Err(why)
     }

@@ -1,7 +1,7 @@
 //! Launches workloads: checks the policy, then measures the workload.
 
 use super::Security;
-use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as Did};
+use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as AuditVerb};
 use super::measured::Measurement;
 use core::fmt;
 use rayos_base::digest::{Digest, Hex};
@@ -21,7 +21,7 @@ impl Security {
         program: &Object<'_>,
         what: fmt::Arguments<'_>,
     ) -> Result<(), &'static str> {
-        let event = TrailEvent::new(Kind::Security, Did::Run, program.name)
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program.name)
             .by(subject)
             .text(what);
         let decision = self.policy.check(subject, Verb::Execute, program);
@@ -45,7 +45,7 @@ impl Security {
         program: &str,
         what: fmt::Arguments<'_>,
     ) -> Result<(), &'static str> {
-        let event = TrailEvent::new(Kind::Security, Did::Run, program).by(subject);
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program).by(subject);
         let measurement = Measurement::launch(subject, what);
         if let Err(error) = self.measured.measure(now, measurement) {
             let failed = event.level(Level::Error).outcome(Outcome::Failed);
@@ -68,7 +68,7 @@ impl Security {
     ) -> Result<(), &'static str> {
         let what = format_args!("vm={name} sha256={}", Hex(digest));
         if self.programs.contains(digest) {
-            let event = TrailEvent::new(Kind::Security, Did::Run, "vm").by(subject);
+            let event = TrailEvent::new(Kind::Security, AuditVerb::Run, "vm").by(subject);
             self.audit
                 .append(now, event.text(what).outcome(Outcome::Allowed));
             return Ok(());

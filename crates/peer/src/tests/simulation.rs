@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
-use std::vec::Vec as List;
+use std::vec::Vec as StdVec;
 
 /// Fault rates, in per cent of datagrams.
 #[derive(Clone, Copy, Default)]
@@ -37,23 +37,23 @@ struct Datagram {
     at: Instant,
     from: usize,
     to: usize,
-    bytes: List<u8>,
+    bytes: StdVec<u8>,
 }
 
 pub(crate) struct Simulation {
     pub now: Instant,
     pub prng: Prng,
     pub faults: LinkFaults,
-    pub nodes: List<ClusterTransport>,
-    pub log: List<List<PeerNotice>>,
+    pub nodes: StdVec<ClusterTransport>,
+    pub log: StdVec<StdVec<PeerNotice>>,
     /// Whether broadcasts reach the other machines.
     pub is_lan: bool,
     /// Blocked links, as `(from, to)`.
     pub cuts: BTreeSet<(usize, usize)>,
-    in_flight: List<Datagram>,
-    recorded: List<Datagram>,
+    in_flight: StdVec<Datagram>,
+    recorded: StdVec<Datagram>,
     /// Every datagram outside of a session, with the machine that sent it.
-    pub handshakes: BTreeSet<(usize, List<u8>)>,
+    pub handshakes: BTreeSet<(usize, StdVec<u8>)>,
     /// Sender, recipient and length, by message number.
     sent: BTreeMap<u64, (usize, usize, usize)>,
     pub received: BTreeSet<u64>,
@@ -66,12 +66,12 @@ impl Simulation {
             now: Instant::ZERO,
             prng: Prng::new(seed),
             faults: NO_FAULTS,
-            nodes: List::new(),
-            log: List::new(),
+            nodes: StdVec::new(),
+            log: StdVec::new(),
             is_lan: true,
             cuts: BTreeSet::new(),
-            in_flight: List::new(),
-            recorded: List::new(),
+            in_flight: StdVec::new(),
+            recorded: StdVec::new(),
             handshakes: BTreeSet::new(),
             sent: BTreeMap::new(),
             received: BTreeSet::new(),
@@ -90,7 +90,7 @@ impl Simulation {
     pub(crate) fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
         let transport = self.boot(node, key, peers);
         self.nodes.push(transport);
-        self.log.push(List::new());
+        self.log.push(StdVec::new());
     }
 
     pub(crate) fn restart(&mut self, index: usize) {
@@ -139,7 +139,7 @@ impl Simulation {
     fn tick(&mut self) {
         let now = self.now;
         let due = self.in_flight.extract_if(.., |datagram| datagram.at <= now);
-        for datagram in due.collect::<List<_>>() {
+        for datagram in due.collect::<StdVec<_>>() {
             let from = endpoint(datagram.from);
             self.nodes[datagram.to].receive(now, from, &datagram.bytes);
         }
@@ -148,7 +148,7 @@ impl Simulation {
             let node = &mut self.nodes[index];
             node.step(now, self.is_lan.then_some(BROADCAST));
             self.log[index].extend(core::iter::from_fn(|| node.take_notice()));
-            let mut outgoing = List::new();
+            let mut outgoing = StdVec::new();
             node.transmit(now, &mut |to, bytes| {
                 outgoing.push((to, bytes.to_vec()));
                 true
@@ -201,7 +201,7 @@ impl Simulation {
         }
     }
 
-    pub(crate) fn inject(&mut self, from: usize, to: usize, bytes: List<u8>) {
+    pub(crate) fn inject(&mut self, from: usize, to: usize, bytes: StdVec<u8>) {
         let delay = self.prng.below(self.faults.delay.as_nanos() + 1);
         let at = self.now + Duration::from_nanos(delay);
         self.in_flight.push(Datagram {
@@ -262,7 +262,7 @@ impl Simulation {
     }
 
     /// A node's log lines, without timestamps.
-    pub(crate) fn log_lines(&self, index: usize) -> List<String> {
+    pub(crate) fn log_lines(&self, index: usize) -> StdVec<String> {
         self.log[index].iter().map(ToString::to_string).collect()
     }
 }
@@ -276,7 +276,7 @@ pub(crate) fn endpoint(index: usize) -> Endpoint {
     }
 }
 
-fn text(number: u64, length: usize) -> List<u8> {
+fn text(number: u64, length: usize) -> StdVec<u8> {
     let mut bytes = std::vec![0; length.max(8)];
     Prng::new(number).fill(&mut bytes);
     bytes[..8].copy_from_slice(&number.to_le_bytes());

@@ -3,12 +3,12 @@
 use super::*;
 use crate::security::measured::format::EV_NO_ACTION;
 use rayos_base::prng::Prng;
-use std::vec::Vec as Bytes;
+use std::vec::Vec as StdVec;
 
 const SHA1: (u16, u16) = (4, 20);
 const SHA256: (u16, u16) = (0xb, 32);
 
-fn first(algorithms: &[(u16, u16)]) -> Bytes<u8> {
+fn first(algorithms: &[(u16, u16)]) -> StdVec<u8> {
     let mut data = [&b"Spec ID Event03\0"[..], &[0, 0, 0, 0, 0, 2, 0, 2]].concat();
     data.extend((algorithms.len() as u32).to_le_bytes());
     for (algorithm, size) in algorithms {
@@ -22,7 +22,7 @@ fn first(algorithms: &[(u16, u16)]) -> Bytes<u8> {
     bytes
 }
 
-fn event(pcr: u32, algorithms: &[(u16, u16)], data: &[u8]) -> Bytes<u8> {
+fn event(pcr: u32, algorithms: &[(u16, u16)], data: &[u8]) -> StdVec<u8> {
     let words = [pcr, 0xd, algorithms.len() as u32];
     let mut bytes = words.map(u32::to_le_bytes).concat();
     for (algorithm, size) in algorithms {
@@ -34,7 +34,7 @@ fn event(pcr: u32, algorithms: &[(u16, u16)], data: &[u8]) -> Bytes<u8> {
     bytes
 }
 
-fn log() -> Bytes<u8> {
+fn log() -> StdVec<u8> {
     let both = [SHA1, SHA256];
     let events = [
         event(0, &both, b"one"),
@@ -44,7 +44,7 @@ fn log() -> Bytes<u8> {
     [first(&both), events.concat()].concat()
 }
 
-fn padded(mut log: Bytes<u8>) -> Bytes<u8> {
+fn padded(mut log: StdVec<u8>) -> StdVec<u8> {
     log.resize(log.len() + 100, 0);
     log
 }
@@ -73,7 +73,7 @@ fn a_log_ends_where_its_area_is_filled_or_ends() {
 #[test]
 fn a_log_that_is_not_crypto_agile_is_ignored() {
     let no_event = [0; 200];
-    let many: Bytes<_> = (0..9).map(|index| (index, 20)).collect();
+    let many: StdVec<_> = (0..9).map(|index| (index, 20)).collect();
     let older = event(0, &[SHA1], b"an older log");
     for bytes in [&[][..], &no_event, &older, &first(&[]), &first(&many)] {
         assert_eq!(of_area(bytes), FirmwareLog::default());
@@ -108,7 +108,7 @@ fn a_log_that_is_too_long_is_cut_between_events() {
 
 const TABLE_AT: u64 = 0x1000;
 
-fn final_table(count: u64, events: &[Bytes<u8>]) -> &'static [u8] {
+fn final_table(count: u64, events: &[StdVec<u8>]) -> &'static [u8] {
     let mut table = [1u64, count].map(u64::to_le_bytes).concat();
     table.extend(events.concat());
     table.resize(FINAL_EVENTS_BYTES, 0);

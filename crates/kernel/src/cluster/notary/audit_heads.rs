@@ -14,7 +14,7 @@ use alloc::string::String;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
-use rayos_tpm::client::{Nonce, TpmOutput as Answered};
+use rayos_tpm::client::{Nonce, TpmOutput};
 
 pub struct AuditHeads {
     boot: [u8; 4],
@@ -81,7 +81,7 @@ impl AuditHeads {
         };
         self.quote = None;
         if let Ok(request) = response
-            && let Some(Ok(Answered::Quote(quote))) = request.outcome()
+            && let Some(Ok(TpmOutput::Quote(quote))) = request.outcome()
         {
             let parts = [&quote.public[..], &quote.message, &quote.signature].map(Hex);
             let [key, message, signature] = parts;

@@ -9,14 +9,14 @@
 
 use super::level::OptimizeLevel;
 use crate::observe::history::{HISTORY_SECONDS, HistorySeries as History};
-use crate::security::audit::{AuditTrail, Kind, TrailEvent, Verb as Did};
+use crate::security::audit::{AuditTrail, Kind, TrailEvent, Verb as AuditVerb};
 use alloc::boxed::Box;
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
 use rayos_base::capability::{Capability, CapabilitySet, Grants};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{BENCH_SAMPLES, POLICY_RULES_MAX};
-use rayos_base::measurement::{Measurement, Value as Measured};
+use rayos_base::measurement::{Measurement, Value as MetricValue};
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
 use rayos_base::span::{SpanKind, SpanRecorder, TraceContext};
@@ -240,7 +240,7 @@ impl Tables {
         let metric = Measurement {
             name: "packets",
             help: "",
-            value: Measured::Counter(0),
+            value: MetricValue::Counter(0),
             labels: &[],
         };
         let key = SigningKey::from_bytes(&[7; 32]);
@@ -305,7 +305,7 @@ impl Tables {
             }
             Series::MetricWrite => {
                 for number in 0..count {
-                    self.history.record(&Measured::Counter(number.into()));
+                    self.history.record(&MetricValue::Counter(number.into()));
                     self.history.write(number as usize % HISTORY_SECONDS);
                 }
             }
@@ -345,8 +345,9 @@ impl Tables {
             Series::AuditAppend => {
                 for number in 0..count {
                     // Each text differs; otherwise they would be merged.
-                    let event = TrailEvent::new(Kind::Performance, Did::Run, "optimize.bench")
-                        .text(format_args!("sample {sample}, entry {number}"));
+                    let event =
+                        TrailEvent::new(Kind::Performance, AuditVerb::Run, "optimize.bench")
+                            .text(format_args!("sample {sample}, entry {number}"));
                     black_box(self.trail.append(now, event));
                 }
             }

@@ -3,7 +3,7 @@
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
-use crate::security::audit::{AuditTrail, Kind, Level, Outcome as Ending, VERIFY_LIMIT};
+use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_LIMIT};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
@@ -64,7 +64,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     report_counts(report, "levels", &["level", "times"], levels);
     let kinds = Kind::NAMES.iter().zip(counts.by_kind);
     report_counts(report, "kinds", &["kind", "times"], kinds);
-    let outcomes = Ending::NAMES.iter().zip(counts.by_outcome);
+    let outcomes = AuditOutcome::NAMES.iter().zip(counts.by_outcome);
     report_counts(report, "outcomes", &["outcome", "times"], outcomes);
     Ok(())
 }

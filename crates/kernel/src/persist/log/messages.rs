@@ -2,7 +2,7 @@
 
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{CHRONICLE_SHOWN_MAX, LOG_TEXT_MAX};
-use rayos_base::log::{Level, Log as Messages, Record};
+use rayos_base::log::{Level, Log as KernelLog, Record};
 use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};
 
@@ -139,7 +139,7 @@ impl KernelLogWriter {
         Some(last.number)
     }
 
-    pub fn step(&mut self, log: &mut Log, messages: &Messages) {
+    pub fn step(&mut self, log: &mut Log, messages: &KernelLog) {
         self.is_blocked = false;
         if !log.is_open() {
             return;
@@ -169,7 +169,7 @@ impl KernelLogWriter {
     }
 
     /// Whether `step` can make progress.
-    pub fn is_due(&self, log: &Log, messages: &Messages) -> bool {
+    pub fn is_due(&self, log: &Log, messages: &KernelLog) -> bool {
         log.is_open() && !self.is_blocked && self.next < messages.view().written
     }
 

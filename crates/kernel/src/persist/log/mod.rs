@@ -19,7 +19,7 @@ pub use trail::AuditTrailWriter;
 use crate::security::audit::AuditTrail;
 use crate::storage::SubsystemLogs;
 use query::LogQueryRange;
-use rayos_base::log::Log as Messages;
+use rayos_base::log::Log as KernelLog;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Log;
@@ -45,7 +45,7 @@ impl PersistentLog {
         now: Instant,
         logs: Option<&mut SubsystemLogs>,
         trail: &mut AuditTrail,
-        messages: &Messages,
+        messages: &KernelLog,
     ) {
         let Some(logs) = logs else {
             self.trail.detach();
@@ -79,7 +79,7 @@ impl PersistentLog {
         &self,
         logs: Option<&SubsystemLogs>,
         trail: &AuditTrail,
-        messages: &Messages,
+        messages: &KernelLog,
     ) -> Option<Instant> {
         let logs = logs?;
         let is_due = self.trail.is_due(logs.get(&LogArea::AUDIT), trail)
@@ -96,7 +96,7 @@ impl PersistentLog {
         &self,
         logs: Option<&SubsystemLogs>,
         trail: &AuditTrail,
-        messages: &Messages,
+        messages: &KernelLog,
     ) -> bool {
         let Some(logs) = logs else {
             return true;

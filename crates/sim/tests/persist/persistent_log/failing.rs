@@ -1,6 +1,6 @@
 //! Disks that fail or hang: no record is duplicated, and nothing waits for ever.
 
-use crate::resilience::persistent_log::rig::Rig;
+use crate::persist::persistent_log::rig::Rig;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine as _;

@@ -1,6 +1,6 @@
 //! Audit entries and log messages survive a restart, and tampering is detected.
 
-use crate::resilience::persistent_log::rig::{MEBIBYTES, Rig};
+use crate::persist::persistent_log::rig::{MEBIBYTES, Rig};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;

@@ -1,6 +1,6 @@
 //! Bit flips in the volume log: one is repaired, and a loss is shown before it is accepted.
 
-use crate::resilience::persistent_log::rig::Rig;
+use crate::persist::persistent_log::rig::Rig;
 use rayos_base::disk::SECTOR_BYTES;
 
 /// The log of the volumes on a disk of this size: an eighth of the log partition.
