@@ -3,6 +3,26 @@
 //! RFC 2131 and 2132 with the address conflict detection of RFC 5227, client
 //! identifiers of RFC 4361, classless routes of RFC 3442 and, as long as no server
 //! answers, a link-local address of RFC 3927.
+//!
+//! [`DhcpClient`] serves one interface and does no I/O: each step turns a [`DhcpInput`] into [`DhcpOutput`]s for the
+//! caller to carry out. [`DhcpClients`] holds the clients of all interfaces.
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_dhcp::{DhcpClient, DhcpIdentity, DhcpInput, DhcpMessageType, DhcpOutput, DhcpOutputs};
+//!
+//! let (mac, seed) = ([2, 0, 0, 0, 0, 1], 1);
+//! let mut client = DhcpClient::new(DhcpIdentity::new(mac, mac, 0, "node1"), seed);
+//! let mut out = DhcpOutputs::new();
+//! client.step(Instant::ZERO, DhcpInput::Start { previous_address: None }, &mut out);
+//! client.step(Instant::ZERO, DhcpInput::LinkUp, &mut out);
+//!
+//! let sent = core::iter::from_fn(|| out.pop()).find_map(|output| match output {
+//!     DhcpOutput::SendDatagram { repr, .. } => Some(repr.kind),
+//!     _ => None,
+//! });
+//! assert_eq!(sent, Some(DhcpMessageType::Discover));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

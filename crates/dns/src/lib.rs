@@ -1,4 +1,23 @@
-//! DNS resolver: looks host names up (RFC 1034, 1035).
+//! DNS messages and a caching stub resolver (RFC 1034, 1035).
+//!
+//! [`Resolver::resolve`] starts a lookup of a [`DomainName`], [`Resolver::step`] drives it over the caller's sockets,
+//! and [`Resolver::answer`] returns the result. [`HostLookup`] resolves a host to one address. [`message`] has the wire
+//! format.
+//!
+//! ```
+//! use core::net::Ipv4Addr;
+//! use rayos_dns::{DnsRecordType, DomainName, rig};
+//!
+//! let mut test = rig::Rig::new(); // A resolver with scripted name servers.
+//! let name = DomainName::parse("example.org").unwrap();
+//! let id = test.resolver.resolve(test.now, &name, DnsRecordType::A).unwrap();
+//! test.resolver.step(test.now, &test.servers, &mut test.wire, &mut test.streams);
+//! test.answer_next(rig::OK, &[rig::a("example.org", 60, 1)]);
+//!
+//! let answer = test.resolver.answer(id).unwrap().as_ref().unwrap();
+//! assert_eq!(answer.addresses[0], Ipv4Addr::new(192, 0, 2, 1));
+//! test.resolver.release(id, &mut test.wire, &mut test.streams);
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,5 +1,7 @@
 //! A stateful firewall: tracked flows, rules and a default policy.
 //!
+//! [`Firewall::check`] returns the [`Verdict`] for a packet; [`parser`] reads a [`Rule`] from text.
+//!
 //! Packets of a tracked flow pass. Otherwise the first matching rule decides, or else the default policy: it allows all
 //! outbound traffic, and inbound traffic to open ports or essential to IP. An allowed packet starts a flow, so that
 //! replies pass.
@@ -9,6 +11,21 @@
 //!
 //! Limits: `FIREWALL_RULES_MAX`, `FLOWS_MAX`, `FLOWS_TENANT_MAX`, `FIREWALL_OFFERS_MAX`.
 //! Invariant: after the rules change, no packet passes on a verdict from the old rules.
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_firewall::parser::{parse_packet, parse_rule};
+//! use rayos_firewall::{Firewall, Verdict};
+//!
+//! let (seed, memory_bytes) = (1, 256 << 20);
+//! let mut firewall = Firewall::new(seed, memory_bytes);
+//! let syn = parse_packet(&["out", "tcp", "from", "10.0.0.1", "to", "10.0.0.2", "port", "23"]).unwrap();
+//! assert_eq!(firewall.check(Instant::ZERO, &syn, || false), Verdict::Allow);
+//!
+//! let new = parse_rule(&["deny", "out", "tcp", "port", "23"]).unwrap();
+//! firewall.add(new.rule, new.number).unwrap();
+//! assert_eq!(firewall.check(Instant::ZERO, &syn, || false), Verdict::Deny);
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

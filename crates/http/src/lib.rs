@@ -1,7 +1,27 @@
-//! HTTP/1.1: a server and a client over byte streams (RFC 9110, RFC 9112).
+//! HTTP/1.1, HTTP/2, HTTP/3 and QUIC: servers and clients.
 //!
-//! Both are non-blocking state machines, driven by the time and by `Streams`. They read only what they can buffer, so
-//! TCP applies backpressure to the peer.
+//! [`HttpServer`] passes HTTP/1.1 requests (RFC 9110, RFC 9112) to an [`HttpService`]; [`Fetch`] is the client. Both
+//! are non-blocking state machines, driven by the time and by `Streams`. They read only what they can buffer, so TCP
+//! applies backpressure to the peer.
+//!
+//! [`http2::Http2`] and [`http3::Http3`] are layers over `Streams` that present each request as a separate HTTP/1.1
+//! connection. HTTP/3 runs on [`quic::Quic`].
+//!
+//! ```
+//! use rayos_base::{span::SpanRecorder, time::Instant};
+//! use rayos_http::{HttpServer, HttpService};
+//! use rayos_socket::stream::{Streams, memory::MemoryStreams};
+//!
+//! // Serves one request, for a service that responds at once.
+//! fn serve(service: &mut dyn HttpService, spans: &mut SpanRecorder) {
+//!     let mut server = HttpServer::new(&[80]);
+//!     let mut streams = MemoryStreams::default();
+//!     let client = streams.dial(80);
+//!     streams.write(client, b"GET / HTTP/1.1\r\nHost: example.org\r\n\r\n");
+//!     server.step(Instant::ZERO, &mut streams, service, spans);
+//!     assert!(streams.take(client).starts_with(b"HTTP/1.1 "));
+//! }
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

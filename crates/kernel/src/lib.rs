@@ -1,4 +1,8 @@
 //! RayOS: the kernel as a library, for bare metal and for the host.
+//!
+//! Protocols, on-disk formats and drivers are mostly in the other `rayos_*` crates. The subsystems here connect them to
+//! each other and to the shell. Each implements the trait in [`subsystem`] and is listed in [`registry`];
+//! [`kernel::Kernel`] runs them in ticks.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 

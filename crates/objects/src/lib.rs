@@ -1,8 +1,24 @@
 //! Distributed storage: block volumes and objects, replicated over nodes.
 //!
-//! All data is in one address space of chunks. The `catalog`, a hash in the replicated store, records the owner of each
-//! range, and its `map` records which nodes hold it. The data bypasses Raft: it is written to a majority of its
+//! All data is in one address space of chunks. The [`catalog`], a hash in the replicated store, records the owner of
+//! each range, and its [`map`] records which nodes hold it. The data bypasses Raft: it is written to a majority of its
 //! replicas (`quorum`), so a dead node requires neither an election nor a new map.
+//!
+//! Operations are async methods of [`node::ObjectNode`]. [`node::ObjectStoreEngine`] polls them, and its caller does
+//! the disk, network and catalog I/O. [`s3::S3Server`] serves the objects over S3.
+//!
+//! ```
+//! use rayos_objects::{error::ObjectStoreResult, node::ObjectNode, objects::ObjectName};
+//!
+//! // Start it with `node.spawn(round_trip)`.
+//! async fn round_trip(node: ObjectNode) -> ObjectStoreResult<()> {
+//!     let name = ObjectName::parse("notes/hello.txt");
+//!     node.put(name.clone(), b"hello").await?;
+//!     let object = node.find(name).await?;
+//!     assert_eq!(node.get(&object, 1024).await?, b"hello");
+//!     Ok(())
+//! }
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

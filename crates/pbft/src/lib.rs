@@ -1,6 +1,6 @@
 //! Byzantine fault-tolerant consensus (PBFT).
 //!
-//! `Bft` is one replica, and `BftNode` connects it to the others. Like `Raft`, they do no I/O and have no clock. In
+//! [`Bft`] is one replica, and [`BftNode`] connects it to the others. Like `Raft`, they do no I/O and have no clock. In
 //! each tick, the caller feeds them messages and entries, and calls `step`. Then `persist` yields records for the
 //! write-ahead log (WAL), `next_verification` signatures to verify, `next_message` messages for other nodes, and
 //! `next_decided` the agreed batches.
@@ -11,6 +11,26 @@
 //!
 //! Invariants: no two honest members execute different batches at the same sequence number; a member's messages cost
 //! the others bounded memory, and bounded work per invalid signature.
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_pbft::{BftNode, QuorumSizes};
+//!
+//! fn tick(node: &mut BftNode, now: Instant, wal: &mut rayos_wal::LogModel, send: fn(u8, &[u8])) {
+//!     node.step(now, wal.durable());
+//!     while let Some(job) = node.bft.next_verification() {
+//!         node.bft.on_verified(now, job.run(&*node.bft.keys()));
+//!     }
+//!     node.bft.persist(&mut |record| Some(wal.append(record)));
+//!     wal.flush(wal.last_lsn());
+//!     while let Some((to, bytes)) = node.next_message() {
+//!         send(to, &bytes);
+//!     }
+//! }
+//!
+//! let four = QuorumSizes::of(4);
+//! assert_eq!((four.faulty, four.quorum), (1, 3));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,11 +1,28 @@
 //! Authenticated, encrypted messages between the nodes of a cluster.
 //!
-//! `ClusterTransport` is one node. `receive` feeds it datagrams, `step` advances its timers, and `transmit` yields
-//! outgoing datagrams. Other subsystems `send` and `take` messages.
+//! [`ClusterTransport`] is one node. `receive` feeds it datagrams, `step` advances its timers, and `transmit` yields
+//! outgoing datagrams. Other subsystems `send` and `take` messages on a [`ClusterChannel`]. A new node joins with a
+//! [`Joiner`] and a [`JoinToken`].
 //!
 //! Limits: see below; excess messages are rejected and counted per node.
 //! Invariants: a message is delivered at most once, and only from a holder of the cluster key; an unresponsive node
 //! costs the others nothing; an unauthenticated datagram changes only counters and the log.
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_peer::{ClusterChannel, ClusterTransport};
+//! use rayos_socket::packet::Endpoint;
+//!
+//! // Nodes 1 and 2 have completed their handshake; `from` is the address of node 1.
+//! fn greet(now: Instant, one: &mut ClusterTransport, from: Endpoint, two: &mut ClusterTransport) {
+//!     one.send(2, ClusterChannel::Store, b"hello").unwrap();
+//!     one.transmit(now, &mut |_to, datagram| {
+//!         two.receive(now, from, datagram);
+//!         true
+//!     });
+//!     assert_eq!(two.take(ClusterChannel::Store), Some((1, &b"hello"[..])));
+//! }
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,11 +1,11 @@
 //! Raft consensus: a replicated log that tolerates node failures.
 //!
-//! `Raft` is one node and does no I/O. In each tick, the caller feeds it messages, proposals and reads, and calls
+//! [`Raft`] is one node and does no I/O. In each tick, the caller feeds it messages, proposals and reads, and calls
 //! `step`. Then `persist` yields records for the write-ahead log (WAL), `next_message` messages for other nodes, and
-//! `next_committed` input for the state machine.
+//! `next_committed` input for the state machine. [`RaftRecovery`] replays the WAL after a restart.
 //!
 //! Nothing is promised before it is durable: votes, acknowledgements and the leader's own copy count only as
-//! `Persisted`, which requires a `Durable` token from the WAL.
+//! [`Persisted`], which requires a `Durable` token from the WAL.
 //!
 //! A node that has lost its disk must not vote twice. Each disk has a random identity; messages carry the sender's and
 //! the receiver's, and members are identified by node ID *and* identity. A node with an empty disk is therefore
@@ -14,6 +14,26 @@
 //!
 //! Invariants: one vote per term; committed entries never change; a slow or dead peer costs no memory beyond its
 //! `PeerProgress`.
+//!
+//! ```
+//! use rayos_raft::{Committed, NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup};
+//!
+//! let (now, mut wal) = (rayos_base::time::Instant::ZERO, rayos_wal::LogModel::default());
+//! let start = RaftStartup { node: NodeId(1), new_identity: 7, seed: 1, settings: RaftConfig::default() };
+//! let mut raft = Raft::new(RaftRecovery::default(), start, now, wal.durable()).unwrap();
+//! let mut tick = |raft: &mut Raft| {
+//!     raft.step(now, wal.durable());
+//!     raft.persist(&mut |record| Some(wal.append(record)));
+//!     wal.flush(wal.last_lsn());
+//! };
+//! raft.bootstrap(&[raft.me()]).unwrap();
+//! (0..3).for_each(|_| tick(&mut raft)); // The only voter elects itself.
+//!
+//! let position = raft.propose(b"x = 1"[..].into()).unwrap();
+//! (0..2).for_each(|_| tick(&mut raft));
+//! let last = core::iter::from_fn(|| raft.next_committed()).last();
+//! assert!(matches!(last, Some(Committed::Entry(at, _)) if at == position));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

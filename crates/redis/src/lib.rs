@@ -1,8 +1,25 @@
 //! The Redis-compatible engine of the replicated store.
 //!
-//! `session` is one client's connection: it turns bytes into entries of the replicated log. `state` is the state
-//! machine to which every node applies these entries in order. `clients` tracks a node's own subscribers and blocked
-//! clients. `commands` is the command table. None of them does I/O.
+//! [`session::RedisSession`] is one client's connection: it turns bytes into entries of the replicated log.
+//! [`state::StoreState`] is the state machine to which every node applies these entries in order. [`clients`] tracks a
+//! node's own subscribers and blocked clients. [`commands`] is the command table, and [`sharding`] spreads keys over
+//! Raft groups. None of them does I/O.
+//!
+//! ```
+//! use rayos_redis::entry::{EntryBuilder, EntryStamp, stamp};
+//! use rayos_redis::{clients::RedisClients, resp::RespVersion, state::StoreState};
+//!
+//! let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
+//! builder.push_args(&[b"SET", b"visits", b"41"]);
+//! builder.push_args(&[b"INCR", b"visits"]);
+//! // The leader stamps the entry, so that every node computes the same result.
+//! let mut entry = builder.bytes().to_vec();
+//! stamp(&mut entry, EntryStamp { now_ms: 1, seed: 1, quota: 1 << 20 }).unwrap();
+//!
+//! let (mut state, mut replies) = (StoreState::default(), Vec::new());
+//! state.apply(&entry, &mut RedisClients::default(), Some(&mut replies)).unwrap();
+//! assert_eq!(replies, b"+OK\r\n:42\r\n");
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,8 +1,24 @@
 //! TCP (RFC 9293): state machines that turn segments into byte streams.
 //!
-//! Limits: `TCP_CONNECTIONS_MAX` and the other `TCP_*` limits; buffer memory is set in `new`.
-//! Nothing is allocated after `new`. Segments enter through `on_segment` and leave through `transmit`, which the main
-//! loop calls at the end of each tick.
+//! [`Tcp`] holds all listeners and connections. Segments enter through [`Tcp::on_segment`] and leave through
+//! [`Tcp::transmit`], which the main loop calls at the end of each tick. [`TcpStreams`] implements `Streams` on top of
+//! it.
+//!
+//! Limits: `TCP_CONNECTIONS_MAX` and the other `TCP_*` limits; buffer memory is set in [`Tcp::new`].
+//! Nothing is allocated after `new`.
+//!
+//! ```
+//! use rayos_base::{tenant::Tenant, time::Instant};
+//! use rayos_socket::packet::Endpoint;
+//! use rayos_tcp::{Tcp, TcpState};
+//!
+//! let secret = [7; 16]; // Must be random in real use.
+//! let mut tcp = Tcp::new(secret, 4 << 20);
+//! let server = Endpoint { address: [10, 0, 0, 2].into(), port: 80 };
+//! let id = tcp.connect(Instant::ZERO, Tenant::KERNEL, [10, 0, 0, 1].into(), server).unwrap();
+//! // The next `transmit` sends the SYN.
+//! assert_eq!(tcp.status(id).unwrap().state, TcpState::SynSent);
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

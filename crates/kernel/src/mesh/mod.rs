@@ -1,7 +1,7 @@
 //! Load balancing over groups of equivalent back ends.
 //!
-//! `balancer` proxies byte streams and `gateway` proxies HTTP requests. They share back end groups (`group`), health
-//! checks and selection algorithms (`algorithm`).
+//! `balancer` proxies TCP and UDP, and `gateway` runs the HTTP gateway of `rayos_proxy`. Both use that crate's back end
+//! groups, health checks and selection algorithms.
 
 pub mod balancer;
 pub mod gateway;

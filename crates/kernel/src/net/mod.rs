@@ -6,13 +6,13 @@
 //! To send between these calls, borrow a `Tx` from `Network::tx`. It builds packets directly in the NIC's frames; the
 //! device is notified when `transmit` flushes. `Tx` is TCP's `SegmentSink` and UDP's send path.
 //!
-//! Interfaces to the other modules in this folder:
+//! Interfaces to the engine crates:
 //!
-//! - TCP: `receive` for every segment that the firewall allows, `step`, `next_deadline`,
+//! - `rayos_tcp`: `on_segment` for every segment that the firewall allows, `transmit`, `next_deadline`,
 //!   and `on_unreachable` for ICMP errors.
-//! - DHCP: one state machine per interface. Its inputs are UDP payloads, link changes and
+//! - `rayos_dhcp`: one state machine per interface. Its inputs are UDP payloads, link changes and
 //!   ARP packets; its outputs are payloads to send and addresses to probe, use or drop.
-//! - Firewall: `check` returns a verdict for each complete IP packet.
+//! - `rayos_firewall`: `check` returns a verdict for each complete IP packet.
 
 pub mod advertisement;
 mod arp;

@@ -1,4 +1,4 @@
-//! Persistent settings and logs, and kernel updates.
+//! Keeps settings, the kernel log and the audit trail on disk across boots.
 
 pub mod log;
 pub mod settings;

@@ -1,6 +1,6 @@
 //! The scheduler.
 //!
-//! `policy` and `real_time` decide on plain data; `threads` carries the decisions out.
+//! `policy` and `rayos_realtime` decide on plain data; `threads` and `real_time` carry the decisions out.
 
 pub mod policy;
 #[cfg(target_os = "none")]

@@ -1,4 +1,6 @@
-//! The shell: edits and parses lines, runs commands, renders reports.
+//! The shell: sessions, the command table, and command dispatch.
+//!
+//! Line editing, parsing, paging and report rendering are in `rayos_editor`.
 
 pub mod catalog;
 pub mod command_error;

@@ -1,4 +1,7 @@
-//! Storage: disk queues, files, logs and volumes, and commands on disks.
+//! The storage subsystem: the system disk, the pool, and their commands.
+//!
+//! It runs files (`rayos_fat`), write-ahead logs (`rayos_wal`) and volumes (`rayos_volumes`) over shared disk queues
+//! (`rayos_block`).
 
 pub mod benchmark;
 mod buffer_pool;

@@ -1,4 +1,6 @@
-//! Connects the engine to its peers, pool, catalog and clients in each tick.
+//! The distributed storage subsystem.
+//!
+//! Connects the engine in `rayos_objects` to its peers, pool, catalog and clients in each tick.
 
 mod commands;
 mod local;
