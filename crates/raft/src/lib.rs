@@ -23,7 +23,7 @@
 //! let mut raft = Raft::new(RaftRecovery::default(), start, now, wal.durable()).unwrap();
 //! let mut tick = |raft: &mut Raft| {
 //!     raft.step(now, wal.durable());
-//!     raft.persist(&mut |record| Some(wal.append(record)));
+//!     raft.persist(&mut |parts| Some(wal.append(&parts.concat())));
 //!     wal.flush(wal.last_lsn());
 //! };
 //! raft.bootstrap(&[raft.me()]).unwrap();

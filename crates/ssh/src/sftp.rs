@@ -1,4 +1,4 @@
-//! The messages of SFTP, version 3 (draft-ietf-secsh-filexfer-02), which is what OpenSSH speaks.
+//! SFTP version 3 (draft-ietf-secsh-filexfer-02), as used by OpenSSH.
 
 use crate::SshError;
 use crate::wire::{Reader, Writer};

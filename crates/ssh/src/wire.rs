@@ -1,4 +1,4 @@
-//! The data types of messages (RFC 4251, section 5), and their numbers (RFC 4250, section 4.1).
+//! Data types (RFC 4251, 5) and message numbers (RFC 4250, 4.1).
 
 use crate::SshError;
 use alloc::vec::Vec;

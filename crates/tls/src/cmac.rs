@@ -1,4 +1,4 @@
-//! AES-128-CMAC (RFC 4493) of whole blocks, with which NTP authenticates its messages (RFC 8573).
+//! AES-128-CMAC (RFC 4493) of whole blocks, for NTP authentication (RFC 8573).
 
 use aes_gcm::aes::Aes128;
 use aes_gcm::aes::cipher::{BlockCipherEncrypt, KeyInit};

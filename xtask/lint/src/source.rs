@@ -101,6 +101,8 @@ impl Source {
 /// Whether a file holds nothing but tests: the test crate, `tests.rs` beside a module, `tests/` and `benches/` anywhere.
 fn is_test_path(path: &str) -> bool {
     path.ends_with("/tests.rs")
+        // A rig that other crates' tests use cannot be `cfg(test)`.
+        || path.ends_with("/rig.rs")
         || path
             .split('/')
             .any(|part| part == "tests" || part == "benches")

@@ -25,7 +25,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    limits: &[OWN],
+    limits: &[LIMITS],
     ..SubsystemEntry::of(|cx| {
         Box::new(GuestAgent {
             is_enabled: cx.boot().config.has_agent,

@@ -23,7 +23,7 @@ use rayos_tcp::ServicePorts;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[super::commands::ROWS],
-    limits: &[super::live::OWN, super::terminal::OWN],
+    limits: &[super::live::LIMITS, super::terminal::LIMITS],
     consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
     ..SubsystemEntry::of(|cx| Box::new(Web::new(cx)))

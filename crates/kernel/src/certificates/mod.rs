@@ -38,7 +38,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     routes: &[commands::AUTHORITY_ROUTE],
     ..SubsystemEntry::of(|_| Box::<Certificates>::default())
 };

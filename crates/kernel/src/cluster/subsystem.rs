@@ -27,7 +27,7 @@ use rayos_tcp::segment::SendError;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[super::commands::ROWS],
-    limits: &[rayos_peer::OWN, traces::OWN, bulk::OWN],
+    limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };
 

@@ -36,7 +36,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         health::commands::ROWS,
         recover::commands::ROWS,
     ],
-    limits: &[predict::OWN, health::OWN, recover::OWN],
+    limits: &[predict::LIMITS, health::LIMITS, recover::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Foresight::new(cx)))
 };
 

@@ -22,11 +22,11 @@ const BUFFER_BYTES_MAX: u64 = 32 << 20;
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::ROWS,
     limits: &[
-        super::fabric::OWN,
-        super::vm_nics::OWN,
-        super::tls::OWN,
-        rayos_http::quic::OWN,
-        rayos_http::http3::OWN,
+        super::fabric::LIMITS,
+        super::vm_nics::LIMITS,
+        super::tls::LIMITS,
+        rayos_http::quic::LIMITS,
+        rayos_http::http3::LIMITS,
     ],
     ..SubsystemEntry::of(|cx| {
         let mut network = Box::new(Network::new(network_config(cx)));

@@ -25,7 +25,7 @@ const LOG: CommandRoute = CommandRoute {
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::ROWS,
-    limits: &[span::OWN],
+    limits: &[span::LIMITS],
     ..SubsystemEntry::of(|cx| {
         if cx.boot().config.is_observed_fully {
             cx.spans.sampler.set_percent(100);

@@ -1,4 +1,4 @@
-//! The scheduler.
+//! The thread scheduler and its real-time classes.
 //!
 //! `policy` and `rayos_realtime` decide on plain data; `threads` and `real_time` carry the decisions out.
 

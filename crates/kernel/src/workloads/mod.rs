@@ -1,4 +1,4 @@
-//! Tenant workloads.
+//! Containers, virtual machines and other work of tenants.
 
 pub mod compiler;
 pub mod containers;

@@ -1,4 +1,4 @@
-//! Damaged and misplaced messages at every stage, properly encrypted so that they get past the tag.
+//! Malformed and misplaced messages at every stage, correctly encrypted.
 
 use crate::keys::{SIGNATURES, UserKey};
 use crate::sftp::Request;

@@ -54,7 +54,7 @@ const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     service: Some(("ssh", PORT)),
     ..SubsystemEntry::of(|cx| Box::new(Ssh::new(cx)))
 };

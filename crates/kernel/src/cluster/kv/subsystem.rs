@@ -37,7 +37,12 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::shard_commands::ROWS,
         super::dtxn::ROWS,
     ],
-    limits: &[rayos_raft::OWN, rayos_redis::OWN, super::OWN, shards::OWN],
+    limits: &[
+        rayos_raft::LIMITS,
+        rayos_redis::LIMITS,
+        super::LIMITS,
+        shards::LIMITS,
+    ],
     logs: &[LOG],
     ..SubsystemEntry::of(|cx| Box::new(Database::new(cx)))
 };

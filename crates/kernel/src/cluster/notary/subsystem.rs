@@ -41,7 +41,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::membership::ROWS,
         super::commands::AUDIT_ROWS,
     ],
-    limits: &[rayos_pbft::OWN],
+    limits: &[rayos_pbft::LIMITS],
     logs: &[LOG],
     ..SubsystemEntry::of(|cx| Box::new(Notary::new(cx)))
 };

@@ -37,7 +37,7 @@ use rayos_volumes::{
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<ObjectStore>::default())
 };
 

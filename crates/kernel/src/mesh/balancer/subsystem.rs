@@ -15,7 +15,7 @@ use rayos_proxy::group::BackendGroup;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[super::commands::ROWS],
-    limits: &[rayos_proxy::OWN, super::OWN],
+    limits: &[rayos_proxy::LIMITS, super::LIMITS],
     ..SubsystemEntry::of(|_| Box::new(Balancers::new()))
 };
 

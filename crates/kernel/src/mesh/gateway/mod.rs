@@ -28,7 +28,7 @@ use rayos_tcp::ServicePorts;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[rayos_proxy::gateway::OWN, rayos_http::http2::OWN],
+    limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
 

@@ -64,7 +64,7 @@ const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<History>::default())
 };
 

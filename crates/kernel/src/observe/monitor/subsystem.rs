@@ -3,7 +3,7 @@
 use super::persist::LOG;
 use super::units::RuleMetrics;
 use super::watcher::RuleOrigin;
-use super::{Monitor, OWN, commands, shipped};
+use super::{LIMITS, Monitor, commands, shipped};
 use crate::config::alert_rule::{AlertRule, Severity};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -15,7 +15,7 @@ use rayos_http::Url;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     logs: &[LOG],
     ..SubsystemEntry::of(new)
 };

@@ -33,7 +33,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS, heap::ROWS],
-    limits: &[OWN],
+    limits: &[LIMITS],
     routes: &[commands::PPROF_ROUTE],
     ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
 };

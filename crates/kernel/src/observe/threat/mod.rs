@@ -42,7 +42,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN, tally::OWN, evidence::OWN],
+    limits: &[LIMITS, tally::LIMITS, evidence::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
 

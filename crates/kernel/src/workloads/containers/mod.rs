@@ -97,7 +97,13 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         secrets::ROWS,
         docker::ROWS,
     ],
-    limits: &[OWN, images::OWN, volumes::OWN, pods::OWN, secrets::OWN],
+    limits: &[
+        LIMITS,
+        images::LIMITS,
+        volumes::LIMITS,
+        pods::LIMITS,
+        secrets::LIMITS,
+    ],
     logs: &[LOG],
     ..SubsystemEntry::of(|cx| Box::new(Containers::new(cx)))
 };

@@ -39,7 +39,7 @@ const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    limits: &[OWN, rayos_realtime::OWN],
+    limits: &[LIMITS, rayos_realtime::LIMITS],
     ..SubsystemEntry::of(|_| {
         Box::new(RealTime {
             reserve_percent: 10,

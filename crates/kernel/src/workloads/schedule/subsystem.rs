@@ -35,7 +35,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::changes::ROWS,
         super::moves::ROWS,
     ],
-    limits: &[super::OWN],
+    limits: &[super::LIMITS],
     ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
 };
 

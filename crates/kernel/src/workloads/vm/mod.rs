@@ -67,7 +67,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS, zones::ROWS],
-    limits: &[OWN, zones::OWN],
+    limits: &[LIMITS, zones::LIMITS],
     ..SubsystemEntry::of(|_| Box::<Guests>::default())
 };
 
