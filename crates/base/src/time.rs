@@ -79,6 +79,11 @@ impl Duration {
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
+
+    /// Exponential back-off: this delay times 2^`doublings`, saturating.
+    pub const fn doubled(self, doublings: u32) -> Self {
+        Self(self.0.saturating_mul(2u64.saturating_pow(doublings)))
+    }
 }
 
 impl Add<Duration> for Instant {
@@ -144,6 +149,7 @@ mod tests {
 
     #[test]
     fn arithmetic_saturates() {
+        assert_eq!(Duration(3).doubled(u32::MAX), Duration(u64::MAX));
         assert_eq!(Instant::ZERO.since(Instant::from_nanos(5)), Duration::ZERO);
         assert_eq!(
             Instant::FAR_FUTURE + Duration::from_secs(1),

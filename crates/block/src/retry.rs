@@ -28,8 +28,7 @@ impl DiskBackoff {
         if now >= self.last_at + RESET_AFTER {
             self.tries = 0;
         }
-        let wait = DELAY_MIN.as_nanos() << self.tries.min(TRANSIENT_TRIES);
-        self.due = Some(now + Duration::from_nanos(wait.min(DELAY_MAX.as_nanos())));
+        self.due = Some(now + DELAY_MIN.doubled(self.tries).min(DELAY_MAX));
         false
     }
 

@@ -66,9 +66,8 @@ pub(crate) const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
 
 /// 4, 8, 16, 32, 64, 64... seconds, each with up to one second of jitter.
 pub(crate) fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
-    let doublings = sent.saturating_sub(1).min(16);
-    let nanos = RETRANSMIT_MIN.as_nanos() << doublings;
-    let nanos = nanos.min(RETRANSMIT_MAX.as_nanos());
+    let delay = RETRANSMIT_MIN.doubled(sent.saturating_sub(1));
+    let nanos = delay.min(RETRANSMIT_MAX).as_nanos();
     let jitter = prng.below(2 * RETRANSMIT_JITTER.as_nanos() + 1);
     Duration::from_nanos(nanos - RETRANSMIT_JITTER.as_nanos() + jitter)
 }
@@ -83,7 +82,9 @@ pub(crate) fn nak_backoff(failures: u32) -> Duration {
     match failures {
         0 | 1 => Duration::ZERO,
         FAILURES_MAX.. => FAILURE_WAIT,
-        _ => Duration::from_secs(1 << (failures - 2)).min(FAILURE_WAIT),
+        _ => Duration::from_secs(1)
+            .doubled(failures - 2)
+            .min(FAILURE_WAIT),
     }
 }
 

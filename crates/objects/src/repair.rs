@@ -31,8 +31,7 @@ impl ObjectNode {
     pub(crate) async fn maintain_shards(self) {
         let (mut epoch, mut failures) = (0, 0);
         loop {
-            self.sleep(Duration::from_millis(POLL_INTERVAL.as_millis() << failures))
-                .await;
+            self.sleep(POLL_INTERVAL.doubled(failures)).await;
             self.resume_comparisons();
             let (own, now_epoch) = (self.state().own, self.map().epoch);
             let has_work = own.stale.count() + own.unscrubbed.count() > 0

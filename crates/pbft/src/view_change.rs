@@ -77,8 +77,8 @@ impl Bft {
     }
 
     fn view_timeout(&self) -> Duration {
-        let factor = 1 << self.failed_views.min(DOUBLINGS_MAX);
-        Duration::from_nanos(self.start.settings.view_timeout.as_nanos() * factor)
+        let doublings = self.failed_views.min(DOUBLINGS_MAX);
+        self.start.settings.view_timeout.doubled(doublings)
     }
 
     pub(crate) fn check_view_timeout(&mut self) {

@@ -40,7 +40,7 @@ impl ClusterTransport {
             return;
         }
         let doublings = self.announced.min(ANNOUNCE_DOUBLINGS_MAX);
-        let wait = ANNOUNCE_INITIAL_INTERVAL.as_nanos() << doublings;
+        let wait = ANNOUNCE_INITIAL_INTERVAL.doubled(doublings).as_nanos();
         self.announced += 1;
         // Jitter keeps nodes that started together from staying in step.
         let jitter = self.prng.below(wait / 4);
@@ -170,8 +170,7 @@ impl ClusterTransport {
         let (node, to) = (peer.node, peer.address);
         if let Some(handshake) = peer.initiated.as_mut().filter(|known| known.due <= now) {
             let doublings = handshake.tries.min(HELLO_DOUBLINGS_MAX);
-            handshake.due =
-                now + Duration::from_nanos(HELLO_INITIAL_INTERVAL.as_nanos() << doublings);
+            handshake.due = now + HELLO_INITIAL_INTERVAL.doubled(doublings);
             handshake.tries += 1;
             // If a hello had no answer, its offer may be out of date.
             if peer.offer.is_none() || handshake.tries > 1 {

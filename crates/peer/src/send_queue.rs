@@ -272,8 +272,7 @@ impl PeerSendQueue {
             Some(span) => Duration::from_nanos(span.as_nanos().saturating_mul(3)).plus(ACK_DELAY),
             None => INITIAL_RTO,
         };
-        let wait = once.as_nanos() << self.timeouts.min(5);
-        Some(first.at + Duration::from_nanos(wait))
+        Some(first.at + once.doubled(self.timeouts.min(5)))
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {

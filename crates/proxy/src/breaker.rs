@@ -70,10 +70,7 @@ impl Breaker {
         if self.failures < FAILURES_MAX || !counts {
             return false;
         }
-        self.backoff = self
-            .backoff
-            .plus(self.backoff)
-            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.backoff = self.backoff.doubled(1).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.until = Some(now + self.backoff);
         was_closed
     }

@@ -111,10 +111,7 @@ impl HttpDelivery {
     }
 
     fn schedule_retry(&mut self, now: Instant, retry_after: Option<Duration>) -> DeliveryOutcome {
-        self.backoff = self
-            .backoff
-            .plus(self.backoff)
-            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.backoff = self.backoff.doubled(1).clamp(BACKOFF_MIN, BACKOFF_MAX);
         let retry_after = retry_after.unwrap_or(self.backoff);
         self.next_try = now + retry_after.clamp(self.backoff, RETRY_AFTER_MAX);
         DeliveryOutcome::Retry

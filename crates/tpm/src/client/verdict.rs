@@ -33,8 +33,7 @@ pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode, retries: u3
 }
 
 pub(crate) fn retry_delay(retries: u32) -> Duration {
-    let nanos = RETRY_PAUSE_MIN.as_nanos() << retries.min(10);
-    Duration::from_nanos(nanos).min(RETRY_PAUSE_MAX)
+    RETRY_PAUSE_MIN.doubled(retries).min(RETRY_PAUSE_MAX)
 }
 
 /// Whether the TPM is unusable after this error.

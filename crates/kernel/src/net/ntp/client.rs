@@ -298,8 +298,7 @@ impl NtpClient {
     fn fail(&mut self, now: Instant, status: NtpStatus) {
         self.server_index = self.server_index.wrapping_add(1);
         self.idle_for(now, self.interval, status);
-        let doubled = Duration::from_nanos(self.interval.as_nanos() * 2);
-        self.interval = doubled.min(INTERVAL_MAX);
+        self.interval = self.interval.doubled(1).min(INTERVAL_MAX);
     }
 
     fn idle_for(&mut self, now: Instant, span: Duration, status: NtpStatus) {

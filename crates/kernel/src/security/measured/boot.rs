@@ -455,7 +455,7 @@ impl MeasuredBoot {
 
     fn back_off(&mut self, now: Instant) -> Recovery {
         let delay = self.retry_delay;
-        self.retry_delay = delay.plus(delay).min(RETRY_DELAY_MAX);
+        self.retry_delay = delay.doubled(1).min(RETRY_DELAY_MAX);
         Recovery::RetryAt(now + delay)
     }
 

@@ -259,9 +259,8 @@ impl Container {
             if was_running && now.since(self.started) >= BACKOFF_RESET {
                 self.tries = 0;
             }
-            let pause = BACKOFF_MIN.as_nanos() << self.tries.min(6);
+            self.due = Some(now + BACKOFF_MIN.doubled(self.tries).min(BACKOFF_MAX));
             self.tries += 1;
-            self.due = Some(now + Duration::from_nanos(pause.min(BACKOFF_MAX.as_nanos())));
             self.state = State::Restarting;
         }
     }

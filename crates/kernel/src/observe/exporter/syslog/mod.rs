@@ -266,10 +266,7 @@ impl Syslog {
             self.problem.clear();
             return;
         }
-        self.backoff = self
-            .backoff
-            .plus(self.backoff)
-            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.backoff = self.backoff.doubled(1).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.retry_at = now + self.backoff;
         self.problem = Text::format(format_args!("{} cannot be reached now", to.address));
     }
