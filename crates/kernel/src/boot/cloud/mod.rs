@@ -2,11 +2,11 @@
 
 #[cfg(target_os = "none")]
 mod fetch;
+mod scalars;
 pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod volume;
-mod yaml;
 
 #[cfg(target_os = "none")]
 pub(super) use fetch::fetch;

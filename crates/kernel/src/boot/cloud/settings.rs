@@ -1,7 +1,7 @@
 //! Converts the files of a NoCloud disk into `key=value` settings.
 
+use super::scalars::{Scalars, scalars};
 use super::volume::NoCloudFiles;
-use super::yaml::{Scalars, scalars};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

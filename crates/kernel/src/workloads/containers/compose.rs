@@ -9,6 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
 /// Enough for more services than a node can run.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
@@ -80,49 +81,6 @@ impl ProbeKeys {
     }
 }
 
-/// A line without its comment.
-struct Line<'a> {
-    indent: usize,
-    is_item: bool,
-    text: &'a str,
-}
-
-impl<'a> Line<'a> {
-    fn parse(line: &'a str) -> Option<Result<Self, &'static str>> {
-        let mut quote = None;
-        let mut end = line.len();
-        for (at, character) in line.char_indices() {
-            match (quote, character) {
-                (None, '#') if line[..at].trim_end().len() < at || at == 0 => {
-                    end = at;
-                    break;
-                }
-                (None, '"' | '\'') => quote = Some(character),
-                (Some(open), character) if open == character => quote = None,
-                _ => {}
-            }
-        }
-        let line = line[..end].trim_end();
-        let text = line.trim_start();
-        if text.is_empty() || text == "---" {
-            return None;
-        }
-        let indent = line.len() - text.len();
-        if line[..indent].contains('\t') {
-            return Some(Err("indent with spaces, not with tabs"));
-        }
-        let item = match text {
-            "-" => Some(""),
-            _ => text.strip_prefix("- "),
-        };
-        Some(Ok(Self {
-            indent,
-            is_item: item.is_some(),
-            text: item.unwrap_or(text).trim(),
-        }))
-    }
-}
-
 /// All services, each after those that it depends on. Errors name the line or the service.
 pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, String> {
     let (mut rest, mut sorted) = (read(text)?, Vec::<(ContainerSettings, Dependencies)>::new());
@@ -170,79 +128,51 @@ pub fn parse_deployed(text: &str) -> Result<Vec<(ContainerSettings, DeployOption
 }
 
 fn read(text: &str) -> Result<Vec<Service>, String> {
-    let mut services: Vec<Service> = Vec::new();
-    // Keys that the next lines may belong to, with their indents.
-    let mut open: Vec<(usize, &str)> = Vec::new();
-    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let located = |why: &str| format!("line {}: {why}", index + 1);
-        let line = match Line::parse(line) {
-            None => continue,
-            Some(line) => line.map_err(located)?,
-        };
-        // List items may have the same indent as their key.
-        let is_outer = |(indent, _): &(usize, &str)| {
-            *indent < line.indent || (line.is_item && *indent == line.indent)
-        };
-        open.truncate(open.iter().take_while(|key| is_outer(key)).count());
-        let mut path: Vec<&str> = open.iter().map(|(_, key)| *key).collect();
-        let value = if line.is_item {
-            line.text
-        } else {
-            let (key, value) = line
-                .text
-                .split_once(':')
-                .ok_or_else(|| located("a colon is missing"))?;
-            let key = unquoted(key.trim());
-            path.push(key);
-            open.push((line.indent, key));
-            value.trim()
-        };
-        match path[..] {
-            ["services", name] if services.iter().any(|it| it.name == name) && !line.is_item => {
-                return Err(located("the file already has a service of that name"));
-            }
-            ["services", _] if services.len() == CONTAINERS_MAX => {
-                return Err(located("too many services"));
-            }
-            ["services", name] if !line.is_item => services.push(Service {
-                name: name.into(),
-                ..Service::default()
-            }),
-            ["services", _, key, ref subkeys @ ..] => {
-                let service = services
-                    .last_mut()
-                    .ok_or_else(|| located("a service is missing"))?;
-                for value in values(value) {
-                    service
-                        .set(key, subkeys, value)
-                        .map_err(|why| located(&why))?;
-                }
-            }
-            // Accepted for compatibility with other tools.
-            ["services" | "version" | "name" | "volumes", ..] => {}
-            ["secrets"] | ["secrets", _] | ["secrets", _, "external"] => {}
-            ["secrets", ..] => return Err(located("secrets are external; see containers secrets")),
-            _ => return Err(located("unknown key; the file begins with services:")),
-        }
-    }
+    let mut services = Vec::new();
+    yaml::scan(text, |path, event| on_event(&mut services, path, event))
+        .map_err(|(line, error)| format!("line {line}: {error}"))?;
     Ok(services)
 }
 
-/// Parses the text after a colon: nothing, a scalar, or a list such as `[a, b]`.
-fn values(text: &str) -> impl Iterator<Item = &str> {
-    let inner = text
-        .strip_prefix('[')
-        .and_then(|text| text.strip_suffix(']'));
-    let separator = if inner.is_some() { ',' } else { '\0' };
-    let parts = inner.unwrap_or(text).split(separator);
-    parts
-        .map(|part| unquoted(part.trim()))
-        .filter(|part| !part.is_empty())
-}
-
-fn unquoted(text: &str) -> &str {
-    let inner = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-    inner('"').or_else(|| inner('\'')).unwrap_or(text)
+fn on_event(
+    services: &mut Vec<Service>,
+    path: &[YamlSegment<'_>],
+    event: YamlEvent<'_>,
+) -> Result<(), String> {
+    let keys = path.iter().filter_map(|segment| match segment {
+        YamlSegment::Key(key) => Some(*key),
+        YamlSegment::Index(_) => None,
+    });
+    let keys: Vec<&str> = keys.collect();
+    let error = match (&keys[..], event) {
+        (_, YamlEvent::Invalid(error)) => error,
+        (["services", ..], YamlEvent::Key) if keys.len() < path.len() => {
+            "a list item cannot have keys; put the item in quotes"
+        }
+        (&["services", name], YamlEvent::Key) if services.iter().any(|it| it.name == name) => {
+            "the file already has a service of that name"
+        }
+        (["services", _], YamlEvent::Key) if services.len() == CONTAINERS_MAX => {
+            "too many services"
+        }
+        (&["services", name], YamlEvent::Key) => {
+            services.push(Service {
+                name: name.into(),
+                ..Service::default()
+            });
+            return Ok(());
+        }
+        (["services", _, key, subkeys @ ..], YamlEvent::Scalar(value)) => {
+            let service = services.last_mut().ok_or("a service is missing")?;
+            return service.set(key, subkeys, value);
+        }
+        // Accepted for compatibility with other tools.
+        (["services" | "version" | "name" | "volumes", ..], _) => return Ok(()),
+        (["secrets"] | ["secrets", _] | ["secrets", _, "external"], _) => return Ok(()),
+        (["secrets", ..], _) => "secrets are external; see containers secrets",
+        _ => "unknown key; the file begins with services:",
+    };
+    Err(error.into())
 }
 
 impl Service {
@@ -439,6 +369,29 @@ services:
                 "exec:a b"
             ]
         );
+    }
+
+    #[test]
+    fn flow_collections_keep_quoted_commas_and_may_span_lines() {
+        let file = "services:\r\n  a: {image: x, environment: ['A=1,2', # it's one\r\n B=3]}\r\n";
+        assert_eq!(parse(file).unwrap()[0].0.environment, ["A=1,2", "B=3"]);
+    }
+
+    #[test]
+    fn values_are_never_silently_truncated() {
+        let deep = "[".repeat(40);
+        for value in [
+            "a: b",
+            "'a' b",
+            "[a] b",
+            "[a",
+            "\n    - A=b: c",
+            "\n    - a\n    b",
+            &deep,
+        ] {
+            let file = format!("services:\n  a:\n    image: x\n    command: {value}");
+            assert!(parse(&file).unwrap_err().starts_with("line "), "{value}");
+        }
     }
 
     #[test]
