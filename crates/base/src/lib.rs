@@ -70,6 +70,7 @@ pub mod span;
 pub mod sparse;
 pub mod subject;
 pub mod sync;
+pub mod task;
 pub mod tenant;
 pub mod time;
 pub mod token;

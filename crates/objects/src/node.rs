@@ -18,9 +18,9 @@ use core::cell::{RefCell, RefMut};
 use core::future::poll_fn;
 use core::mem::take;
 use core::ops::Range;
-use core::pin::Pin;
-use core::task::{Context, Poll, Waker};
+use core::task::Poll;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::task::{LocalBoxFuture, LocalSet};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
@@ -29,7 +29,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
-type Task = Pin<Box<dyn Future<Output = ()>>>;
 type Lookup = Box<dyn FnOnce(&Catalog)>;
 pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
 
@@ -99,7 +98,7 @@ pub struct ObjectNodeState {
     pub catalog_version: u64,
     pub counters: ObjectStoreCounters,
     serial: u64,
-    spawned: Vec<Task>,
+    spawned: Vec<LocalBoxFuture<'static>>,
     wake_at: Instant,
 }
 
@@ -134,7 +133,7 @@ pub struct ObjectNode {
 
 pub struct ObjectStoreEngine {
     pub node: ObjectNode,
-    tasks: Vec<Task>,
+    tasks: LocalSet,
 }
 
 impl ObjectNode {
@@ -321,7 +320,7 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::collect_garbage);
         Some(Self {
             node,
-            tasks: Vec::new(),
+            tasks: LocalSet::default(),
         })
     }
 
@@ -334,13 +333,12 @@ impl ObjectStoreEngine {
         for _ in 0..PASSES_MAX {
             let mut state = self.node.state();
             (state.needs_poll, state.wake_at) = (false, Instant::FAR_FUTURE);
-            self.tasks.append(&mut state.spawned);
+            state.spawned.drain(..).for_each(|it| self.tasks.spawn(it));
             drop(state);
-            let (before, mut context) = (self.tasks.len(), Context::from_waker(Waker::noop()));
-            self.tasks
-                .retain_mut(|task| task.as_mut().poll(&mut context).is_pending());
+            let before = self.tasks.count();
+            self.tasks.poll_all();
             let lookups = take(&mut self.node.state().lookups);
-            self.node.state().needs_poll |= self.tasks.len() < before || !lookups.is_empty();
+            self.node.state().needs_poll |= self.tasks.count() < before || !lookups.is_empty();
             if let Some(catalog) = catalog {
                 lookups.into_iter().for_each(|read| read(catalog));
             }
@@ -377,6 +375,7 @@ impl ObjectStoreEngine {
 impl Drop for ObjectStoreEngine {
     /// Breaks the reference cycle between the node and its tasks.
     fn drop(&mut self) {
-        self.tasks.append(&mut self.node.state().spawned);
+        let spawned = take(&mut self.node.state().spawned);
+        spawned.into_iter().for_each(|it| self.tasks.spawn(it));
     }
 }

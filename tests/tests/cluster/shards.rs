@@ -2,14 +2,13 @@
 
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
-use std::task::{self, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use rayos_base::prng::Prng;
+use rayos_base::task::poll_once;
 use rayos_sim::transactions::{Connection, Reply, Workload};
 use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, Plan};
@@ -21,6 +20,7 @@ const CLIENTS: u64 = 3;
 const CLIENTS_LONG: u64 = 6;
 const WITHIN: Duration = Duration::from_secs(120);
 
+/// Blocks, so its futures are never pending.
 struct Client(BufReader<TcpStream>);
 
 impl Connection for Client {
@@ -34,14 +34,6 @@ impl Connection for Client {
             .map(|_| Reply::read(&mut self.0))
             .collect::<Option<Vec<_>>>()?
             .pop()
-    }
-}
-
-/// Polls a future once; the real client blocks, so it is never pending.
-fn poll_once<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
-    match pin!(work).poll(&mut task::Context::from_waker(Waker::noop())) {
-        Poll::Ready(result) => result,
-        Poll::Pending => None,
     }
 }
 
@@ -59,7 +51,7 @@ impl Rig {
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(WITHIN)).ok()?;
         let mut client = Client(BufReader::new(stream));
-        (poll_once(client.ask(&format!("AUTH {}", self.password)))?.text() == "OK")
+        (poll_once(client.ask(&format!("AUTH {}", self.password)))??.text() == "OK")
             .then_some(client)
     }
 
@@ -71,7 +63,9 @@ impl Rig {
                 Ok((client.is_some() || is_over()).then_some(client))
             });
             if let Ok(Some(mut client)) = client {
-                while !is_over() && poll_once(self.workload.act(&mut client, &mut prng)).is_some() {
+                while !is_over()
+                    && let Some(Some(_)) = poll_once(self.workload.act(&mut client, &mut prng))
+                {
                 }
             }
         }
@@ -145,7 +139,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     poll::until("a first write", WITHIN, || {
         Ok(rig
             .connect(0)
-            .and_then(|mut it| poll_once(Workload::prepare(&mut it))))
+            .and_then(|mut it| poll_once(Workload::prepare(&mut it))?))
     })?;
     let result = thread::scope(|scope| {
         for client in 0..if form::is_long() {
@@ -170,7 +164,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     poll::until("the last reads", WITHIN, || {
         Ok(rig
             .connect(0)
-            .and_then(|mut it| poll_once(rig.workload.conclude(&mut it))))
+            .and_then(|mut it| poll_once(rig.workload.conclude(&mut it))?))
     })?;
     println!(
         "{nodes} nodes: {} transactions on lists were committed",

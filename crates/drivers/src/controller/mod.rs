@@ -15,26 +15,27 @@ use crate::pci::config::SharedRegisters;
 use crate::pci::function::PciFunction;
 use crate::virtio::pci::PciTransport;
 use crate::virtio::protocol_error::ProtocolError;
-use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
-use core::pin::{Pin, pin};
+use core::pin::pin;
 use core::task::Poll;
 use rayos_base::fixed::Queue;
 use rayos_base::input::InputEvent;
 use rayos_base::limits::USB_KEY_EVENTS_MAX;
 use rayos_base::log::Level;
+use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
 use unit::Unit;
 
 pub use crate::virtio::transport::StartError as Error;
+pub(crate) use rayos_base::task::until;
 
 pub type Result<T = ()> = core::result::Result<T, Error>;
-pub type Task<'a> = Pin<Box<dyn Future<Output = Result> + 'a>>;
+pub type Task<'a> = LocalBoxFuture<'a, Result>;
 
 pub const PAGE_BYTES: usize = 4096;
 
@@ -191,15 +192,6 @@ impl Host {
         self.wake();
         result
     }
-}
-
-/// Waits for a condition, which is checked at each poll.
-pub(crate) async fn until(mut is_true: impl FnMut() -> bool) {
-    poll_fn(|_| match is_true() {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    })
-    .await;
 }
 
 /// Runs tasks concurrently until all have finished or one has failed.

@@ -17,8 +17,8 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use core::task::{Context, Poll, Waker};
 use rayos_base::network_port::NetworkPort;
+use rayos_base::task::poll_once;
 use rayos_base::time::{Duration, Instant};
 
 /// Maximum bytes mapped of each BAR.
@@ -233,9 +233,7 @@ impl Devices {
         host.due.set(Instant::FAR_FUTURE);
         host.is_interrupted.set(is_interrupted);
         let mut result = Ok(());
-        if let Some(task) = &mut controller.task
-            && let Poll::Ready(ended) = task.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
+        if let Some(ended) = controller.task.as_mut().and_then(poll_once) {
             (controller.task, result) = (None, ended);
         }
         if host.wants_dma.take() {

@@ -13,9 +13,7 @@ use alloc::task::Wake;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::fmt;
-use core::future::poll_fn;
 use core::ops::{Deref, DerefMut};
-use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use core::task::{Context, Poll};
 use rayos_base::failure::Failure;
@@ -23,6 +21,7 @@ use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::pause::PauseCursor;
 use rayos_base::report::Report;
+use rayos_base::task::{self, LocalBoxFuture};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a command waits for a disk or an address that is not ready yet.
@@ -80,7 +79,7 @@ pub struct Task {
     pause_cursor: PauseCursor,
     shared: Rc<Shared>,
     wake_flag: Arc<WakeFlag>,
-    work: Pin<Box<dyn Future<Output = Result<(), Failure>>>>,
+    work: LocalBoxFuture<'static, Result<(), Failure>>,
 }
 
 /// A task's handle to the kernel context and report that it borrows while polled.
@@ -218,15 +217,7 @@ impl TaskContext {
     pub async fn until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
         let until = self.with(|cx, _| cx.now() + READY_TIMEOUT);
         self.0.polls_until.set(Some(until));
-        poll_fn(|_| {
-            let is_done = self.with(|cx, _| cx.now() >= until || is_ready(cx));
-            if is_done {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        })
-        .await;
+        task::until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;
         self.0.polls_until.set(None);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::messages;
 use rayos_base::registers::Registers;
+use rayos_base::task::poll_once;
 use rayos_base::time::Duration;
 use rayos_drivers::controller::{ControllerKind, Host, PAGE_BYTES};
 use rayos_drivers::pci::config::SharedRegisters;
@@ -9,7 +10,6 @@ use rayos_drivers::{ahci, nvme, usb};
 use rayos_platform::memory::SharedMemory;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Waker};
 
 /// Registers that ignore writes. Each returns its values in turn, and repeats the last.
 pub struct Script(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
@@ -66,10 +66,10 @@ fn drive(
         is_interrupted: true.into(),
         ..Host::default()
     };
-    let (mut task, mut context) = ((kind.run)(&host), Context::from_waker(Waker::noop()));
+    let mut task = (kind.run)(&host);
     let mut poll = |_| {
         host.now.update(|now| now + Duration::from_millis(20));
-        task.as_mut().poll(&mut context).is_pending().then_some(())
+        poll_once(&mut task).is_none().then_some(())
     };
     (0..16).try_for_each(&mut poll)?;
     for message in messages(input).skip(1).take(128) {

@@ -4,12 +4,11 @@ use super::bugs::Bug;
 use super::world::{Client, World, finish};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
+use rayos_base::task::{poll_once, until};
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::shards::ShardAdminRequest;
 use rayos_sim::transactions::Workload;
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
-use std::task::{Context, Poll, Waker};
 
 const CLIENTS: u64 = 5;
 const EVENTS: usize = 8;
@@ -93,14 +92,7 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
         let mut client = Client::new(world, index);
         while !is_over.get() && workload.act(&mut client, &mut prng).await.is_some() {}
         let again = world.borrow().now + Duration::from_millis(20);
-        poll_fn(|_| {
-            if world.borrow().now >= again {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        })
-        .await;
+        until(|| world.borrow().now >= again).await;
     }
 }
 
@@ -124,11 +116,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         let span = Duration::from_millis(100 + with().prng.below(600));
         let end = with().now + span;
         while !clients.is_empty() && with().now < end {
-            clients.retain_mut(|it| {
-                it.as_mut()
-                    .poll(&mut Context::from_waker(Waker::noop()))
-                    .is_pending()
-            });
+            clients.retain_mut(|it| poll_once(it).is_none());
             let soon = with().now + Duration::from_millis(20);
             with().advance(soon);
         }

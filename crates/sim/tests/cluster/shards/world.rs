@@ -3,6 +3,7 @@
 use super::bugs::Bug;
 use super::node::{Disk, Node, Pipe};
 use rayos_base::prng::Prng;
+use rayos_base::task::{poll_once, until};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::kv::shards::{ShardAdminRequest, ShardError, ShardTick};
 use rayos_raft::NodeId;
@@ -11,10 +12,8 @@ use rayos_sim::transactions::{Connection, Reply};
 use rayos_wal::Lsn;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 
 pub struct Machine {
     pub node: Option<Node>,
@@ -273,16 +272,12 @@ impl<'a> Client<'a> {
 
     pub async fn replies(&self, count: usize) -> Option<Vec<Reply>> {
         let mut replies = Vec::new();
-        poll_fn(|_| {
+        until(|| {
             let mut output = &std::mem::take(&mut self.pipe.borrow_mut().output)[..];
             while !output.is_empty() {
                 replies.push(Reply::read(&mut output).expect("replies are whole"));
             }
-            if replies.len() >= count || Rc::strong_count(&self.pipe) == 1 {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
+            replies.len() >= count || Rc::strong_count(&self.pipe) == 1
         })
         .await;
         (replies.len() == count).then_some(replies)
@@ -313,7 +308,7 @@ pub fn encode(lines: &str) -> Vec<u8> {
 pub fn finish<T>(world: &RefCell<World>, work: impl Future<Output = T>) -> T {
     let (mut work, end) = (pin!(work), world.borrow().now + Duration::from_secs(60));
     loop {
-        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Some(result) = poll_once(&mut work) {
             return result;
         }
         assert!(world.borrow_mut().advance(end), "a client gets no answer");

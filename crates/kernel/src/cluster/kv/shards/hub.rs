@@ -16,6 +16,7 @@ use core::cell::{Ref, RefCell, RefMut};
 use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::prng::Prng;
+use rayos_base::task::{poll_once, until};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
@@ -285,14 +286,8 @@ impl HubHandle {
         let timer = (self.now() + Duration::from_micros(micros), self.view().task);
         self.hub().counters.retries += 1;
         self.hub().timers.insert(timer);
-        poll_fn(|_| {
-            if self.now() >= timer.0 {
-                Poll::Ready(Ok(()))
-            } else {
-                Poll::Pending
-            }
-        })
-        .await
+        until(|| self.now() >= timer.0).await;
+        Ok(())
     }
 
     /// Executes an operation on a shard. After any failure but `Unknown`, nothing has changed.
@@ -351,18 +346,14 @@ impl HubHandle {
             .iter()
             .map(|it| (Box::pin(self.call(*it, &operation(*it))), None))
             .collect();
-        poll_fn(|context| {
+        until(|| {
             for (call, result) in calls.iter_mut().filter(|it| it.1.is_none()) {
-                if let Poll::Ready(response) = call.as_mut().poll(context) {
-                    *result = Some(response);
-                }
+                *result = poll_once(call);
             }
-            match calls.iter().all(|it| it.1.is_some()) {
-                true => Poll::Ready(calls.drain(..).filter_map(|it| it.1).collect()),
-                false => Poll::Pending,
-            }
+            calls.iter().all(|it| it.1.is_some())
         })
-        .await
+        .await;
+        calls.into_iter().filter_map(|it| it.1).collect()
     }
 
     async fn call_once(

@@ -5,7 +5,7 @@ use super::{NodeReport, Replica, ShardHub, ShardMessage, ShardReport, ShardTick,
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::pin::Pin;
+use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
     Member, MemberRole, MembershipChange, NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup,
@@ -163,7 +163,7 @@ impl Shards {
             self.report(now, first);
         }
         self.clean_up(tick, first);
-        if !self.tasks.contains_key(&self.control_task) && first.state.directory().is_some() {
+        if !self.tasks.contains(self.control_task) && first.state.directory().is_some() {
             let handle = self.handle.clone();
             self.control_task = self.spawn(async move {
                 if handle.view().registration.is_some() {
@@ -243,7 +243,7 @@ impl Shards {
     /// On a leader, deletes expired keys and resolves transactions that their coordinator has abandoned.
     fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
         let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
-        let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
+        let mut tasks: Vec<LocalBoxFuture<'static>> = Vec::new();
         for (&shard, group) in &self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             let Some(transactions) = replica.state.transactions().filter(|_| replica.is_leader())

@@ -35,8 +35,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Ref;
 use core::net::SocketAddr;
-use core::pin::Pin;
-use core::task::{Context, Waker};
 use group::ShardGroup;
 use hub::HubHandle;
 use outbox::ShardOutbox;
@@ -44,6 +42,7 @@ use rayos_base::crash_guard::CrashGuard;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
+use rayos_base::task::LocalSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, RaftConfig};
 use rayos_redis::clients::{ClientId, RedisClients};
@@ -141,8 +140,7 @@ pub struct Shards {
     /// Round-robin position of the group that writes first.
     write_cursor: usize,
     handle: HubHandle,
-    tasks: BTreeMap<u64, Pin<Box<dyn Future<Output = ()>>>>,
-    last_task: u64,
+    tasks: LocalSet,
     /// ID of the hello or planner task.
     control_task: u64,
     outbox: ShardOutbox,
@@ -173,8 +171,7 @@ impl Shards {
             corrupt: Vec::new(),
             write_cursor: 0,
             handle: HubHandle::new(config, Prng::new(prng.next_u64())),
-            tasks: BTreeMap::new(),
-            last_task: 0,
+            tasks: LocalSet::default(),
             control_task: 0,
             outbox: ShardOutbox::new(config.me.node.0, config.buffer_bytes),
             unfinished: BTreeMap::new(),
@@ -232,7 +229,7 @@ impl Shards {
     /// Submits a client request; `next_outcome` returns the result.
     pub fn submit(&mut self, client: ClientId, request: RoutedBatch) {
         let (handle, bytes) = (self.handle.clone(), request.entry.len());
-        if self.tasks.len() >= SHARD_REQUESTS_MAX || !handle.hub().try_reserve(bytes) {
+        if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub().try_reserve(bytes) {
             handle.hub().counters.refused += 1;
             return handle
                 .hub()
@@ -252,7 +249,7 @@ impl Shards {
 
     /// Starts a directory change. Returns the number that identifies its outcome.
     pub fn submit_admin(&mut self, request: ShardAdminRequest) -> u64 {
-        let (handle, number) = (self.handle.clone(), self.last_task + 1);
+        let (handle, number) = (self.handle.clone(), self.tasks.next_id());
         self.spawn(async move {
             let result = handle.execute_admin(request).await;
             handle
@@ -271,10 +268,10 @@ impl Shards {
     }
 
     fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> u64 {
-        self.last_task += 1;
-        self.tasks.insert(self.last_task, Box::pin(task));
-        self.handle.hub().ready.push(self.last_task);
-        self.last_task
+        let id = self.tasks.next_id();
+        self.tasks.spawn(Box::pin(task));
+        self.handle.hub().ready.push(id);
+        id
     }
 
     /// Processes a bundle from another node's `send`.
@@ -396,13 +393,7 @@ impl Shards {
         let ready = self.handle.hub().take_ready();
         for number in ready {
             self.handle.hub().task = number;
-            let (task, context) = (
-                self.tasks.get_mut(&number),
-                &mut Context::from_waker(Waker::noop()),
-            );
-            if task.is_some_and(|task| task.as_mut().poll(context).is_ready()) {
-                self.tasks.remove(&number);
-            }
+            self.tasks.poll(number);
         }
     }
 
@@ -500,7 +491,7 @@ impl Shards {
             .values()
             .filter(|it| it.buffer.is_some());
         alloc::vec![
-            usage!(SHARD_REQUESTS_MAX, used: self.tasks.len(), refused: hub.counters.refused),
+            usage!(SHARD_REQUESTS_MAX, used: self.tasks.count(), refused: hub.counters.refused),
             usage!(DTXN_MAX, used: open.count(), refused: hub.transactions.refused),
         ]
     }
