@@ -1,7 +1,8 @@
-//! Bounds-checked little-endian encoding of messages and records.
+//! A bounds-checked byte reader, and the little-endian encoding of messages and records.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::marker::PhantomData;
 
 /// Upper bound of terms and indices, so that incrementing never overflows.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -25,44 +26,76 @@ pub trait Codec: Sized {
     fn encode(self, writer: &mut WireWriter<'_>);
 }
 
-pub struct WireReader<'a>(&'a [u8]);
+pub trait ReadError {
+    /// The error for a read past the end of the input.
+    const TRUNCATED: Self;
+}
+
+impl ReadError for DecodeError {
+    const TRUNCATED: Self = Self::Malformed;
+}
+
+pub const BIG_ENDIAN: bool = true;
+pub const LITTLE_ENDIAN: bool = false;
+
+/// A cursor over the unread bytes. `ORDER` is [`BIG_ENDIAN`] or [`LITTLE_ENDIAN`].
+#[derive(Clone, Debug)]
+pub struct ByteReader<'a, E, const ORDER: bool>(pub &'a [u8], PhantomData<E>);
+
+macro_rules! read_integers {
+    ($($int:ident),*) => {$(
+        #[inline]
+        pub fn $int(&mut self) -> Result<$int, E> {
+            match ORDER {
+                BIG_ENDIAN => self.array().map($int::from_be_bytes),
+                LITTLE_ENDIAN => self.array().map($int::from_le_bytes),
+            }
+        }
+    )*};
+}
+
+impl<'a, E: ReadError, const ORDER: bool> ByteReader<'a, E, ORDER> {
+    #[inline]
+    pub const fn over(bytes: &'a [u8]) -> Self {
+        Self(bytes, PhantomData)
+    }
+
+    #[inline]
+    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], E> {
+        self.0.split_off(..count).ok_or(E::TRUNCATED)
+    }
+
+    #[inline]
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], E> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(E::TRUNCATED)?;
+        self.0 = rest;
+        Ok(*taken)
+    }
+
+    read_integers!(u8, u16, u32, u64);
+
+    #[inline]
+    pub fn rest(&mut self) -> &'a [u8] {
+        core::mem::take(&mut self.0)
+    }
+
+    #[inline]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+pub type WireReader<'a> = ByteReader<'a, DecodeError, LITTLE_ENDIAN>;
 
 impl<'a> WireReader<'a> {
     /// Every message and every record starts with the version of its format.
     pub fn new(bytes: &'a [u8], version: u8) -> Result<Self, DecodeError> {
-        let mut reader = Self(bytes);
+        let mut reader = Self::over(bytes);
         match reader.u8()? {
             found if found == version => Ok(reader),
             0 => Err(DecodeError::Malformed),
             found => Err(DecodeError::NewerVersion(found)),
         }
-    }
-
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) = self
-            .0
-            .split_at_checked(count)
-            .ok_or(DecodeError::Malformed)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(DecodeError::Malformed)?;
-        self.0 = rest;
-        Ok(*taken)
-    }
-
-    pub fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.array().map(u8::from_le_bytes)
-    }
-
-    pub fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    pub fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.array().map(u64::from_le_bytes)
     }
 
     /// A term or an index.
@@ -90,14 +123,6 @@ impl<'a> WireReader<'a> {
             1 => Ok(true),
             _ => Err(DecodeError::Malformed),
         }
-    }
-
-    pub fn rest(&mut self) -> &'a [u8] {
-        core::mem::take(&mut self.0)
-    }
-
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     pub fn end(&self) -> Result<(), DecodeError> {
