@@ -4,6 +4,7 @@
 
 use crate::page::{LEVELS_MAX, levels_for};
 use crate::pointer::{BlockPointer, POINTER_BYTES};
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::limits::{
     VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
@@ -259,14 +260,14 @@ impl JournalRecord {
         bytes: &[u8],
         visit: &mut dyn FnMut(u64, JournalRow) -> Result<(), RowError>,
     ) -> Result<u64, RowError> {
-        let mut reader = Reader(bytes);
+        let mut reader = Reader::over(bytes);
         if reader.u32() != Ok(MAGIC) {
             return Err(RowError::BadMagic);
         }
         let generation = reader.u64()?;
-        let count = u16::from_le_bytes(reader.take()?);
+        let count = reader.u16()?;
         for _ in 0..count {
-            let row = reader.row()?;
+            let row = read_row(&mut reader)?;
             visit(generation, row)?;
         }
         match reader.0.is_empty() {
@@ -289,136 +290,121 @@ fn put_tree(put: &mut Put<'_>, tree: &MapTree) -> Result<(), Full> {
     put(&tree.map_pages.to_le_bytes())
 }
 
-struct Reader<'a>(&'a [u8]);
+type Reader<'a> = ByteReader<'a, RowError, LITTLE_ENDIAN>;
 
-impl Reader<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], RowError> {
-        let (first, rest) = self.0.split_first_chunk::<N>().ok_or(RowError::Length)?;
-        self.0 = rest;
-        Ok(*first)
-    }
+impl ReadError for RowError {
+    const TRUNCATED: Self = Self::Length;
+}
 
-    fn u8(&mut self) -> Result<u8, RowError> {
-        let [byte] = self.take()?;
-        Ok(byte)
-    }
+fn read_id(reader: &mut Reader<'_>) -> Result<u32, RowError> {
+    reader.u32().and_then(|id| require(id, id != 0))
+}
 
-    fn u32(&mut self) -> Result<u32, RowError> {
-        Ok(u32::from_le_bytes(self.take()?))
-    }
+fn read_slot(reader: &mut Reader<'_>, limit: usize) -> Result<usize, RowError> {
+    let slot = usize::from(reader.u8()?);
+    require(slot, slot < limit)
+}
 
-    fn u64(&mut self) -> Result<u64, RowError> {
-        Ok(u64::from_le_bytes(self.take()?))
-    }
+fn read_kind(reader: &mut Reader<'_>) -> Result<VolumeKind, RowError> {
+    VolumeKind::of(reader.u8()?).ok_or(RowError::Value)
+}
 
-    fn id(&mut self) -> Result<u32, RowError> {
-        self.u32().and_then(|id| require(id, id != 0))
-    }
+fn read_name(reader: &mut Reader<'_>) -> Result<VolumeName, RowError> {
+    let length = usize::from(reader.u8()?);
+    let text = core::str::from_utf8(reader.bytes(length)?).map_err(|_| RowError::Value)?;
+    require(VolumeName::truncated(text), is_name(text))
+}
 
-    fn slot(&mut self, limit: usize) -> Result<usize, RowError> {
-        let slot = usize::from(self.u8()?);
-        require(slot, slot < limit)
-    }
+fn read_blocks(reader: &mut Reader<'_>) -> Result<u64, RowError> {
+    let blocks = reader.u64()?;
+    require(blocks, blocks > 0 && levels_for(blocks).is_some())
+}
 
-    fn kind(&mut self) -> Result<VolumeKind, RowError> {
-        VolumeKind::of(self.u8()?).ok_or(RowError::Value)
-    }
+fn read_tree(reader: &mut Reader<'_>) -> Result<MapTree, RowError> {
+    let root = BlockPointer::parse(&reader.array::<POINTER_BYTES>()?);
+    let tree = MapTree {
+        root,
+        data_blocks: reader.u64()?,
+        map_pages: reader.u64()?,
+    };
+    require(tree, !root.is_none() || tree == MapTree::default())
+}
 
-    fn name(&mut self) -> Result<VolumeName, RowError> {
-        let length = usize::from(self.u8()?);
-        let (text, rest) = self.0.split_at_checked(length).ok_or(RowError::Length)?;
-        self.0 = rest;
-        let text = core::str::from_utf8(text).map_err(|_| RowError::Value)?;
-        require(VolumeName::truncated(text), is_name(text))
-    }
+fn read_limit(reader: &mut Reader<'_>) -> Result<Option<u64>, RowError> {
+    Ok(Some(reader.u64()?).filter(|limit| *limit > 0))
+}
 
-    fn blocks(&mut self) -> Result<u64, RowError> {
-        let blocks = self.u64()?;
-        require(blocks, blocks > 0 && levels_for(blocks).is_some())
-    }
+fn read_pool(reader: &mut Reader<'_>) -> Result<PoolRow, RowError> {
+    let pool = PoolRow {
+        id: reader.u64()?,
+        blocks: reader.u32()?,
+        members: reader.u8()?,
+        stale: reader.u8()?,
+        last_id: reader.u32()?,
+        disks: [reader.u64()?, reader.u64()?, reader.u64()?],
+    };
+    let is_valid = (1..=VOLUME_REPLICAS_MAX).contains(&usize::from(pool.members))
+        && pool.blocks > 1
+        && u32::from(pool.stale) >> pool.members == 0;
+    require(pool, is_valid)
+}
 
-    fn tree(&mut self) -> Result<MapTree, RowError> {
-        let root = BlockPointer::parse(&self.take::<POINTER_BYTES>()?);
-        let tree = MapTree {
-            root,
-            data_blocks: self.u64()?,
-            map_pages: self.u64()?,
-        };
-        require(tree, !root.is_none() || tree == MapTree::default())
-    }
+fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
+    Ok(match reader.u8()? {
+        0 => JournalRow::Pool(read_pool(reader)?),
+        1 => {
+            let slot = read_slot(reader, VOLUMES_MAX)?;
+            JournalRow::Volume(slot, read_volume(reader)?)
+        }
+        2 => JournalRow::Tree(
+            read_slot(reader, VOLUMES_MAX)?,
+            read_id(reader)?,
+            read_tree(reader)?,
+        ),
+        3 => JournalRow::VolumeDeleted(read_slot(reader, VOLUMES_MAX)?),
+        4 => {
+            let slot = read_slot(reader, VOLUME_SNAPSHOTS_MAX)?;
+            JournalRow::Snapshot(slot, read_snapshot(reader)?)
+        }
+        5 => JournalRow::SnapshotDeleted(read_slot(reader, VOLUME_SNAPSHOTS_MAX)?),
+        6 => JournalRow::TableBegin,
+        7 => JournalRow::TableContinue,
+        8 => JournalRow::TableEnd,
+        _ => return Err(RowError::Value),
+    })
+}
 
-    fn limit(&mut self) -> Result<Option<u64>, RowError> {
-        Ok(Some(self.u64()?).filter(|limit| *limit > 0))
-    }
+fn read_volume(reader: &mut Reader<'_>) -> Result<VolumeRow, RowError> {
+    let (id, name, kind) = (read_id(reader)?, read_name(reader)?, read_kind(reader)?);
+    let (low, flags) = (usize::from(reader.u8()?), usize::from(reader.u8()?));
+    let tenant = (flags >> 1 << 8 | low).checked_sub(1);
+    let tenant = tenant.map(|number| Tenant::new(number).ok_or(RowError::Value));
+    Ok(VolumeRow {
+        id,
+        name,
+        kind,
+        tenant: tenant.transpose()?,
+        is_damaged: flags & 1 != 0,
+        blocks: read_blocks(reader)?,
+        tree: read_tree(reader)?,
+        latest_snapshot: reader.u32()?,
+        limits: VolumeLimits {
+            requests_per_s: read_limit(reader)?,
+            bytes_per_s: read_limit(reader)?,
+        },
+    })
+}
 
-    fn pool(&mut self) -> Result<PoolRow, RowError> {
-        let pool = PoolRow {
-            id: self.u64()?,
-            blocks: self.u32()?,
-            members: self.u8()?,
-            stale: self.u8()?,
-            last_id: self.u32()?,
-            disks: [self.u64()?, self.u64()?, self.u64()?],
-        };
-        let is_valid = (1..=VOLUME_REPLICAS_MAX).contains(&usize::from(pool.members))
-            && pool.blocks > 1
-            && u32::from(pool.stale) >> pool.members == 0;
-        require(pool, is_valid)
-    }
-
-    fn row(&mut self) -> Result<JournalRow, RowError> {
-        Ok(match self.u8()? {
-            0 => JournalRow::Pool(self.pool()?),
-            1 => {
-                let slot = self.slot(VOLUMES_MAX)?;
-                JournalRow::Volume(slot, self.volume()?)
-            }
-            2 => JournalRow::Tree(self.slot(VOLUMES_MAX)?, self.id()?, self.tree()?),
-            3 => JournalRow::VolumeDeleted(self.slot(VOLUMES_MAX)?),
-            4 => {
-                let slot = self.slot(VOLUME_SNAPSHOTS_MAX)?;
-                JournalRow::Snapshot(slot, self.snapshot()?)
-            }
-            5 => JournalRow::SnapshotDeleted(self.slot(VOLUME_SNAPSHOTS_MAX)?),
-            6 => JournalRow::TableBegin,
-            7 => JournalRow::TableContinue,
-            8 => JournalRow::TableEnd,
-            _ => return Err(RowError::Value),
-        })
-    }
-
-    fn volume(&mut self) -> Result<VolumeRow, RowError> {
-        let (id, name, kind) = (self.id()?, self.name()?, self.kind()?);
-        let (low, flags) = (usize::from(self.u8()?), usize::from(self.u8()?));
-        let tenant = (flags >> 1 << 8 | low).checked_sub(1);
-        let tenant = tenant.map(|number| Tenant::new(number).ok_or(RowError::Value));
-        Ok(VolumeRow {
-            id,
-            name,
-            kind,
-            tenant: tenant.transpose()?,
-            is_damaged: flags & 1 != 0,
-            blocks: self.blocks()?,
-            tree: self.tree()?,
-            latest_snapshot: self.u32()?,
-            limits: VolumeLimits {
-                requests_per_s: self.limit()?,
-                bytes_per_s: self.limit()?,
-            },
-        })
-    }
-
-    fn snapshot(&mut self) -> Result<SnapshotRow, RowError> {
-        Ok(SnapshotRow {
-            id: self.id()?,
-            name: self.name()?,
-            kind: self.kind()?,
-            volume: self.id()?,
-            parent: self.u32()?,
-            blocks: self.blocks()?,
-            tree: self.tree()?,
-        })
-    }
+fn read_snapshot(reader: &mut Reader<'_>) -> Result<SnapshotRow, RowError> {
+    Ok(SnapshotRow {
+        id: read_id(reader)?,
+        name: read_name(reader)?,
+        kind: read_kind(reader)?,
+        volume: read_id(reader)?,
+        parent: reader.u32()?,
+        blocks: read_blocks(reader)?,
+        tree: read_tree(reader)?,
+    })
 }
 
 fn require<T>(value: T, is_valid: bool) -> Result<T, RowError> {
