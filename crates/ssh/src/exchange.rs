@@ -3,7 +3,7 @@
 use crate::SshError;
 use crate::cipher::{Algorithm, Cipher};
 use crate::keys::{ED25519, HostKey};
-use crate::wire::{Reader, Writer, number};
+use crate::wire::{Reader, ReaderExt, Writer, number};
 use alloc::vec::Vec;
 use ml_kem::{EncapsulationKey, MlKem768};
 use sha2::{Digest, Sha256};

@@ -1,7 +1,7 @@
 //! The host's key, the keys of users, and their fingerprints.
 
 use crate::SshError;
-use crate::wire::{Reader, Writer};
+use crate::wire::{Reader, ReaderExt, Writer};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -104,7 +104,7 @@ pub enum UserKey<'a> {
 impl<'a> UserKey<'a> {
     /// `None` for a key of another kind or size.
     pub fn parse(blob: &'a [u8]) -> Result<Option<Self>, SshError> {
-        let mut reader = Reader(blob);
+        let mut reader = Reader::over(blob);
         let key = match reader.text()? {
             ED25519 => Self::Ed25519(reader.string()?),
             ECDSA if reader.text()? == "nistp256" => Self::Ecdsa(reader.string()?),
@@ -143,7 +143,7 @@ impl<'a> UserKey<'a> {
             }
             Self::Ecdsa(key) => {
                 let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
-                let mut reader = Reader(signature);
+                let mut reader = Reader::over(signature);
                 let mut scalar = || left_pad(reader.mpint().ok()?, 32);
                 let scalars = [scalar()?, scalar()?].concat();
                 let signature = p256::ecdsa::Signature::from_slice(&scalars).ok()?;

@@ -1,7 +1,7 @@
 //! SFTP version 3 (draft-ietf-secsh-filexfer-02), as used by OpenSSH.
 
 use crate::SshError;
-use crate::wire::{Reader, Writer};
+use crate::wire::{Reader, ReaderExt, Writer};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -56,13 +56,13 @@ pub struct Mode {
 impl<'a> Request<'a> {
     /// Returns the request id and the request; `None` if the id is missing.
     pub fn parse(packet: &'a [u8]) -> Option<(u32, Result<Self, SshError>)> {
-        let mut reader = Reader(packet);
-        let (kind, id) = (reader.byte().ok()?, reader.u32().ok()?);
+        let mut reader = Reader::over(packet);
+        let (kind, id) = (reader.u8().ok()?, reader.u32().ok()?);
         Some((id, Self::parse_fields(kind, &mut reader)))
     }
 
     fn parse_fields(kind: u8, reader: &mut Reader<'a>) -> Result<Self, SshError> {
-        let handle = |reader: &mut Reader<'_>| Reader(reader.string()?).u32();
+        let handle = |reader: &mut Reader<'_>| Reader::over(reader.string()?).u32();
         let size = |reader: &mut Reader<'_>| {
             (reader.u32()? & HAS_SIZE != 0)
                 .then(|| reader.u64())

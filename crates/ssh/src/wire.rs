@@ -2,6 +2,7 @@
 
 use crate::SshError;
 use alloc::vec::Vec;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 
 pub mod number {
     pub const DISCONNECT: u8 = 1;
@@ -36,44 +37,35 @@ pub mod number {
 }
 
 /// The unread part of a message.
-pub struct Reader<'a>(pub &'a [u8]);
+pub(crate) type Reader<'a> = ByteReader<'a, SshError, BIG_ENDIAN>;
 
-impl<'a> Reader<'a> {
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], SshError> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(SshError::Malformed)?;
-        self.0 = rest;
-        Ok(*head)
+impl ReadError for SshError {
+    const TRUNCATED: Self = Self::Malformed;
+}
+
+pub(crate) trait ReaderExt<'a> {
+    fn flag(&mut self) -> Result<bool, SshError>;
+    fn string(&mut self) -> Result<&'a [u8], SshError>;
+    fn text(&mut self) -> Result<&'a str, SshError>;
+    /// An `mpint` without its leading zeroes.
+    fn mpint(&mut self) -> Result<&'a [u8], SshError>;
+}
+
+impl<'a> ReaderExt<'a> for Reader<'a> {
+    fn flag(&mut self) -> Result<bool, SshError> {
+        self.u8().map(|byte| byte != 0)
     }
 
-    pub fn byte(&mut self) -> Result<u8, SshError> {
-        self.array().map(u8::from_be_bytes)
-    }
-
-    pub fn flag(&mut self) -> Result<bool, SshError> {
-        self.byte().map(|byte| byte != 0)
-    }
-
-    pub fn u32(&mut self) -> Result<u32, SshError> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    pub fn u64(&mut self) -> Result<u64, SshError> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    pub fn string(&mut self) -> Result<&'a [u8], SshError> {
+    fn string(&mut self) -> Result<&'a [u8], SshError> {
         let length = self.u32()? as usize;
-        let (head, rest) = self.0.split_at_checked(length).ok_or(SshError::Malformed)?;
-        self.0 = rest;
-        Ok(head)
+        self.bytes(length)
     }
 
-    pub fn text(&mut self) -> Result<&'a str, SshError> {
+    fn text(&mut self) -> Result<&'a str, SshError> {
         core::str::from_utf8(self.string()?).map_err(|_| SshError::Malformed)
     }
 
-    /// An `mpint` without its leading zeroes.
-    pub fn mpint(&mut self) -> Result<&'a [u8], SshError> {
+    fn mpint(&mut self) -> Result<&'a [u8], SshError> {
         self.string().map(significant)
     }
 }

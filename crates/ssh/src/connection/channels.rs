@@ -4,7 +4,7 @@
 
 use super::{Connection, Event, KexState, OUTPUT_BYTES};
 use crate::SshError;
-use crate::wire::{Reader, Writer, number};
+use crate::wire::{Reader, ReaderExt, Writer, number};
 use alloc::string::String;
 
 /// Channels per connection, as in OpenSSH.

@@ -5,7 +5,7 @@
 use super::{Connection, Event};
 use crate::SshError;
 use crate::keys::{Fingerprint, UserKey};
-use crate::wire::{Reader, Writer, number};
+use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::work::Operation;
 
 const SERVICE: &str = "ssh-userauth";
@@ -70,7 +70,7 @@ impl Connection {
             return Ok(None);
         }
         let signed = &payload[..payload.len() - reader.0.len()];
-        let mut signature = Reader(reader.string()?);
+        let mut signature = Reader::over(reader.string()?);
         if signature.text()? != algorithm {
             return Err(SshError::Malformed);
         }

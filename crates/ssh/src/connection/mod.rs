@@ -13,7 +13,7 @@ use crate::SshError;
 use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
 use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
 use crate::keys::{Fingerprint, HostKey, SIGNATURES};
-use crate::wire::{Reader, Writer, number};
+use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::work::{Operation, OperationResult, Outcome, Work};
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -269,8 +269,8 @@ impl Connection {
         payload: &[u8],
         is_authorized: &dyn Fn(&Fingerprint) -> bool,
     ) -> Result<Option<Event>, SshError> {
-        let mut reader = Reader(payload);
-        let kind = reader.byte()?;
+        let mut reader = Reader::over(payload);
+        let kind = reader.u8()?;
         if self.login != AuthState::Done {
             self.preauth_packets += 1;
             if self.preauth_packets > PREAUTH_PACKETS_MAX {

@@ -4,7 +4,7 @@
 
 use crate::cipher::{Algorithm, Direction};
 use crate::exchange::{self, CIPHERS, Hash};
-use crate::wire::{Reader, Writer, number};
+use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::{Connection, Event, Fingerprint, HostKey, SshError};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -154,7 +154,7 @@ impl Client {
         let theirs = self.expect(number::KEXINIT);
         self.send(share())?;
         let reply = self.expect(number::KEX_REPLY);
-        let mut reply = Reader(&reply[1..]);
+        let mut reply = Reader::over(&reply[1..]);
         let (host, point) = (reply.string()?, reply.string()?);
         let secret = Writer::default()
             .mpint(&x25519([4; 32], point.try_into().unwrap()))
