@@ -141,8 +141,8 @@ fn on_hello(
     received: &[u8],
 ) -> Result<KeySchedule, Alert> {
     let mut body = Reader::body(received, SERVER_HELLO)?;
-    body.take(2 + 32)?;
-    let (session, suite, compression) = (body.vector(1)?, body.number()?, body.take(1)?);
+    body.bytes(2 + 32)?;
+    let (session, suite, compression) = (body.vector(1)?, body.u16()?, body.bytes(1)?);
     let extensions = body.extensions()?;
     if !extensions
         .get(SUPPORTED_VERSIONS)
@@ -156,7 +156,7 @@ fn on_hello(
         .and_then(|it| it.tls13());
     let suite = suite.filter(|_| session.is_empty() && compression == [0]);
     let mut share = extensions.get(KEY_SHARE)?;
-    let (group, share) = (share.number()?, share.last_vector(2)?);
+    let (group, share) = (share.u16()?, share.last_vector(2)?);
     let exchange = shares.into_iter().find(|it| u16::from(it.group()) == group);
     let shared = exchange.and_then(|it| it.complete(share).ok());
     let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL_PARAMETER)?;
@@ -176,7 +176,7 @@ fn check_chain(
 ) -> Result<CertificateDer<'static>, Alert> {
     let mut body = Reader::body(received, CERTIFICATE)?;
     body.vector(1)?;
-    let (mut entries, mut chain) = (Reader(body.last_vector(3)?), Vec::new());
+    let (mut entries, mut chain) = (Reader::over(body.last_vector(3)?), Vec::new());
     while !entries.0.is_empty() {
         chain.push(CertificateDer::from(entries.vector(3)?));
         entries.vector(2)?;
@@ -202,7 +202,7 @@ fn check_signature(
     received: &[u8],
 ) -> Result<(), Alert> {
     let mut body = Reader::body(received, CERTIFICATE_VERIFY)?;
-    let (scheme, signature) = (body.number()?, body.last_vector(2)?);
+    let (scheme, signature) = (body.u16()?, body.last_vector(2)?);
     let mut known = config
         .provider
         .crypto

@@ -2,6 +2,7 @@
 
 use super::Alert;
 use alloc::vec::Vec;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 
 pub const CLIENT_HELLO: u8 = 1;
 pub const SERVER_HELLO: u8 = 2;
@@ -25,45 +26,44 @@ pub const TLS_1_3: [u8; 2] = [3, 4];
 /// More than any client sends; the search for duplicates is quadratic.
 const EXTENSIONS_MAX: usize = 64;
 
-pub struct Reader<'a>(pub &'a [u8]);
+pub(crate) type Reader<'a> = ByteReader<'a, Alert, BIG_ENDIAN>;
 
-impl<'a> Reader<'a> {
+impl ReadError for Alert {
+    const TRUNCATED: Self = Self::DECODE_ERROR;
+}
+
+pub(crate) trait ReaderExt<'a> {
     /// Reads the body of a complete message, which must be of type `kind`.
-    pub fn body(message: &'a [u8], kind: u8) -> Result<Self, Alert> {
+    fn body(message: &'a [u8], kind: u8) -> Result<Reader<'a>, Alert>;
+    /// Reads a vector with a length prefix of `width` bytes.
+    fn vector(&mut self, width: usize) -> Result<&'a [u8], Alert>;
+    /// Like `vector`, but rejects trailing bytes.
+    fn last_vector(self, width: usize) -> Result<&'a [u8], Alert>;
+    fn extensions(self) -> Result<Extensions<'a>, Alert>;
+}
+
+impl<'a> ReaderExt<'a> for Reader<'a> {
+    fn body(message: &'a [u8], kind: u8) -> Result<Reader<'a>, Alert> {
         match message {
-            [found, _, _, _, body @ ..] if *found == kind => Ok(Self(body)),
+            [found, _, _, _, body @ ..] if *found == kind => Ok(Self::over(body)),
             _ => Err(Alert::UNEXPECTED_MESSAGE),
         }
     }
 
-    pub fn take(&mut self, count: usize) -> Result<&'a [u8], Alert> {
-        self.0.split_off(..count).ok_or(Alert::DECODE_ERROR)
+    fn vector(&mut self, width: usize) -> Result<&'a [u8], Alert> {
+        let digits = self.bytes(width)?.iter();
+        self.bytes(digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
     }
 
-    pub fn number(&mut self) -> Result<u16, Alert> {
-        let bytes = self.take(2)?;
-        Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
-    }
-
-    /// Reads a vector with a length prefix of `width` bytes.
-    pub fn vector(&mut self, width: usize) -> Result<&'a [u8], Alert> {
-        let digits = self.take(width)?.iter();
-        self.take(digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
-    }
-
-    /// Like `vector`, but rejects trailing bytes.
-    pub fn last_vector(mut self, width: usize) -> Result<&'a [u8], Alert> {
+    fn last_vector(mut self, width: usize) -> Result<&'a [u8], Alert> {
         let bytes = self.vector(width)?;
-        self.0
-            .is_empty()
-            .then_some(bytes)
-            .ok_or(Alert::DECODE_ERROR)
+        self.is_empty().then_some(bytes).ok_or(Alert::DECODE_ERROR)
     }
 
-    pub fn extensions(self) -> Result<Extensions<'a>, Alert> {
-        let (mut list, mut all) = (Self(self.last_vector(2)?), Extensions(Vec::new()));
+    fn extensions(self) -> Result<Extensions<'a>, Alert> {
+        let (mut list, mut all) = (Self::over(self.last_vector(2)?), Extensions(Vec::new()));
         while !list.0.is_empty() {
-            let kind = list.number()?;
+            let kind = list.u16()?;
             if all.get(kind).is_ok() || all.0.len() == EXTENSIONS_MAX {
                 return Err(Alert::ILLEGAL_PARAMETER);
             }
@@ -79,7 +79,7 @@ impl<'a> Extensions<'a> {
     pub fn get(&self, kind: u16) -> Result<Reader<'a>, Alert> {
         let found = self.0.iter().find(|(it, _)| *it == kind);
         found
-            .map(|(_, bytes)| Reader(bytes))
+            .map(|(_, bytes)| Reader::over(bytes))
             .ok_or(Alert::MISSING_EXTENSION)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Alert;
 use super::keys::{KeyPair, Keys, Secret, expand};
-use super::message::{FINISHED, Reader, message};
+use super::message::{FINISHED, Reader, ReaderExt, message};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rustls::Tls13CipherSuite;

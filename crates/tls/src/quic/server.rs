@@ -73,7 +73,7 @@ impl State {
 impl<'a> ClientHello<'a> {
     fn parse(config: &Config, message: &'a [u8]) -> Result<Self, Alert> {
         let mut body = Reader::body(message, CLIENT_HELLO)?;
-        body.take(2 + 32)?;
+        body.bytes(2 + 32)?;
         let (session, suites, compression) = (body.vector(1)?, body.vector(2)?, body.vector(1)?);
         let extensions = body.extensions()?;
         let versions = extensions
@@ -89,7 +89,7 @@ impl<'a> ClientHello<'a> {
         let protocols = extensions
             .get(ALPN)
             .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?;
-        let mut protocols = Reader(protocols.last_vector(2)?);
+        let mut protocols = Reader::over(protocols.last_vector(2)?);
         while protocols
             .vector(1)
             .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?
@@ -107,9 +107,9 @@ impl<'a> ClientHello<'a> {
     /// The client's key share for our most preferred group.
     fn share(&self, config: &Config) -> Result<Option<(Group, &'a [u8])>, Alert> {
         for group in &config.provider.crypto.kx_groups {
-            let mut shares = Reader(self.extensions.get(KEY_SHARE)?.last_vector(2)?);
+            let mut shares = Reader::over(self.extensions.get(KEY_SHARE)?.last_vector(2)?);
             while !shares.0.is_empty() {
-                let (name, share) = (shares.number()?, shares.vector(2)?);
+                let (name, share) = (shares.u16()?, shares.vector(2)?);
                 if name == u16::from(group.name()) {
                     return Ok(Some((*group, share)));
                 }
@@ -154,8 +154,8 @@ impl<'a> ClientHello<'a> {
     }
 
     fn server_name(&self) -> Option<&'a str> {
-        let mut names = Reader(self.extensions.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
-        names.take(1).ok()?;
+        let mut names = Reader::over(self.extensions.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
+        names.bytes(1).ok()?;
         let name = core::str::from_utf8(names.vector(2).ok()?).ok();
         name.filter(|it| crate::is_server_name(it))
     }
