@@ -1,6 +1,7 @@
 //! Reads and writes big-endian fields with bounds checks.
 
 use core::fmt;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 /// An invalid field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,50 +13,44 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Reads fields from the front of a buffer.
+/// A [`ByteReader`] whose errors name the field.
 #[derive(Clone, Debug)]
-pub struct Reader<'a> {
-    rest: &'a [u8],
-}
+pub struct Reader<'a>(ByteReader<'a, DecodeError, BIG_ENDIAN>);
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self(ByteReader::over(bytes))
     }
 
     pub const fn rest(&self) -> &'a [u8] {
-        self.rest
+        self.0.0
     }
 
     pub fn bytes(&mut self, count: usize, name: &'static str) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(Malformed(name))?;
-        self.rest = rest;
-        Ok(taken)
+        self.0.bytes(count).map_err(|_| Malformed(name))
     }
 
     pub(crate) fn array<const N: usize>(
         &mut self,
         name: &'static str,
     ) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed(name))?;
-        self.rest = rest;
-        Ok(*taken)
+        self.0.array().map_err(|_| Malformed(name))
     }
 
     pub(crate) fn u8(&mut self, name: &'static str) -> Result<u8, Malformed> {
-        self.array(name).map(u8::from_be_bytes)
+        self.0.u8().map_err(|_| Malformed(name))
     }
 
     pub(crate) fn u16(&mut self, name: &'static str) -> Result<u16, Malformed> {
-        self.array(name).map(u16::from_be_bytes)
+        self.0.u16().map_err(|_| Malformed(name))
     }
 
     pub(crate) fn u32(&mut self, name: &'static str) -> Result<u32, Malformed> {
-        self.array(name).map(u32::from_be_bytes)
+        self.0.u32().map_err(|_| Malformed(name))
     }
 
     pub fn u64(&mut self, name: &'static str) -> Result<u64, Malformed> {
-        self.array(name).map(u64::from_be_bytes)
+        self.0.u64().map_err(|_| Malformed(name))
     }
 
     /// A `TPM2B`: bytes with a 16-bit length in front.
@@ -66,7 +61,7 @@ impl<'a> Reader<'a> {
 
     /// Fails if bytes are left.
     pub(crate) const fn finish(&self, name: &'static str) -> Result<(), Malformed> {
-        match self.rest.is_empty() {
+        match self.0.is_empty() {
             true => Ok(()),
             false => Err(Malformed(name)),
         }
