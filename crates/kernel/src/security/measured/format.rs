@@ -5,6 +5,7 @@
 //! a digest for each algorithm. A log may come from firmware or a file, so nothing in it is
 //! trusted.
 
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use rayos_base::hash::{DIGEST_BYTES_MAX, HashAlgorithm};
 
@@ -102,7 +103,7 @@ pub struct TcgEvent<'a> {
 #[derive(Clone)]
 pub struct TcgEvents<'a> {
     banks: LogBanks,
-    rest: &'a [u8],
+    rest: Reader<'a>,
     is_broken: bool,
 }
 
@@ -146,10 +147,10 @@ impl LogBanks {
 impl<'a> TcgEvent<'a> {
     /// The digest for an algorithm.
     pub fn digest(&self, banks: &LogBanks, algorithm: HashAlgorithm) -> Option<&'a [u8]> {
-        let mut rest = self.digests;
+        let mut rest = Reader::over(self.digests);
         while !rest.is_empty() {
-            let id = take_u16(&mut rest).ok()?;
-            let digest = take(&mut rest, banks.size_of(id)?).ok()?;
+            let id = rest.u16().ok()?;
+            let digest = rest.bytes(banks.size_of(id)?).ok()?;
             if id == algorithm.id() {
                 return Some(digest);
             }
@@ -167,26 +168,26 @@ impl<'a> TcgEvent<'a> {
 
 /// Parses the header of a log.
 pub fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
-    let mut rest = bytes;
-    let mut legacy = take(&mut rest, LEGACY_HEADER_BYTES)?;
-    let (pcr, kind) = (take_u32(&mut legacy)?, take_u32(&mut legacy)?);
-    take(&mut legacy, 20)?;
-    let length = take_u32(&mut legacy)?;
+    let mut rest = Reader::over(bytes);
+    let mut legacy = Reader::over(rest.bytes(LEGACY_HEADER_BYTES)?);
+    let (pcr, kind) = (legacy.u32()?, legacy.u32()?);
+    legacy.bytes(20)?;
+    let length = legacy.u32()?;
     if pcr != 0 || kind != EV_NO_ACTION {
         return Err(EventLogError::NotCryptoAgile);
     }
-    let mut header = take_data(&mut rest, length)?;
-    if take(&mut header, SPEC_ID.len())? != SPEC_ID {
+    let mut header = Reader::over(take_data(&mut rest, length)?);
+    if header.bytes(SPEC_ID.len())? != SPEC_ID {
         return Err(EventLogError::NotCryptoAgile);
     }
-    take(&mut header, SPEC_VERSION.len())?;
-    Ok(TcgEvents::of(read_banks(&mut header)?, rest))
+    header.bytes(SPEC_VERSION.len())?;
+    Ok(TcgEvents::of(read_banks(&mut header)?, rest.0))
 }
 
-fn read_banks(header: &mut &[u8]) -> Result<LogBanks, EventLogError> {
+fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
     let mut banks = LogBanks::default();
-    for _ in 0..take_u32(header)?.min(BANKS_MAX as u32 + 1) {
-        let (id, size) = (take_u16(header)?, take_u16(header)?);
+    for _ in 0..header.u32()?.min(BANKS_MAX as u32 + 1) {
+        let (id, size) = (header.u16()?, header.u16()?);
         let algorithm = HashAlgorithm::from_id(id);
         let is_right = algorithm.is_none_or(|known| known.digest_bytes() == usize::from(size));
         if !is_right || usize::from(size) > DIGEST_BYTES_MAX {
@@ -206,7 +207,7 @@ impl<'a> TcgEvents<'a> {
     pub const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
         Self {
             banks,
-            rest: bytes,
+            rest: Reader::over(bytes),
             is_broken: false,
         }
     }
@@ -217,28 +218,28 @@ impl<'a> TcgEvents<'a> {
 
     /// The bytes after the last event that was read.
     pub const fn rest(&self) -> &'a [u8] {
-        self.rest
+        self.rest.0
     }
 
     fn read_one(&mut self) -> Result<TcgEvent<'a>, EventLogError> {
-        let whole = self.rest;
+        let whole = self.rest.0;
         let rest = &mut self.rest;
-        let (pcr, kind) = (take_u32(rest)?, take_u32(rest)?);
-        let count = take_u32(rest)?;
+        let (pcr, kind) = (rest.u32()?, rest.u32()?);
+        let count = rest.u32()?;
         if count as usize != self.banks.0.len() {
             return Err(EventLogError::WrongDigests);
         }
-        let begin = *rest;
+        let begin = rest.0;
         for _ in 0..count {
-            let id = take_u16(rest)?;
+            let id = rest.u16()?;
             let size = self.banks.size_of(id).ok_or(EventLogError::WrongDigests)?;
-            take(rest, size)?;
+            rest.bytes(size)?;
         }
-        let digests = &begin[..begin.len() - rest.len()];
-        let length = take_u32(rest)?;
+        let digests = &begin[..begin.len() - rest.0.len()];
+        let length = rest.u32()?;
         let data = take_data(rest, length)?;
         Ok(TcgEvent {
-            raw: &whole[..whole.len() - rest.len()],
+            raw: &whole[..whole.len() - rest.0.len()],
             pcr,
             kind,
             digests,
@@ -291,31 +292,15 @@ pub fn emit(pcr: u8, kind: u32, data: &[u8], banks: &LogBanks, put: &mut dyn FnM
     put(data);
 }
 
-fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], EventLogError> {
-    let (taken, others) = rest
-        .split_at_checked(count)
-        .ok_or(EventLogError::Truncated)?;
-    *rest = others;
-    Ok(taken)
+type Reader<'a> = ByteReader<'a, EventLogError, LITTLE_ENDIAN>;
+
+impl ReadError for EventLogError {
+    const TRUNCATED: Self = Self::Truncated;
 }
 
-fn take_data<'a>(rest: &mut &'a [u8], length: u32) -> Result<&'a [u8], EventLogError> {
+fn take_data<'a>(rest: &mut Reader<'a>, length: u32) -> Result<&'a [u8], EventLogError> {
     match length > DATA_BYTES_MAX {
         true => Err(EventLogError::DataTooLong),
-        false => take(rest, length as usize),
+        false => rest.bytes(length as usize),
     }
-}
-
-fn take_u16(rest: &mut &[u8]) -> Result<u16, EventLogError> {
-    let bytes = take(rest, 2)?.try_into();
-    bytes
-        .map(u16::from_le_bytes)
-        .map_err(|_| EventLogError::Truncated)
-}
-
-fn take_u32(rest: &mut &[u8]) -> Result<u32, EventLogError> {
-    let bytes = take(rest, 4)?.try_into();
-    bytes
-        .map(u32::from_le_bytes)
-        .map_err(|_| EventLogError::Truncated)
 }

@@ -4,6 +4,7 @@
 //! different or older policy.
 
 use core::fmt;
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use rayos_base::limits::TPM_NV_BYTES;
 use rayos_tpm::client::{TpmError, TpmOutput};
@@ -111,34 +112,25 @@ impl PolicyRecord {
             return Err(PolicyRecordError::Empty);
         }
         let (head, sum) = bytes.split_at(CHECKSUM_AT);
-        let Some((magic, mut rest)) = head.split_at_checked(MAGIC.len()) else {
-            return Err(PolicyRecordError::Foreign);
-        };
-        let format = take(&mut rest).map(u32::from_le_bytes);
-        if magic != MAGIC || format != Some(FORMAT) {
+        let mut reader = ByteReader::<PolicyRecordError, LITTLE_ENDIAN>::over(head);
+        if reader.bytes(MAGIC.len())? != MAGIC || reader.u32()? != FORMAT {
             return Err(PolicyRecordError::Foreign);
         }
         if sha256(&[head]) != sum {
             return Err(PolicyRecordError::Damaged);
         }
-        Self::read(&mut rest).ok_or(PolicyRecordError::Foreign)
-    }
-
-    fn read(rest: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            policy_version: take(rest).map(u64::from_le_bytes)?,
-            policy_digest: take(rest)?,
-            audit_head: take(rest)?,
-            audit_entries: take(rest).map(u64::from_le_bytes)?,
-            stored: take(rest).map(u64::from_le_bytes)?,
+        Ok(Self {
+            policy_version: reader.u64()?,
+            policy_digest: reader.array()?,
+            audit_head: reader.array()?,
+            audit_entries: reader.u64()?,
+            stored: reader.u64()?,
         })
     }
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, others) = rest.split_first_chunk()?;
-    *rest = others;
-    Some(*taken)
+impl ReadError for PolicyRecordError {
+    const TRUNCATED: Self = Self::Foreign;
 }
 
 #[cfg(test)]
