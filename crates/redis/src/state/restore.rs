@@ -14,6 +14,7 @@ use super::value::{Bytes, Hash, Item, Set, Stored, Value};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::crc32c;
 
 /// A string may be longer than a command; keys, fields and members each arrived in one command.
@@ -129,13 +130,14 @@ impl SnapshotLoader {
     fn read_header(&mut self, header: &[u8]) -> Result<(), RestoreError> {
         let mut rest = header
             .strip_prefix(MAGIC)
+            .map(Reader::over)
             .ok_or(RestoreError::NotASnapshot)?;
-        let [version] = take(&mut rest)?;
+        let [version] = rest.array()?;
         if !(1..=VERSION).contains(&version) {
             return Err(RestoreError::Version(version));
         }
         if self.bytes_max.is_none() {
-            self.state.clock = u64::from_le_bytes(take(&mut rest)?);
+            self.state.clock = rest.u64()?;
         }
         self.state.is_migrated = version > LEGACY_VERSION;
         self.has_header = true;
@@ -143,8 +145,8 @@ impl SnapshotLoader {
     }
 
     fn read_record(&mut self, record: &[u8]) -> Result<(), RestoreError> {
-        let mut rest = record;
-        let [kind, _, _, _, _] = take(&mut rest)?;
+        let mut rest = Reader::over(record);
+        let [kind, _, _, _, _] = rest.array()?;
         match (kind, &mut self.current) {
             (ELEMENT, Some(current)) => {
                 read_element(&mut current.item.value, rest).ok_or(RestoreError::Damaged)?;
@@ -159,13 +161,13 @@ impl SnapshotLoader {
                 Ok(())
             }
             (DATABASE, None) if !self.is_complete => {
-                let [number] = take(&mut rest)?;
+                let [number] = rest.array()?;
                 self.database = number.into();
                 let keys = self.state.databases.get_mut(self.database);
                 let keys = keys.filter(|_| self.database < SYSTEM || self.state.is_migrated);
                 let keys = keys.ok_or(RestoreError::Damaged)?;
                 if self.bytes_max.is_none() {
-                    keys.changes = u64::from_le_bytes(take(&mut rest)?);
+                    keys.changes = rest.u64()?;
                 }
                 Ok(())
             }
@@ -177,28 +179,28 @@ impl SnapshotLoader {
                 Ok(())
             }
             (BACKUP_CHUNK, None) if !self.is_complete => {
-                let name = i64::from_le_bytes(take(&mut rest)?);
-                let since = u64::from_le_bytes(take(&mut rest)?);
+                let name = i64::from_le_bytes(rest.array()?);
+                let since = rest.u64()?;
                 let pending = self
                     .state
                     .pending_restore
                     .get_or_insert_with(PendingRestore::default);
                 (pending.name, pending.since) = (name, since);
-                pending.push(rest);
+                pending.push(rest.0);
                 Ok(())
             }
             (SHARD, None) if !self.is_complete => {
-                self.shard.extend_from_slice(rest);
+                self.shard.extend_from_slice(rest.0);
                 Ok(())
             }
             (PART, None) if !self.is_complete => {
-                let node = u32::from_le_bytes(take(&mut rest)?);
-                let client = u64::from_le_bytes(take(&mut rest)?);
+                let node = rest.u32()?;
+                let client = rest.u64()?;
                 let parts = &mut self.state.parts.incomplete;
-                parts.push(((node, client), rest.to_vec()));
+                parts.push(((node, client), rest.0.to_vec()));
                 Ok(())
             }
-            (END, None) if !self.is_complete && self.checksum.to_le_bytes() == rest => {
+            (END, None) if !self.is_complete && self.checksum.to_le_bytes() == rest.0 => {
                 self.is_complete = true;
                 Ok(())
             }
@@ -206,8 +208,8 @@ impl SnapshotLoader {
         }
     }
 
-    fn read_key(&mut self, mut rest: &[u8]) -> Result<(), RestoreError> {
-        let value = match take(&mut rest)? {
+    fn read_key(&mut self, mut rest: Reader<'_>) -> Result<(), RestoreError> {
+        let value = match rest.array()? {
             [0] => Bytes::default().into_value(),
             [1] => Hash::default().into_value(),
             [2] => List::default().into_value(),
@@ -215,14 +217,14 @@ impl SnapshotLoader {
             [4] => Sorted::default().into_value(),
             _ => return Err(RestoreError::Damaged),
         };
-        let expires = u64::from_le_bytes(take(&mut rest)?);
-        let version = u64::from_le_bytes(take(&mut rest)?);
-        let missing = u32::from_le_bytes(take(&mut rest)?);
+        let expires = rest.u64()?;
+        let version = rest.u64()?;
+        let missing = rest.u32()?;
         if missing == 0 {
             return Err(RestoreError::Damaged);
         }
         self.current = Some(Current {
-            name: rest.into(),
+            name: rest.0.into(),
             item: Item {
                 value,
                 version,
@@ -249,21 +251,21 @@ impl SnapshotLoader {
     }
 }
 
-fn read_element(value: &mut Value, mut rest: &[u8]) -> Option<()> {
+fn read_element(value: &mut Value, mut rest: Reader<'_>) -> Option<()> {
     match value {
-        Value::Bytes(bytes) => *bytes = Bytes::new(rest),
+        Value::Bytes(bytes) => *bytes = Bytes::new(rest.0),
         Value::Hash(hash) => {
-            let length = u32::from_le_bytes(take(&mut rest).ok()?);
-            let (field, value) = rest.split_at_checked(length as usize)?;
+            let length = rest.u32().ok()?;
+            let (field, value) = rest.0.split_at_checked(length as usize)?;
             hash.insert(field, value.into());
         }
-        Value::List(list) => list.push(ListEnd::Right, rest),
+        Value::List(list) => list.push(ListEnd::Right, rest.0),
         Value::Set(set) => {
-            set.insert(rest, ());
+            set.insert(rest.0, ());
         }
         Value::Sorted(sorted) => {
-            let score = f64::from_le_bytes(take(&mut rest).ok()?);
-            sorted.insert(rest, if score.is_nan() { return None } else { score });
+            let score = f64::from_le_bytes(rest.array().ok()?);
+            sorted.insert(rest.0, if score.is_nan() { return None } else { score });
         }
     }
     Some(())
@@ -284,8 +286,8 @@ fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, RestoreError> {
     Ok(bytes.split_at_checked(5 + length))
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], RestoreError> {
-    let (first, rest) = bytes.split_first_chunk().ok_or(RestoreError::Damaged)?;
-    *bytes = rest;
-    Ok(*first)
+type Reader<'a> = ByteReader<'a, RestoreError, LITTLE_ENDIAN>;
+
+impl ReadError for RestoreError {
+    const TRUNCATED: Self = Self::Damaged;
 }
