@@ -120,12 +120,9 @@ impl TextEditor {
         false
     }
 
-    /// Brings the cursor onto the screen.
+    /// Brings the cursor onto the screen; `on_key` has already scrolled up.
     fn scroll(&mut self) {
         let line = self.line_start(self.cursor);
-        if line <= self.top {
-            self.top = line;
-        }
         while self.cursor_position().0 >= self.rows() {
             self.top = self.next_line(self.top).unwrap_or(line);
         }

@@ -119,6 +119,10 @@ impl TextEditor {
             Key::End | Key::Control('e') => self.cursor = self.line_end(self.cursor),
             _ => {}
         }
+        // Scroll up now, not in `draw`: an edit before `top` would invalidate that offset.
+        if self.cursor < self.top {
+            self.top = self.line_start(self.cursor);
+        }
         EditorAction::Nothing
     }
 

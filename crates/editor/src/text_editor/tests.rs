@@ -120,3 +120,13 @@ fn a_text_that_is_full_says_so() {
     assert_eq!(editor.contents().len(), TEXT_FILE_BYTES_MAX);
     assert!(draw(&mut editor).contains("full"));
 }
+
+#[test]
+fn text_above_the_screen_can_change_between_two_draws() {
+    use Key::*;
+    let mut editor = editor("a\nb\nc\nd");
+    press(&mut editor, &[Down; 3]);
+    draw(&mut editor);
+    press(&mut editor, &[Up, Up, Up, Char('日'), Down]);
+    assert!(draw(&mut editor).starts_with("^[1;1H日a^[K"));
+}
