@@ -7,6 +7,7 @@ use crate::keys::Key;
 use crate::line::{TerminalSize, TerminalWriter};
 use crate::render::{RenderMode, ReportRenderer};
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::fixed::Text;
 use rayos_base::limits::SEARCH_MAX;
@@ -225,14 +226,13 @@ impl Lines {
 
     /// The first line at or after `from` that contains `text`.
     fn find(mut self, text: &str, from: usize, report: &Report) -> Option<usize> {
-        let mut line = String::new();
+        let mut line = Vec::new();
         loop {
             let number = self.number;
             let fragment = self.next_fragment(report)?;
             let is_end = fragment.ends_with(b"\n");
-            // A character split between two fragments is replaced and cannot match.
-            line.push_str(&String::from_utf8_lossy(fragment));
-            if number >= from && line.contains(text) {
+            line.extend_from_slice(fragment);
+            if number >= from && String::from_utf8_lossy(&line).contains(text) {
                 return Some(number);
             }
             if is_end {

@@ -111,3 +111,11 @@ fn the_keys_are_those_of_less() {
     );
     assert_eq!(outcome, PagerOutcome::Quit);
 }
+
+#[test]
+fn a_search_finds_a_character_that_spans_two_chunks() {
+    let mut report = Report::new();
+    report.text("").line(&*("x".repeat(CHUNK - 1) + "é"));
+    let lines = Lines::new(RenderMode::Text { columns: None });
+    assert_eq!(lines.find("é", 0, &report), Some(0));
+}
