@@ -353,6 +353,13 @@ fn urls_are_parsed_and_normalised() {
     }
 }
 
+#[test]
+fn a_query_may_contain_a_url() {
+    let url = Url::parse("host?u=http://a").unwrap();
+    let next = url.join("/login?next=http://a/").unwrap();
+    assert_eq!(format!("{next}"), "http://host/login?next=http://a/");
+}
+
 /// Starts a fetch into a file and queues the response.
 fn saving(response: &str) -> (Rig, StreamId) {
     let mut rig = Rig::new("http://10.0.0.1/x");

@@ -34,7 +34,7 @@ impl Url {
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a URL has no spaces and only ASCII characters; escape others as %20");
         }
-        let (is_https, rest) = match text.split_once("://") {
+        let (is_https, rest) = match split_scheme(text) {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("h3") => (true, rest),
@@ -90,7 +90,7 @@ impl Url {
 
     /// Resolves a `Location` header against this URL (RFC 9110, 10.2.2).
     pub(crate) fn join(&self, location: &str) -> Result<Self, &'static str> {
-        if location.contains("://") {
+        if split_scheme(location).is_some() {
             let next = Self::parse(location)?;
             return match self.is_https && !next.is_https {
                 true => Err("it leads from https to http"),
@@ -151,6 +151,11 @@ impl fmt::Display for Url {
 
 const fn default_port(is_https: bool) -> u16 {
     if is_https { 443 } else { 80 }
+}
+
+fn split_scheme(text: &str) -> Option<(&str, &str)> {
+    text.split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(['/', '?', '#']))
 }
 
 fn split_port(authority: &str, default: u16) -> Result<(&str, u16), &'static str> {
