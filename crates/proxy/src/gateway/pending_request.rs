@@ -4,6 +4,7 @@ use super::body::ProxiedBody;
 use super::message::MeshRequest;
 use super::mirror::RequestCopy;
 use super::registry::MeshRegistry;
+use super::session::Upstream;
 use crate::backend::BackendId;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
@@ -63,10 +64,12 @@ impl ProxiedRequest {
     /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
     pub(crate) fn forward(
         &mut self,
-        (client, server): (StreamId, StreamId),
+        client: StreamId,
+        upstream: Upstream,
         registry: &mut MeshRegistry,
         streams: &mut dyn Streams,
     ) -> Result<usize, BadChunk> {
+        let server = upstream.server;
         if let Some(rest @ [_, ..]) = self.head.get(self.sent..) {
             self.sent += streams.write(server, rest);
         }
@@ -75,6 +78,12 @@ impl ProxiedRequest {
         }
         let mut mirror = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
         let passed = self.body.forward(client, server, streams, &mut mirror)?;
+        if passed > 0
+            && let Some(service) = registry.get(self.service)
+            && let Some(backend) = service.group.get(upstream.backend)
+        {
+            backend.counters.sent_bytes += passed as u64;
+        }
         if self.body.is_done() {
             registry.copies.complete.extend(self.copy.take());
         }

@@ -78,7 +78,7 @@ impl Session {
             return Some(SessionPoll::Done);
         };
         let upstream = *upstream;
-        let up = pending.forward((self.client, upstream.server), cx.registry, streams);
+        let up = pending.forward(self.client, upstream, cx.registry, streams);
         let down = response
             .body
             .forward(upstream.server, self.client, streams, &mut |_| ());
@@ -139,7 +139,6 @@ impl Session {
         if let Some(service) = cx.registry.get(pending.service)
             && let Some(backend) = service.group.get(upstream.backend)
         {
-            backend.counters.sent_bytes += up as u64;
             backend.counters.received_bytes += down as u64;
         }
         Some(match up + down > 0 {

@@ -319,7 +319,7 @@ impl Session {
     ) -> Option<SessionPoll> {
         let (now, server) = (cx.now, upstream.server);
         let pending = self.pending.as_mut()?;
-        let Ok(forwarded) = pending.forward((self.client, server), cx.registry, streams) else {
+        let Ok(forwarded) = pending.forward(self.client, upstream, cx.registry, streams) else {
             self.release_upstream(upstream, cx, streams);
             self.reject(MeshRejection(
                 StatusCode::BAD_REQUEST,

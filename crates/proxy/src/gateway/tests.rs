@@ -85,6 +85,8 @@ fn response_is_forwarded_and_both_connections_are_reused() {
     assert!(rig.read(client).ends_with("\r\n\r\n2\r\nok\r\n0\r\n\r\n"));
     assert_eq!(rig.gateway.sessions.len(), 0);
     assert_eq!(rig.gateway.idle.len(), 2);
+    let backend = &rig.gateway.registry.services[0].group.backends()[0];
+    assert_eq!(backend.counters.sent_bytes, 2);
 }
 
 #[test]
