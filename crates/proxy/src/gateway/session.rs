@@ -272,6 +272,7 @@ impl Session {
                 self.retry(backend, "network is unreachable", cx);
             }
             Err(ConnectError::Full) => {
+                service.counters.errors += 1;
                 service.group.get(backend)?.on_end();
                 self.reject(MeshRejection(
                     StatusCode::UNAVAILABLE,
@@ -405,7 +406,8 @@ impl Session {
             }
             Ok(None) => {
                 drop_server(upstream, streams);
-                let group = &mut self.service(cx.registry)?.group;
+                service.counters.errors += 1;
+                let group = &mut service.group;
                 group.get(upstream.backend)?.on_end();
                 group.on_failure(now, upstream.backend, "no answer in time");
                 self.reject(MeshRejection(

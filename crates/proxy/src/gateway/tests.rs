@@ -213,6 +213,10 @@ fn each_rejection_has_its_status() {
     rig.now = rig.now + Duration::from_secs(1);
     rig.step();
     assert!(rig.read(first).starts_with("HTTP/1.1 504 "));
+    rig.streams.is_full = true;
+    let third = rig.send_request(GET);
+    assert!(rig.read(third).starts_with("HTTP/1.1 503 "));
+    assert_eq!(rig.gateway.registry.services[0].counters.errors, 2);
 }
 
 #[test]
