@@ -124,9 +124,7 @@ impl HealthProbe {
             self.response.extend_from_slice(&bytes[..count]);
             streams.consume(stream, count);
         }
-        let is_complete = self.response.len() == RESPONSE_BYTES_MAX
-            || state != StreamState::Open
-            || expected.is_empty();
+        let is_complete = self.response.len() == RESPONSE_BYTES_MAX || state != StreamState::Open;
         classify(&self.response, expected, is_complete)
     }
 }
@@ -216,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_backend_times_out() {
+    fn backend_that_stalls_in_the_status_line_times_out() {
         let check = HealthCheck::Http {
             path: "/".into(),
             expected: Box::default(),
@@ -233,6 +231,8 @@ mod tests {
         )
         .unwrap();
         let late = probe.deadline();
+        let server = streams.accept(80).expect("it has connected");
+        streams.write(server, b"HTTP/1");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);
         assert_eq!(result, Some(failed("timed out")));
