@@ -274,7 +274,7 @@ impl Lookup {
         }
     }
 
-    /// Completes the lookup and caches the result for `ttl`.
+    /// Completes the lookup and caches the result for `ttl`, or until an alias expires.
     fn finish(
         &mut self,
         result: Result<DnsAnswer, DnsError>,
@@ -287,6 +287,7 @@ impl Lookup {
             Err(_) => cx.counters.failed += 1,
         }
         if let Some(ttl) = ttl {
+            let ttl = ttl.min(self.ttl);
             cache.insert(cx.now, (&self.name, self.kind), ttl, result.clone());
         }
         self.state = State::Done(result);

@@ -161,6 +161,21 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
 }
 
 #[test]
+fn a_negative_answer_expires_with_its_alias() {
+    let mut rig = Rig::new();
+    rig.resolve(X, DnsRecordType::A);
+    rig.answer_next(OK, &[cname(X, 1, "y.example")]);
+    let (socket, server, question) = rig.next_query();
+    let soa = [name("ns"), name("root"), [1; 20].into()].concat();
+    let bytes = reply(&question, NO_SUCH_NAME, &[], &[("example", 6, 30, soa)]);
+    rig.wire.reply(socket, server, &bytes);
+    rig.step();
+    assert_eq!(rig.resolver.cached(rig.now), 1);
+    rig.wait(1_000);
+    assert_eq!(rig.resolver.cached(rig.now), 0);
+}
+
+#[test]
 fn a_truncated_reply_is_retried_over_tcp() {
     let mut rig = Rig::new();
     let id = rig.resolve(X, DnsRecordType::A);
