@@ -224,13 +224,8 @@ fn invalid_and_concurrent_commands_are_rejected() {
     }
     port.send(START, &command(12)).unwrap();
     assert_eq!(port.send(START, &command(12)), Err(TpmFault::Busy));
-    assert_eq!(
-        TpmFault::Busy,
-        crb()
-            .1
-            .send(START, &[])
-            .map_or(TpmFault::Busy, |()| TpmFault::Gone)
-    );
+    let refused = crb().1.send(START, &[]);
+    assert_eq!(refused, Err(TpmFault::BadCommand { bytes: 0 }));
 }
 
 #[test]
