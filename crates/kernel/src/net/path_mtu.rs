@@ -41,6 +41,7 @@ impl PathMtuCache {
         };
         let mtu = reported.max(min);
         let until = now + LIFETIME;
+        self.paths.retain(|path| now < path.until);
         let mut paths = self.paths.iter_mut();
         if let Some(path) = paths.find(|path| path.to == to) {
             // Only decrease: a forged message must not undo a genuine one.
@@ -84,6 +85,7 @@ mod tests {
         assert_eq!(paths.on_too_big(now, to, 0), IPV4_MTU_MIN);
         assert_eq!(paths.get(now, to), Some(IPV4_MTU_MIN));
         assert_eq!(paths.get(now + LIFETIME, to), None);
+        assert_eq!(paths.on_too_big(now + LIFETIME, to, 1400), 1400);
         for host in 0..200 {
             paths.on_too_big(now, [192, 0, 3, host].into(), 1000);
         }
