@@ -24,6 +24,19 @@ struct Key {
     identification: u32,
 }
 
+impl Key {
+    fn of(interface: usize, header: &IpHeader, fragment: Fragment) -> Self {
+        Self {
+            interface,
+            source: header.source,
+            destination: header.destination,
+            // RFC 8200 omits the protocol from the key; that of the first fragment applies.
+            protocol: if header.is_ipv6() { 0 } else { header.protocol },
+            identification: fragment.identification,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Datagram {
     key: Key,
@@ -76,14 +89,7 @@ impl Reassembly {
         payload: &[u8],
         pool: &mut PacketPool,
     ) -> FragmentOutcome {
-        let key = Key {
-            interface,
-            source: header.source,
-            destination: header.destination,
-            // RFC 8200 omits the protocol from the key; that of the first fragment applies.
-            protocol: if header.is_ipv6() { 0 } else { header.protocol },
-            identification: fragment.identification,
-        };
+        let key = Key::of(interface, header, fragment);
         let known = self
             .datagrams
             .iter()
@@ -133,9 +139,17 @@ impl Reassembly {
         Some(self.datagrams.len() - 1)
     }
 
-    /// Evicts the oldest datagram if all slots or all buffers are in use.
-    pub fn evict_if_full(&mut self, pool: &PacketPool) -> Option<AbandonedDatagram> {
-        let is_needed = self.datagrams.is_full() || pool.is_exhausted();
+    /// Evicts the oldest datagram if the fragment starts a new one and all slots or all buffers are in use.
+    pub fn evict_if_full(
+        &mut self,
+        interface: usize,
+        header: &IpHeader,
+        fragment: Fragment,
+        pool: &PacketPool,
+    ) -> Option<AbandonedDatagram> {
+        let key = Key::of(interface, header, fragment);
+        let is_full = self.datagrams.is_full() || pool.is_exhausted();
+        let is_needed = is_full && self.datagrams.iter().all(|datagram| datagram.key != key);
         // Datagrams are stored in order of arrival.
         is_needed.then(|| self.datagrams.remove(0))??.abandon()
     }

@@ -285,8 +285,12 @@ impl Rx<'_> {
         let Some(fragment) = header.fragment else {
             return;
         };
+        let (now, index) = (self.tx.now, ingress.interface);
         let stack = &mut self.tx.stack;
-        if let Some(evicted) = stack.reassembly.evict_if_full(&stack.pools.long) {
+        let evicted = stack
+            .reassembly
+            .evict_if_full(index, header, fragment, &stack.pools.long);
+        if let Some(evicted) = evicted {
             stack.count_drop(evicted.interface, Direction::In, DropReason::FragmentFull);
             if let Some(buffer) = evicted.buffer {
                 self.tx.recycle(buffer);
@@ -295,7 +299,6 @@ impl Rx<'_> {
         let payload = packet.get(header.payload_start..header.end);
         let payload = payload.unwrap_or_default();
         let stack = &mut self.tx.stack;
-        let (now, index) = (self.tx.now, ingress.interface);
         let memory = &mut stack.pools.long;
         let outcome = stack
             .reassembly

@@ -136,6 +136,21 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
 }
 
 #[test]
+fn all_datagrams_in_a_full_reassembly_table_can_complete() {
+    let mut rig = Rig::new();
+    rig.introduce_peer();
+    let request = echo(24);
+    let ids = 0..rayos_base::limits::REASSEMBLIES_MAX as u16;
+    for id in ids.clone() {
+        rig.inject(&ipv4(PEER_IP, 1, (id, 0, true), &request[..16]));
+    }
+    for id in ids {
+        let sent = rig.inject(&ipv4(PEER_IP, 1, (id, 16, false), &request[16..]));
+        assert_eq!(sent.len(), 1, "datagram {id}");
+    }
+}
+
+#[test]
 fn a_reassembly_timeout_is_reported_to_the_sender() {
     let mut rig = Rig::new();
     rig.introduce_peer();
