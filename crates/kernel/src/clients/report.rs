@@ -2,7 +2,7 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
-use core::fmt::{self, Display, Write};
+use core::fmt::{self, Display};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -121,15 +121,24 @@ fn body(shown: &[u8], whole_bytes: u64, report: &mut Report) {
                 text.push_truncated("\u{fffd}");
             }
         }
-        if text.is_truncated() {
-            // Free some space for the ellipsis.
-            text.pop();
-            let _ = text.write_str("...");
-        }
-        lines.line(text.as_str());
+        let ellipsis = if text.is_truncated() { "..." } else { "" };
+        lines.line(Value::Format(format_args!("{text}{ellipsis}")));
     }
     if whole_bytes > shown.len() as u64 {
         let rest = whole_bytes - shown.len() as u64;
         lines.line(Value::Format(format_args!("... and {rest} more bytes")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_line_ends_with_an_ellipsis() {
+        let mut report = Report::new();
+        body(&[b'x'; LINE_MAX + 1], LINE_MAX as u64 + 1, &mut report);
+        let line = report.block(0).unwrap().value(0, 0);
+        assert!(matches!(line, Value::Text(text) if text.ends_with("x...")));
     }
 }
