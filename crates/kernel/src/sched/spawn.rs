@@ -65,6 +65,8 @@ pub(super) fn prepare(
     thread.set_task(task);
     thread.is_notified.store(false, Relaxed);
     thread.run_nanos.store(0, Relaxed);
+    thread.waited_nanos.store(0, Relaxed);
+    thread.longest_wait_nanos.store(0, Relaxed);
     thread.switches.store(0, Relaxed);
     thread.stack_scanned_at.store(0, Relaxed);
     thread.context.prepare(stack.top(), run, slot);
