@@ -179,11 +179,6 @@ impl Api {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(API_WORKERS_MAX, used: self.workers_busy(), high_water: self.high_water));
-        visit(
-            &Usage::of("API_WORKERS_MAX", API_WORKERS_MAX)
-                .used(self.workers_busy() as u64)
-                .high_water(self.high_water as u64),
-        );
         visit(&self.live.usage());
         visit(&self.terminals.usage());
         visit(&self.credentials.offenders().usage());

@@ -390,3 +390,11 @@ fn an_unauthorized_upload_is_discarded() {
     rig.send_from(HOST, "PUT /images/hello:1", TOKEN, &"x".repeat(5000));
     assert_eq!((rig.lines.len(), rig.files.len()), (1, 0));
 }
+
+#[test]
+fn worker_usage_is_reported_once() {
+    let (rig, mut count) = (rig(), 0);
+    rig.api
+        .visit_usages(&mut |it| count += usize::from(it.name == "API_WORKERS_MAX"));
+    assert_eq!(count, 1);
+}
