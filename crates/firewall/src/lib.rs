@@ -77,7 +77,7 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 use rules::Rules;
 
-/// Rate limit for echo requests: enough for ordinary pings, too low for reflection attacks.
+/// Rate limit for echo requests that start a flow; those of a tracked flow are not limited.
 const ECHO_PER_S: u64 = 1_000;
 const ECHO_BURST: u64 = 100;
 /// Rate limit for replies to rejected packets; the excess is dropped silently.
