@@ -63,8 +63,8 @@ impl ChunkedDecoder {
         }
     }
 
-    /// For a proxied body: gRPC reports its errors in trailers.
-    pub const fn with_long_trailers() -> Self {
+    /// Allows trailers as long as a head: gRPC reports its errors in trailers.
+    pub(crate) const fn with_long_trailers() -> Self {
         Self {
             ignored_max: HTTP_HEADER_BYTES_MAX,
             ..Self::new()

@@ -1,13 +1,14 @@
-//! Parses the request line and the headers.
+//! Validates a request head for the server.
 //!
 //! Ambiguous requests are rejected to prevent smuggling (RFC 9112, 11.2): two body lengths, white space after a header
 //! name, two hosts.
 
+use crate::body::BodyFraming;
+use crate::http1::{self, Header, LENGTH_OVERFLOW, MessageHead};
 use crate::request::{Framing, Method, RequestHead};
 use crate::status::StatusCode;
 use crate::websocket::WebSocketHandshake;
 use core::mem::MaybeUninit;
-use httparse::Header;
 use rayos_base::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };
@@ -19,11 +20,11 @@ pub struct HttpError {
     pub message: &'static str,
 }
 
-const fn http_error(status: StatusCode, message: &'static str) -> HttpError {
+pub(crate) const fn http_error(status: StatusCode, message: &'static str) -> HttpError {
     HttpError { status, message }
 }
 
-const fn malformed(message: &'static str) -> HttpError {
+pub(crate) const fn malformed(message: &'static str) -> HttpError {
     http_error(StatusCode::BAD_REQUEST, message)
 }
 
@@ -40,7 +41,6 @@ pub(crate) const BODY_TOO_LONG: HttpError = http_error(
     "the body is longer than 2048 bytes",
 );
 pub const BAD_CHUNK: HttpError = malformed("the body is not a valid sequence of chunks");
-const TWO_LENGTHS: HttpError = malformed("the length of the body is given twice");
 const EMPTY_LINE: HttpError = malformed("there is an empty line in the middle of the headers");
 const BAD_LINE: HttpError = malformed("the first line is not METHOD TARGET HTTP/1.1");
 const OTHER_VERSION: HttpError = http_error(
@@ -95,17 +95,15 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
 
 /// Like `parse`, but without a limit on the body length.
 pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
-    let mut header_slots = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
-    let mut parsed = httparse::Request::new(&mut []);
-    match parsed.parse_with_uninit_headers(bytes, &mut header_slots) {
-        Ok(httparse::Status::Complete(length)) if length == bytes.len() => {}
-        Ok(_) => return Err(EMPTY_LINE),
-        Err(httparse::Error::Version) => return parse_later_version(bytes),
-        Err(error) => return Err(from_httparse(error)),
+    let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
+    match http1::parse_request(bytes, &mut slots) {
+        Ok(Some((method, target, head))) if head.length == bytes.len() => {
+            build_head(method, target, &head)
+        }
+        Ok(_) => Err(EMPTY_LINE),
+        Err(httparse::Error::Version) => parse_later_version(bytes),
+        Err(error) => Err(from_httparse(error)),
     }
-    let (method, target) = (parsed.method, parsed.path);
-    let line = (method.unwrap_or_default(), target.unwrap_or_default());
-    build_head(line, parsed.version == Some(1), parsed.headers)
 }
 
 /// HTTP/1.2 and later minor versions are read as HTTP/1.1 (RFC 9110, 2.5); `httparse` knows
@@ -133,7 +131,12 @@ fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
     match httparse::parse_headers(fields, &mut header_slots) {
         Ok(httparse::Status::Complete((length, headers))) if length == fields.len() => {
-            build_head((method, target), true, headers)
+            let head = MessageHead {
+                headers,
+                is_version_1_1: true,
+                length: bytes.len(),
+            };
+            build_head(method, target, &head)
         }
         Ok(_) => Err(EMPTY_LINE),
         Err(error) => Err(from_httparse(error)),
@@ -141,16 +144,17 @@ fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
 }
 
 fn build_head<'a>(
-    (method, target): (&'a str, &'a str),
-    is_version_1_1: bool,
-    headers: &[Header<'a>],
+    method: &str,
+    target: &'a str,
+    head: &MessageHead<'_, 'a>,
 ) -> Result<RequestHead<'a>, HttpError> {
+    let is_version_1_1 = head.is_version_1_1;
     let method = Method::parse(method).ok_or(http_error(
         StatusCode::NOT_IMPLEMENTED,
         "unknown method; use GET or POST",
     ))?;
     let mut fields = Fields::default();
-    for header in headers {
+    for header in head.headers {
         fields.add(header)?;
     }
     let target = Target::parse(method, target)?;
@@ -169,9 +173,9 @@ fn build_head<'a>(
         trace: fields.trace.filter(|_| !fields.has_two_traces),
         trace_state: fields.trace_state,
         websocket: fields.websocket,
-        framing: fields.framing(method, is_version_1_1)?,
+        framing: framing(method, head)?,
         expects_continue: fields.expects_continue && is_version_1_1,
-        keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
+        keeps_alive: head.keeps_alive(),
         is_version_1_1,
     })
 }
@@ -235,8 +239,6 @@ impl<'a> Target<'a> {
 #[derive(Default)]
 struct Fields<'a> {
     host: Option<&'a str>,
-    length: Option<usize>,
-    is_chunked: bool,
     accept: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
     origin: Option<&'a [u8]>,
@@ -247,8 +249,6 @@ struct Fields<'a> {
     has_two_traces: bool,
     websocket: WebSocketHandshake<'a>,
     expects_continue: bool,
-    closes: bool,
-    keeps_alive: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -272,17 +272,11 @@ impl<'a> Fields<'a> {
                 self.has_two_traces |= self.trace.replace(value).is_some();
                 Ok(())
             }
-            10 if is("connection") => {
-                self.set_connection(value);
-                Ok(())
-            }
             13 if is("authorization") => only_once(&mut self.authorization, value),
             13 if is("if-none-match") => {
                 self.if_none_match = Some(value);
                 Ok(())
             }
-            14 if is("content-length") => self.set_length(value),
-            17 if is("transfer-encoding") => self.set_encoding(value),
             7 if is("upgrade") => {
                 self.websocket.upgrade = Some(value);
                 Ok(())
@@ -320,55 +314,20 @@ impl<'a> Fields<'a> {
             )),
         }
     }
+}
 
-    fn set_connection(&mut self, value: &[u8]) {
-        for option in value.split(|byte| *byte == b',') {
-            let option = option.trim_ascii();
-            self.closes |= option.eq_ignore_ascii_case(b"close");
-            self.keeps_alive |= option.eq_ignore_ascii_case(b"keep-alive");
-        }
-    }
-
-    fn set_length(&mut self, value: &[u8]) -> Result<(), HttpError> {
-        if self.length.is_some() {
-            return Err(TWO_LENGTHS);
-        }
-        let digits = core::str::from_utf8(value)
-            .ok()
-            .filter(|text| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
-            .ok_or(malformed("Content-Length is not a number"))?;
+fn framing(method: Method, head: &MessageHead<'_, '_>) -> Result<Framing, HttpError> {
+    match head.request_body() {
+        Ok(BodyFraming::Chunks(_)) if method == Method::Put => Err(http_error(
+            StatusCode::LENGTH_REQUIRED,
+            "the length of the file is missing; send it in Content-Length",
+        )),
+        Ok(BodyFraming::Chunks(_)) => Ok(Framing::Chunked),
+        Ok(BodyFraming::Length(0) | BodyFraming::Stream) => Ok(Framing::None),
+        Ok(BodyFraming::Length(length)) => Ok(Framing::Length(length as usize)),
         // A length that overflows counts as too long.
-        self.length = Some(digits.parse().unwrap_or(usize::MAX));
-        Ok(())
-    }
-
-    fn set_encoding(&mut self, value: &[u8]) -> Result<(), HttpError> {
-        if self.is_chunked {
-            return Err(TWO_LENGTHS);
-        }
-        self.is_chunked = value.eq_ignore_ascii_case(b"chunked");
-        match self.is_chunked {
-            true => Ok(()),
-            false => Err(http_error(
-                StatusCode::NOT_IMPLEMENTED,
-                "the only supported transfer encoding is chunked",
-            )),
-        }
-    }
-
-    fn framing(&self, method: Method, is_version_1_1: bool) -> Result<Framing, HttpError> {
-        let is_upload = method == Method::Put;
-        match (self.is_chunked, self.length) {
-            (true, None) if is_upload => Err(http_error(
-                StatusCode::LENGTH_REQUIRED,
-                "the length of the file is missing; send it in Content-Length",
-            )),
-            (true, Some(_)) => Err(TWO_LENGTHS),
-            (true, None) if !is_version_1_1 => Err(malformed("HTTP/1.0 has no chunks")),
-            (true, None) => Ok(Framing::Chunked),
-            (false, None | Some(0)) => Ok(Framing::None),
-            (false, Some(length)) => Ok(Framing::Length(length)),
-        }
+        Err(LENGTH_OVERFLOW) => Ok(Framing::Length(usize::MAX)),
+        Err(error) => Err(error),
     }
 }
 

@@ -31,12 +31,14 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod alt_svc;
+mod body;
 mod chunked;
 pub mod client;
 mod connection;
 mod date;
 mod escapes;
 mod head;
+pub mod http1;
 pub mod http2;
 pub mod http3;
 pub mod quic;
@@ -51,6 +53,7 @@ mod view;
 pub mod websocket;
 
 pub use alt_svc::AltSvc;
+pub use body::BodyFraming;
 pub use chunked::{BadChunk, ChunkedDecoder};
 pub use client::{Fetch, FetchContext, FetchError, FetchSummary, Host, PostBody, Url};
 pub use connection::IDLE_TIME;

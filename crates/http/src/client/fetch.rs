@@ -6,8 +6,9 @@
 use super::FetchContext;
 use super::fetch_error::FetchError;
 use super::request::{OutgoingRequest, PostBody};
-use super::response::{self, BodyEnd, FetchSummary};
+use super::response::{self, FetchSummary};
 use super::url::{Host, Url};
+use crate::BodyFraming;
 use alloc::boxed::Box;
 use alloc::string::String;
 use core::net::IpAddr;
@@ -37,7 +38,7 @@ enum Phase {
     Connecting(StreamId),
     Sending(StreamId, OutgoingRequest),
     Head(StreamId),
-    Body(StreamId, BodyEnd),
+    Body(StreamId, BodyFraming),
     /// The body is complete, but the file is not durable yet.
     Saving(FileId),
     Done(Result<(), FetchError>),
@@ -372,18 +373,13 @@ impl Fetch {
         };
         let stream = *stream;
         let arrived = cx.streams.readable(stream);
-        let has_ended = match end {
-            BodyEnd::Length(left) => *left == 0,
-            BodyEnd::Chunks(chunks) => chunks.is_done(),
-            BodyEnd::Stream => false,
-        };
-        if has_ended {
+        if end.is_done() {
             return Ok(self.on_body_end(stream, cx));
         }
         if arrived.is_empty() {
             let is_over = cx.streams.state(stream) == StreamState::Ended;
             return match cx.streams.state(stream) {
-                StreamState::Ended if matches!(end, BodyEnd::Stream) => {
+                StreamState::Ended if matches!(end, BodyFraming::Stream) => {
                     Ok(self.on_body_end(stream, cx))
                 }
                 _ if is_over => Err(FetchError::Broken(
@@ -403,14 +399,14 @@ impl Fetch {
             return Ok(false);
         }
         let (framing_bytes, data) = match end {
-            BodyEnd::Length(left) => {
+            BodyFraming::Length(left) => {
                 let data = (arrived.len() as u64).min(*left);
                 *left -= data;
                 // Bounded by `arrived.len()`.
                 (0, data as usize)
             }
-            BodyEnd::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,
-            BodyEnd::Stream => (0, arrived.len()),
+            BodyFraming::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,
+            BodyFraming::Stream => (0, arrived.len()),
         };
         if self.has_preview {
             let space = self.preview.capacity() - self.preview.len();

@@ -1,7 +1,7 @@
 //! Response head parser, and the summary of a fetch.
 
 use super::url::Url;
-use crate::chunked::ChunkedDecoder;
+use crate::{BodyFraming, http1};
 use core::mem::MaybeUninit;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Text;
@@ -48,14 +48,6 @@ impl FetchSummary {
     }
 }
 
-/// How the end of the body is found.
-pub enum BodyEnd {
-    Length(u64),
-    Chunks(ChunkedDecoder),
-    /// The end of the stream.
-    Stream,
-}
-
 pub struct ResponseHead<'a> {
     pub status: u16,
     pub reason: &'a str,
@@ -63,7 +55,7 @@ pub struct ResponseHead<'a> {
     pub location: Option<&'a str>,
     pub challenge: Option<&'a str>,
     pub retry_after: Option<Duration>,
-    pub end: BodyEnd,
+    pub end: BodyFraming,
     /// Length of the head in bytes.
     pub length: usize,
 }
@@ -89,18 +81,14 @@ pub struct BadResponse;
 
 /// Returns `None` while the head is incomplete.
 pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
-    let mut headers = [const { MaybeUninit::uninit() }; HTTP_HEADERS_MAX];
-    let mut parsed = httparse::Response::new(&mut []);
-    let config = httparse::ParserConfig::default();
-    let length = match config.parse_response_with_uninit_headers(&mut parsed, bytes, &mut headers) {
-        Ok(httparse::Status::Complete(length)) => length,
-        Ok(httparse::Status::Partial) => return Ok(None),
-        Err(_) => return Err(BadResponse),
+    let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
+    let parsed = http1::parse_response(bytes, &mut slots).map_err(|_| BadResponse)?;
+    let Some((status, reason, head)) = parsed else {
+        return Ok(None);
     };
-    let status = parsed.code.ok_or(BadResponse)?;
     let (mut content_type, mut location, mut retry_after) = (None, None, None);
-    let (mut body_length, mut is_chunked, mut challenge) = (None, false, None);
-    for header in parsed.headers.iter() {
+    let mut challenge = None;
+    for header in head.headers {
         let text = core::str::from_utf8(header.value).ok().map(str::trim);
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
         if is("content-type") {
@@ -113,39 +101,16 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
             // The date form is ignored (RFC 9110, 10.2.3).
             let seconds = text.and_then(|text| text.parse().ok());
             retry_after = seconds.map(Duration::from_secs);
-        } else if is("transfer-encoding") {
-            is_chunked = text.is_some_and(|text| text.eq_ignore_ascii_case("chunked"));
-            if !is_chunked {
-                return Err(BadResponse);
-            }
-        } else if is("content-length") {
-            let digits = text.filter(|_| header.value.iter().all(u8::is_ascii_digit));
-            let length: u64 = digits
-                .and_then(|text| text.parse().ok())
-                .ok_or(BadResponse)?;
-            if body_length
-                .replace(length)
-                .is_some_and(|other| other != length)
-            {
-                return Err(BadResponse);
-            }
         }
     }
-    let end = match (status, is_chunked, body_length) {
-        (204 | 304, ..) => BodyEnd::Length(0),
-        (_, true, Some(_)) => return Err(BadResponse),
-        (_, true, None) => BodyEnd::Chunks(ChunkedDecoder::new()),
-        (_, false, Some(length)) => BodyEnd::Length(length),
-        (_, false, None) => BodyEnd::Stream,
-    };
     Ok(Some(ResponseHead {
         status,
-        reason: parsed.reason.unwrap_or_default(),
+        reason,
         content_type,
         location,
         challenge,
         retry_after,
-        end,
-        length,
+        end: head.response_body(status, false).map_err(|_| BadResponse)?,
+        length: head.length,
     }))
 }

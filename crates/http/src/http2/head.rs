@@ -3,6 +3,7 @@
 //! Invariant: no field can add a line to the text or move the end of the message. `None` means malformed.
 
 use super::hpack::HeaderFields;
+use crate::http1::parse_decimal;
 use crate::is_token;
 use alloc::vec::Vec;
 
@@ -189,9 +190,4 @@ fn append(text: &mut Vec<u8>, parts: &[&[u8]]) {
     for part in parts {
         text.extend_from_slice(part);
     }
-}
-
-pub(crate) fn parse_decimal(digits: &[u8]) -> Option<u64> {
-    let text = core::str::from_utf8(digits).ok()?;
-    text.parse().ok().filter(|_| !text.starts_with('+'))
 }

@@ -2,9 +2,10 @@
 //!
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 
-use super::head::{CONNECTION_HEADERS, RequestTraits, parse_decimal};
-use crate::ChunkedDecoder;
+use super::head::{CONNECTION_HEADERS, RequestTraits};
+use crate::{BodyFraming, ChunkedDecoder, http1};
 use alloc::vec::Vec;
+use core::mem::MaybeUninit;
 use httparse::{EMPTY_HEADER, Header, Status};
 use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 
@@ -103,6 +104,14 @@ impl OutgoingMessage {
         }
     }
 
+    fn of_body(body: BodyFraming) -> Self {
+        match body {
+            BodyFraming::Length(length) => Self::of_length(length),
+            BodyFraming::Chunks(chunks) => Self::Chunks(chunks, Vec::new()),
+            BodyFraming::Stream => Self::UntilFinish,
+        }
+    }
+
     const fn of_length(length: u64) -> Self {
         match length {
             0 => Self::Ended,
@@ -120,28 +129,25 @@ fn encode_request(
     encode: FieldEncoder,
     block: &mut Vec<u8>,
 ) -> Option<Parsed> {
-    let mut header_slots = [EMPTY_HEADER; HEADERS_MAX];
-    let mut request = httparse::Request::new(&mut header_slots);
-    let Status::Complete(length) = request.parse(head).ok()? else {
+    let mut slots = [MaybeUninit::uninit(); HEADERS_MAX];
+    let Some((method, target, request)) = http1::parse_request(head, &mut slots).ok()? else {
         return Some(Status::Partial);
     };
-    traits.is_head = request.method == Some("HEAD");
-    traits.is_version_1_0 = request.version == Some(0);
-    encode(":method", request.method?.as_bytes(), block);
+    traits.is_head = method == "HEAD";
+    traits.is_version_1_0 = !request.is_version_1_1;
+    encode(":method", method.as_bytes(), block);
     let scheme = if traits.is_https { "https" } else { "http" };
     encode(":scheme", scheme.as_bytes(), block);
-    encode(":path", request.path?.as_bytes(), block);
+    encode(":path", target.as_bytes(), block);
     let mut headers = request.headers.iter();
     if let Some(host) = headers.find(|it| it.name.eq_ignore_ascii_case("host")) {
         encode(":authority", host.value.trim_ascii(), block);
     }
     // gRPC servers refuse requests without it.
     encode("te", b"trailers", block);
-    let body = encode_headers(request.headers, encode, block);
-    Some(Status::Complete((
-        length,
-        body.unwrap_or(OutgoingMessage::Ended),
-    )))
+    encode_headers(request.headers, encode, block);
+    let body = OutgoingMessage::of_body(request.request_body().ok()?);
+    Some(Status::Complete((request.length, body)))
 }
 
 fn encode_response(
@@ -150,23 +156,19 @@ fn encode_response(
     encode: FieldEncoder,
     block: &mut Vec<u8>,
 ) -> Option<Parsed> {
-    let mut header_slots = [EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut header_slots);
-    let Status::Complete(length) = response.parse(head).ok()? else {
+    let mut slots = [MaybeUninit::uninit(); HEADERS_MAX];
+    let Some((status, _, response)) = http1::parse_response(head, &mut slots).ok()? else {
         return Some(Status::Partial);
     };
-    let status = response.code?;
     let digits = [100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8);
     encode(":status", &digits, block);
-    let body = encode_headers(response.headers, encode, block);
+    encode_headers(response.headers, encode, block);
     let next = match status {
         ..100 | 101 => return None,
         100..200 => OutgoingMessage::Response(Vec::new()),
-        204 | 304 => OutgoingMessage::Ended,
-        _ if request.is_head => OutgoingMessage::Ended,
-        _ => body.unwrap_or(OutgoingMessage::UntilFinish),
+        _ => OutgoingMessage::of_body(response.response_body(status, request.is_head).ok()?),
     };
-    Some(Status::Complete((length, next)))
+    Some(Status::Complete((response.length, next)))
 }
 
 fn encode_trailers(text: &[u8], encode: FieldEncoder) -> Option<MessagePart<'static>> {
@@ -176,34 +178,19 @@ fn encode_trailers(text: &[u8], encode: FieldEncoder) -> Option<MessagePart<'sta
         return None;
     };
     let mut block = Vec::new();
-    match encode_headers(headers, encode, &mut block) {
+    encode_headers(headers, encode, &mut block);
+    match http1::framing(headers, true).ok()? {
         Some(_) => None,
         None if block.is_empty() => Some(MessagePart::Data(&[])),
         None => Some(MessagePart::Block(block)),
     }
 }
 
-/// Returns the body framing that the headers announce.
-fn encode_headers(
-    headers: &[Header<'_>],
-    encode: FieldEncoder,
-    block: &mut Vec<u8>,
-) -> Option<OutgoingMessage> {
-    let mut body = None;
+fn encode_headers(headers: &[Header<'_>], encode: FieldEncoder, block: &mut Vec<u8>) {
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
-        let value = header.value.trim_ascii();
-        if is("content-length") {
-            body = parse_decimal(value).map(OutgoingMessage::of_length);
-        } else if is("transfer-encoding") {
-            body = Some(OutgoingMessage::Chunks(
-                ChunkedDecoder::with_long_trailers(),
-                Vec::new(),
-            ));
-        }
         if !(CONNECTION_HEADERS.into_iter().any(is) || is("host") || is("te")) {
-            encode(header.name, value, block);
+            encode(header.name, header.value.trim_ascii(), block);
         }
     }
-    body
 }

@@ -5,9 +5,9 @@ use crate::objects::ObjectName;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use core::fmt::Write;
-use rayos_http::unescape;
+use core::mem::MaybeUninit;
+use rayos_http::{BodyFraming, http1, unescape};
 
 const HEADERS_MAX: usize = 96;
 const KEY_BYTES_MAX: usize = 1024;
@@ -79,15 +79,12 @@ impl S3Request {
     }
 
     fn parse_head(head: &[u8]) -> Option<Self> {
-        let mut lines = vec![httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut parsed = httparse::Request::new(&mut lines);
-        parsed
-            .parse(head)
-            .ok()
-            .filter(|it| *it == httparse::Status::Complete(head.len()))?;
-        let (path, query) = parsed.path?.split_once('?').unwrap_or((parsed.path?, ""));
+        let mut slots = [MaybeUninit::uninit(); HEADERS_MAX];
+        let parsed = http1::parse_request(head, &mut slots).ok()?;
+        let (method, target, head) = parsed.filter(|it| it.2.length == head.len())?;
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut request = Self {
-            method: parsed.method?.into(),
+            method: method.into(),
             path: path.into(),
             name: ObjectName::parse(&decode(path)?),
             ..Self::default()
@@ -100,19 +97,20 @@ impl S3Request {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             request.query.insert(decode(name)?, decode(value)?);
         }
-        for line in parsed.headers.iter() {
+        for line in head.headers {
             let value = str::from_utf8(line.value).ok()?.trim_ascii();
             let known = request.headers.entry(line.name.to_ascii_lowercase());
             known
                 .and_modify(|it| it.extend([",", value]))
                 .or_insert_with(|| value.into());
         }
-        let length = request.header("content-length").unwrap_or("0");
-        request.length = length.parse().ok().filter(|_| !length.starts_with('+'))?;
-        request.keeps_alive = parsed.version == Some(1)
-            && request
-                .header("connection")
-                .is_none_or(|it| !it.eq_ignore_ascii_case("close"));
+        request.length = match head.request_body() {
+            Ok(BodyFraming::Length(length)) => length,
+            // `parse` answers any transfer coding with 411.
+            _ if request.header("transfer-encoding").is_some() => 0,
+            _ => return None,
+        };
+        request.keeps_alive = head.is_version_1_1 && head.keeps_alive();
         Some(request)
     }
 

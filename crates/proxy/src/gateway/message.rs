@@ -2,13 +2,13 @@
 //!
 //! Ambiguous messages are rejected to prevent smuggling (RFC 9112, 11.2). Hop-by-hop headers are removed.
 
-use super::body::ProxiedBody;
 use alloc::vec::Vec;
+use core::mem::MaybeUninit;
 use core::net::IpAddr;
-use httparse::{Header, Status as Parsed};
 use rayos_base::fixed::Vec as Few;
 use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
-use rayos_http::{ChunkedDecoder, StatusCode};
+use rayos_http::http1::{self, Header, ParseError};
+use rayos_http::{BodyFraming, StatusCode};
 use rayos_socket::stream::{StreamId, Streams};
 
 type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
@@ -40,7 +40,7 @@ pub struct MeshRequest<'a> {
     /// The name without the port.
     pub host: &'a str,
     headers: Headers<'a>,
-    pub body: ProxiedBody,
+    pub body: BodyFraming,
     pub is_version_1_1: bool,
     pub keeps_alive: bool,
     /// The client requests another protocol, such as WebSocket.
@@ -50,68 +50,20 @@ pub struct MeshRequest<'a> {
     pub length: usize,
 }
 
-/// Connection options and body framing found in the headers.
-#[derive(Default)]
-struct Fields {
-    length: Option<u64>,
-    is_chunked: bool,
-    closes: bool,
-    keeps_alive: bool,
-    upgrades: bool,
-}
-
-impl Fields {
-    fn read(headers: &[Header<'_>]) -> Option<Self> {
-        let mut fields = Self::default();
-        for header in headers {
-            let value = header.value.trim_ascii();
-            let is = |name: &str| header.name.eq_ignore_ascii_case(name);
-            if is("content-length") {
-                let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-                let digits = core::str::from_utf8(value).ok().filter(|_| is_number)?;
-                if fields.length.replace(digits.parse().ok()?).is_some() {
-                    return None;
-                }
-            } else if is("transfer-encoding") {
-                if fields.is_chunked || !value.eq_ignore_ascii_case(b"chunked") {
-                    return None;
-                }
-                fields.is_chunked = true;
-            } else if is("connection") {
-                for option in value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
-                    fields.closes |= option.eq_ignore_ascii_case(b"close");
-                    fields.keeps_alive |= option.eq_ignore_ascii_case(b"keep-alive");
-                    fields.upgrades |= option.eq_ignore_ascii_case(b"upgrade");
-                }
-            }
-        }
-        (!fields.is_chunked || fields.length.is_none()).then_some(fields)
-    }
-
-    /// Returns `None` if no header announces a body.
-    fn body(&self) -> Option<ProxiedBody> {
-        match self.is_chunked {
-            true => Some(ProxiedBody::Chunks(ChunkedDecoder::with_long_trailers())),
-            false => self.length.map(ProxiedBody::Length),
-        }
-    }
-}
-
 impl<'a> MeshRequest<'a> {
     /// Returns `None` while the head is incomplete.
     pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, MeshRejection> {
-        let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-        let mut parsed = httparse::Request::new(&mut header_slots);
-        let length = match parsed.parse(bytes) {
-            Ok(Parsed::Complete(length)) => length,
-            Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
-            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(TOO_LONG),
+        let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
+        let (method, target, head) = match http1::parse_request(bytes, &mut slots) {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
+            Ok(None) | Err(ParseError::TooManyHeaders) => return Err(TOO_LONG),
             Err(_) => return Err(MALFORMED),
         };
-        let fields = Fields::read(parsed.headers).ok_or(BAD_LENGTH)?;
+        let body = head.request_body().map_err(|_| BAD_LENGTH)?;
         let mut headers = Headers::new();
         headers
-            .extend_from_slice(parsed.headers)
+            .extend_from_slice(head.headers)
             .map_err(|_| TOO_LONG)?;
         // Every proxy hop adds one of these headers.
         let hops = headers
@@ -123,12 +75,7 @@ impl<'a> MeshRequest<'a> {
                 "loop detected: the request has passed too many proxies",
             ));
         }
-        let is_version_1_1 = parsed.version == Some(1);
-        if fields.is_chunked && !is_version_1_1 {
-            // Chunks are unknown to HTTP/1.0: a server may take them for the next request (RFC 9112, 6.1).
-            return Err(BAD_LENGTH);
-        }
-        let target = parsed.path.ok_or(MALFORMED)?;
+        let is_version_1_1 = head.is_version_1_1;
         let (authority, target) = split_target(target).ok_or(MALFORMED)?;
         let mut hosts = headers
             .iter()
@@ -141,7 +88,7 @@ impl<'a> MeshRequest<'a> {
             ));
         }
         let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
-        let mut upgrades = fields.upgrades;
+        let mut upgrades = head.has_connection_option(b"upgrade");
         for header in headers.iter_mut() {
             if let Some(authority) = authority.filter(|_| header.name.eq_ignore_ascii_case("host"))
             {
@@ -157,19 +104,18 @@ impl<'a> MeshRequest<'a> {
         }
         Ok(Some(Self {
             // After CONNECT, the instance would take other clients' requests for data of a tunnel.
-            method: parsed
-                .method
+            method: Some(method)
                 .filter(|it| *it != "CONNECT")
                 .ok_or(MALFORMED)?,
             target,
             host: without_port(authority.unwrap_or(host).trim()),
             headers,
-            body: fields.body().unwrap_or(ProxiedBody::NONE),
+            body,
             is_version_1_1,
-            keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
+            keeps_alive: head.keeps_alive(),
             upgrades,
             is_https: false,
-            length,
+            length: head.length,
         }))
     }
 
@@ -239,7 +185,7 @@ pub struct MeshResponse<'a> {
     pub status: u16,
     reason: &'a str,
     headers: Headers<'a>,
-    pub body: ProxiedBody,
+    pub body: BodyFraming,
     /// Whether the back end accepts another request on this connection.
     pub keeps_alive: bool,
     pub length: usize,
@@ -249,39 +195,26 @@ impl<'a> MeshResponse<'a> {
     /// Returns `None` while the head is incomplete. A response to HEAD has no body.
     pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, &'static str> {
         const MALFORMED: &str = "the answer is not valid HTTP";
-        let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-        let mut parsed = httparse::Response::new(&mut header_slots);
-        let length = match parsed.parse(bytes) {
-            Ok(Parsed::Complete(length)) => length,
-            Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
-            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => {
-                return Err(LONG_RESPONSE);
-            }
+        let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
+        let (status, reason, head) = match http1::parse_response(bytes, &mut slots) {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
+            Ok(None) | Err(ParseError::TooManyHeaders) => return Err(LONG_RESPONSE),
             Err(_) => return Err(MALFORMED),
         };
-        let status = parsed.code.ok_or(MALFORMED)?;
-        let fields = Fields::read(parsed.headers).ok_or(MALFORMED)?;
-        if fields.is_chunked && parsed.version != Some(1) {
-            return Err(MALFORMED);
-        }
+        let body = head.response_body(status, is_head).map_err(|_| MALFORMED)?;
         let mut headers = Headers::new();
         headers
-            .extend_from_slice(parsed.headers)
+            .extend_from_slice(head.headers)
             .map_err(|_| MALFORMED)?;
-        let is_empty = is_head || matches!(status, 100..200 | 204 | 304);
-        let body = match is_empty {
-            true => ProxiedBody::NONE,
-            false => fields.body().unwrap_or(ProxiedBody::Stream),
-        };
-        let is_persistent = parsed.version == Some(1) || fields.keeps_alive;
-        let keeps_alive = is_persistent && !fields.closes && !matches!(body, ProxiedBody::Stream);
+        let keeps_alive = head.keeps_alive() && !matches!(body, BodyFraming::Stream);
         Ok(Some(Self {
             status,
-            reason: parsed.reason.unwrap_or_default(),
+            reason,
             headers,
             body,
             keeps_alive,
-            length,
+            length: head.length,
         }))
     }
 

@@ -3,7 +3,6 @@
 //! Limits: `MIRRORS_MAX` copies at a time, of `MIRROR_BYTES_MAX` each; others are counted and dropped.
 //! Invariant: the original request never waits for its copy.
 
-use super::body::ProxiedBody;
 use super::message::{MeshResponse, read_head};
 use super::pending_request::ProxiedRequest;
 use super::service::MeshService;
@@ -14,6 +13,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
+use rayos_http::BodyFraming;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// Allocates request copies, and queues them once their bodies are complete.
@@ -87,7 +87,7 @@ struct Delivery {
     deadline: Instant,
     head_buffer: Vec<u8>,
     /// The rest of the response body, and whether the connection is persistent.
-    response: Option<(ProxiedBody, bool)>,
+    response: Option<(BodyFraming, bool)>,
 }
 
 enum Progress {
@@ -175,7 +175,7 @@ impl Delivery {
             Some((body, is_persistent)) if body.is_done() => Progress::Answered {
                 keeps_alive: *is_persistent && is_sent,
             },
-            Some((ProxiedBody::Stream, _)) if is_over => Progress::Answered { keeps_alive: false },
+            Some((BodyFraming::Stream, _)) if is_over => Progress::Answered { keeps_alive: false },
             _ if is_over => Progress::Failed,
             _ => Progress::Waiting,
         }

@@ -3,7 +3,6 @@
 //! Every node accepts requests on `MESH_PORT` and reads the same services from the store.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
 
-mod body;
 mod budget;
 pub mod explain;
 mod heads;

@@ -1,6 +1,5 @@
 //! A routed request that is being forwarded to an instance.
 
-use super::body::ProxiedBody;
 use super::message::MeshRequest;
 use super::mirror::RequestCopy;
 use super::registry::MeshRegistry;
@@ -10,6 +9,7 @@ use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_http::AltSvc;
 use rayos_http::BadChunk;
+use rayos_http::BodyFraming;
 use rayos_socket::stream::{StreamId, Streams};
 
 pub struct ProxiedRequest {
@@ -17,7 +17,7 @@ pub struct ProxiedRequest {
     /// The head, rewritten for the back end.
     pub head: Vec<u8>,
     pub sent: usize,
-    pub body: ProxiedBody,
+    pub body: BodyFraming,
     /// Part of the body has been consumed, so the request cannot be retried.
     pub has_sent_body: bool,
     pub is_head: bool,
@@ -96,9 +96,9 @@ impl ProxiedRequest {
     }
 
     /// The `Connection` header line for the client.
-    pub(crate) fn connection_header(&self, response: &ProxiedBody) -> &'static str {
+    pub(crate) fn connection_header(&self, response: &BodyFraming) -> &'static str {
         let keeps_client =
-            self.keeps_alive && self.body.is_done() && !matches!(response, ProxiedBody::Stream);
+            self.keeps_alive && self.body.is_done() && !matches!(response, BodyFraming::Stream);
         match (keeps_client, self.is_version_1_1) {
             (true, true) => "",
             (true, false) => "Connection: keep-alive\r\n",

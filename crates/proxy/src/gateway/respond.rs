@@ -1,13 +1,13 @@
 //! Forwards an instance's response to the client.
 
 use super::MESH_PORT;
-use super::body::ProxiedBody;
 use super::session::{
     GatewayContext, GatewayStage, STALL_TIMEOUT, Session, Upstream, UpstreamResponse, drop_server,
 };
 use crate::pipe::{Pipe, PipeState};
 use crate::sessions::SessionPoll;
 use rayos_base::time::Duration;
+use rayos_http::BodyFraming;
 use rayos_socket::stream::{StreamState, Streams};
 
 impl Session {
@@ -92,7 +92,7 @@ impl Session {
             streams.state(upstream.server),
             StreamState::Ended | StreamState::Closed
         ) && streams.readable(upstream.server).is_empty();
-        let is_stream = matches!(response.body, ProxiedBody::Stream);
+        let is_stream = matches!(response.body, BodyFraming::Stream);
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
             let keeps_client = pending.keeps_alive && pending.body.is_done() && !is_stream;

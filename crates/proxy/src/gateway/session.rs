@@ -3,7 +3,6 @@
 //! Invariant: a request is retried only if no part of a response has reached the client, and it is idempotent or was
 //! never sent.
 
-use super::body::ProxiedBody;
 use super::idle::IdlePool;
 use super::message::{LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, read_head};
 use super::pending_request::ProxiedRequest;
@@ -16,6 +15,7 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::AltSvc;
+use rayos_http::BodyFraming;
 use rayos_http::StatusCode;
 use rayos_http::http2::UNPROCESSED;
 use rayos_socket::stream::Protection;
@@ -49,7 +49,7 @@ pub(crate) struct Upstream {
 #[derive(Clone)]
 pub(crate) struct UpstreamResponse {
     pub status: u16,
-    pub body: ProxiedBody,
+    pub body: BodyFraming,
     pub keeps_alive: bool,
 }
 

@@ -1,6 +1,6 @@
-//! Forwards a message body, tracking only where it ends.
+//! Tracks where a message body ends, and forwards it.
 
-use rayos_http::{BadChunk, ChunkedDecoder};
+use crate::{BadChunk, ChunkedDecoder};
 use rayos_socket::stream::{StreamId, Streams};
 
 /// Bytes forwarded before yielding to other sessions.
@@ -9,17 +9,17 @@ const BUFFER_BYTES: usize = 4096;
 
 /// The remaining part of a body.
 #[derive(Clone, Debug)]
-pub enum ProxiedBody {
+pub enum BodyFraming {
     Length(u64),
     Chunks(ChunkedDecoder),
     /// Everything until the connection ends.
     Stream,
 }
 
-impl ProxiedBody {
-    pub(crate) const NONE: Self = Self::Length(0);
+impl BodyFraming {
+    pub const NONE: Self = Self::Length(0);
 
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         match self {
             Self::Length(left) => *left == 0,
             Self::Chunks(chunks) => chunks.is_done(),
@@ -50,7 +50,7 @@ impl ProxiedBody {
     }
 
     /// Forwards as much of the body as `to` accepts. Returns the number of bytes.
-    pub(crate) fn forward(
+    pub fn forward(
         &mut self,
         from: StreamId,
         to: StreamId,
@@ -91,8 +91,8 @@ mod tests {
         let chunked = b"5\r\nhello\r\n3;x=y\r\nyou\r\n0\r\nTrailer: t\r\n\r\n";
         let plain = b"hello you";
         for (mut body, bytes) in [
-            (ProxiedBody::Chunks(ChunkedDecoder::new()), &chunked[..]),
-            (ProxiedBody::Length(9), &plain[..]),
+            (BodyFraming::Chunks(ChunkedDecoder::new()), &chunked[..]),
+            (BodyFraming::Length(9), &plain[..]),
         ] {
             let mut streams = MemoryStreams::default();
             let (client, server) = (streams.dial(1), streams.dial(2));
