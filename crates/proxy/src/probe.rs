@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::probe::{STATUS_BYTES, check_status};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
@@ -130,18 +131,13 @@ impl HealthProbe {
 }
 
 fn classify(response: &[u8], expected: &str, is_complete: bool) -> Option<Result<(), ProbeError>> {
-    // `HTTP/1.1 200`
-    let Some((version, rest)) = response.split_at_checked(9) else {
-        return (is_complete && !response.is_empty()).then(|| failed("the answer is not HTTP"));
-    };
-    let status = rest.get(..3)?;
-    let status = core::str::from_utf8(status).ok();
-    let status = status.and_then(|digits| digits.parse::<u16>().ok());
-    let Some(status) = status.filter(|_| version.starts_with(b"HTTP/1.")) else {
-        return Some(failed("the answer is not HTTP"));
-    };
-    if !(200..400).contains(&status) {
-        return Some(Err(Text::format(format_args!("it answered {status}"))));
+    if response.is_empty() || (response.len() < STATUS_BYTES && !is_complete) {
+        return None;
+    }
+    match check_status(response) {
+        Ok(()) => {}
+        Err(Some(status)) => return Some(Err(Text::format(format_args!("it answered {status}")))),
+        Err(None) => return Some(failed("the answer is not HTTP")),
     }
     let expected = expected.as_bytes();
     let is_found = expected.is_empty() || response.windows(expected.len()).any(|it| it == expected);

@@ -9,12 +9,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::probe::{STATUS_BYTES, check_status};
 
 /// Period and grace time of `--health` until its first success.
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// Enough for `HTTP/1.1 200`.
-const RESPONSE_BYTES: usize = 12;
 
 pub enum ProbeResult {
     Passed,
@@ -198,20 +197,16 @@ impl ProbeAttempt {
             return pipe.is_accepted().then_some(ProbeResult::Passed);
         }
         pipe.read(|bytes| {
-            response.extend(bytes.iter().take(RESPONSE_BYTES - response.len()));
+            response.extend(bytes.iter().take(STATUS_BYTES - response.len()));
             bytes.len()
         });
-        if response.len() < RESPONSE_BYTES && !pipe.is_ended() {
+        if response.len() < STATUS_BYTES && !pipe.is_ended() {
             return None;
         }
-        let text = str::from_utf8(response)
-            .ok()
-            .filter(|it| it.starts_with("HTTP/"));
-        let status = text.and_then(|it| it.split_once(' ')?.1.parse::<u16>().ok());
-        Some(match status {
-            Some(200..400) => ProbeResult::Passed,
-            Some(status) => ProbeResult::Failed(format!("status {status}")),
-            None => ProbeResult::Failed("no HTTP answer".into()),
+        Some(match check_status(response) {
+            Ok(()) => ProbeResult::Passed,
+            Err(Some(status)) => ProbeResult::Failed(format!("status {status}")),
+            Err(None) => ProbeResult::Failed("no HTTP answer".into()),
         })
     }
 }
