@@ -331,6 +331,9 @@ impl PoolTransfers {
                             .is_some_and(|it| it.state == MemberState::Resyncing))
                 {
                     members.set_state(member, MemberState::Stale);
+                } else if !is_read {
+                    // No other member serves reads, so success elsewhere does not count.
+                    return self.finish(slot, Err(error));
                 }
             }
         }

@@ -268,3 +268,16 @@ fn a_scrub_is_accepted_during_a_counting_walk() {
     }
     assert_eq!(scrub(&mut rig).mode, ScrubMode::Check);
 }
+
+#[test]
+fn a_write_that_reaches_only_a_resyncing_member_fails() {
+    for (healthy, resyncing) in [(0, 1), (1, 0)] {
+        let mut rig = populated(2);
+        let members = &mut rig.volumes.members;
+        members.set_state(resyncing, MemberState::Resyncing);
+        rig.disks.images[healthy].is_gone = true;
+        assert!(rig.write("db", 240, &[7], false).is_err());
+        rig.disks.images[healthy].is_gone = false;
+        assert_eq!(rig.read("db", 240, 1), Ok([100].into()));
+    }
+}
