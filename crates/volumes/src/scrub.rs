@@ -70,7 +70,8 @@ pub(crate) struct ScrubRun {
     walk: TreeWalk,
     map_pages: u64,
     exclusive_blocks: u64,
-    lost_in_root: u64,
+    /// No block of this tree was lost, or skipped as shared with an earlier tree.
+    is_root_intact: bool,
 }
 
 pub(crate) struct PinnedTree {
@@ -222,7 +223,7 @@ impl Volumes {
             walk: TreeWalk::default(),
             map_pages: 0,
             exclusive_blocks: 0,
-            lost_in_root: 0,
+            is_root_intact: false,
         });
         true
     }
@@ -272,7 +273,7 @@ impl Volumes {
             since: self.table.generation(),
         });
         run.exclusive_blocks = 0;
-        run.lost_in_root = 0;
+        run.is_root_intact = false;
     }
 
     fn advance_walk(&mut self) -> bool {
@@ -293,6 +294,7 @@ impl Volumes {
             if run.walk.is_done() {
                 let tree = pinned.tree;
                 if self.counts.visit(tree.pointer.block) {
+                    run.is_root_intact = true;
                     run.walk.enter(tree.pointer, tree.position);
                     self.on_block(tree.pointer, 0, true);
                     continue;
@@ -304,11 +306,15 @@ impl Volumes {
                     if self.counts.visit(pointer.block) {
                         run.walk.enter(pointer, position);
                         self.on_block(pointer, position.first, true);
+                    } else {
+                        run.is_root_intact = false;
                     }
                 }
                 Ok(TreeItem::Data(pointer, block)) => {
                     if self.counts.visit(pointer.block) {
                         self.on_block(pointer, block, false);
+                    } else {
+                        run.is_root_intact = false;
                     }
                 }
                 Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
@@ -363,7 +369,7 @@ impl Volumes {
             return;
         };
         run.progress.lost += 1;
-        run.lost_in_root += 1;
+        run.is_root_intact = false;
         let root = TreeRoot::at(run.root);
         let name = match root {
             Some(TreeRoot::Volume(slot)) => self.table.volume(slot).map(|row| &row.name),
@@ -392,9 +398,9 @@ impl Volumes {
         }
         run.pinned = None;
         self.scrub.exclusive_blocks[run.root] = Some(run.exclusive_blocks);
-        let (root, mode, lost) = (run.root, run.progress.mode, run.lost_in_root);
+        let (root, mode) = (run.root, run.progress.mode);
         run.root += 1;
-        if mode == ScrubMode::Check && lost == 0 {
+        if mode == ScrubMode::Check && (run.is_root_intact || run.progress.lost == 0) {
             self.on_root_verified(root);
         }
         true

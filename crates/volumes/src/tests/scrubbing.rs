@@ -281,3 +281,19 @@ fn a_write_that_reaches_only_a_resyncing_member_fails() {
         assert_eq!(rig.read("db", 240, 1), Ok([100].into()));
     }
 }
+
+#[test]
+fn a_scrub_keeps_a_clone_degraded_while_a_shared_block_is_lost() {
+    let mut rig = populated(1);
+    let change = VolumeChange::Clone {
+        snapshot: name("monday"),
+        name: name("copy"),
+    };
+    assert_eq!(rig.change(change), Ok(()));
+    let block = pool_block_of(&mut rig, 247);
+    corrupt(&mut rig, 0, block);
+    assert!(rig.read("copy", 247, 1).is_err());
+    assert_eq!(scrub(&mut rig).lost, 1);
+    let copy = rig.volumes.live[1].as_ref().expect("the clone");
+    assert_eq!(copy.state, VolumeState::Degraded);
+}
