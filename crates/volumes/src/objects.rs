@@ -319,10 +319,10 @@ impl Volumes {
                 running.stage = Stage::Clearing;
                 self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
             }
+            KeyOperation::Remove if running.old.is_some() => self.write_entry(None),
             _ if !has_value => return Err(VolumeError::NoObject),
             KeyOperation::Get { offset } => self.read_value(offset),
-            KeyOperation::Remove => self.write_entry(None),
-            KeyOperation::List => {}
+            KeyOperation::Remove | KeyOperation::List => {}
         }
         Ok(())
     }
@@ -472,6 +472,11 @@ impl Volumes {
             .as_ref()
             .filter(|old| old.state == KeyState::Complete);
         match (old, running.slot) {
+            // Both areas: either may hold the parts of an abandoned put.
+            (_, Some(slot)) if running.operation == KeyOperation::Remove => {
+                let at = slot.value_at(false);
+                self.object_request(VolumeOperation::Discard, at, 2 * VALUE_BLOCKS, None);
+            }
             (Some(old), Some(slot)) => {
                 let at = slot.value_at(old.is_second);
                 self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);

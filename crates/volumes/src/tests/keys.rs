@@ -297,3 +297,22 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         assert!(rig.keys().is_empty(), "after {events}");
     }
 }
+
+#[test]
+fn removing_a_key_frees_the_parts_of_an_abandoned_put() {
+    for has_value in [false, true] {
+        let mut rig = rig(40);
+        if has_value {
+            assert_eq!(rig.put("a", b"old"), Ok(()));
+        }
+        let part = [1; 24 * BLOCK_BYTES];
+        let operation = KeyOperation::Put {
+            offset: 0,
+            bytes: part.len(),
+            is_last: false,
+        };
+        assert_eq!(rig.object("a", operation, &part).map(drop), Ok(()));
+        assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.put("b", &part), Ok(()));
+    }
+}
