@@ -96,17 +96,11 @@ impl FatCommit {
 
     /// Advances without blocking; returns the result when the commit has finished.
     pub(crate) fn step(&mut self, cx: &mut CommitContext<'_>) -> Option<Result<(), IoError>> {
-        loop {
-            if self.error.is_some() && self.in_flight == 0 {
-                return self.error.map(Err);
-            }
-            if self.error.is_some() || self.is_flushing {
-                return None;
-            }
+        while self.error.is_none() && !self.is_flushing {
             match self.step {
                 Step::Write(stage) => {
                     if !self.write(stage, cx) || self.in_flight > 0 {
-                        return None;
+                        break;
                     }
                     self.step = match self.next_stage(cx.overlay) {
                         Some(stage) => Step::Barrier(stage),
@@ -118,11 +112,12 @@ impl FatCommit {
                 Step::Final if !cx.volume.needs_flush => return Some(Ok(())),
                 Step::Barrier(_) | Step::Final => {
                     if !self.flush(cx) {
-                        return None;
+                        break;
                     }
                 }
             }
         }
+        self.error.filter(|_| self.in_flight == 0).map(Err)
     }
 
     fn stage_of(&self, at: usize, overlay: &SectorOverlay) -> Option<(u64, CommitStage)> {

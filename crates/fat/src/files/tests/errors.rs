@@ -302,3 +302,16 @@ fn a_mount_is_retried_after_a_disk_error() {
     bench.put("x", "well").unwrap();
     assert_eq!(bench.run("x", FileAction::Show).unwrap(), "well");
 }
+
+#[test]
+fn a_commit_fails_at_once_when_its_request_is_rejected() {
+    let mut bench = Bench::new(FatType::Fat16);
+    let request = FileRequest::new("x", FileAction::Put { text: "x".into() }).unwrap();
+    let id = bench.files.start(request, None).unwrap();
+    while !matches!(bench.events.last(), Some(super::bench::DiskEvent::Flush)) {
+        bench.step();
+    }
+    // Every sector is now out of range.
+    bench.rig.disks[0].clear();
+    assert!(bench.wait_for(id).is_err());
+}
