@@ -438,7 +438,10 @@ impl DiskLayouts {
             self.disks[job.disk] = DiskState::Known(content);
             let facts = job.facts;
             let error = match content {
-                _ if job.request_disk() != job.disk => LayoutError::Source(error),
+                _ if job.request_disk() != job.disk => {
+                    self.disks[job.disk] = DiskState::Probing;
+                    LayoutError::Source(error)
+                }
                 DiskContents::Unsupported => LayoutError::Foreign(content),
                 _ => LayoutError::Io(error),
             };

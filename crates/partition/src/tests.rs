@@ -392,6 +392,7 @@ fn an_installation_needs_one_readable_image_and_a_disk_that_keeps_it() {
         let error = fixture.install(Some(fixture.code()), between).unwrap_err();
         assert!(error.contains(reason), "{error}");
         assert!(!gpt::is_protective(&fixture.rig.disks[0]));
+        assert!(!fixture.layouts.state(0).is_unreadable());
     };
     fails(0, |_| {}, "no other disk");
     fails(2, |_| {}, "several disks");
