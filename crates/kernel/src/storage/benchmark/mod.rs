@@ -53,6 +53,14 @@ pub struct DiskBenchConfig {
     pub compared_with: Option<IoPolicy>,
 }
 
+impl DiskBenchConfig {
+    fn selects(&self, task: &DiskBenchTask) -> bool {
+        (self.permission.is_some() || task.operation == DiskOperation::Read)
+            && self.load.is_none_or(|load| load == task.name)
+            && self.depth.is_none_or(|depth| depth == task.depth)
+    }
+}
+
 #[derive(Default)]
 pub struct DiskBenchmark {
     /// Buffers that are not in flight.
@@ -115,6 +123,7 @@ impl DiskBenchmark {
     pub const GONE: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for the benchmark; give the machine more";
     pub const TOO_SMALL: &str = "the disk is too small; a benchmark needs 4 MiB";
+    pub const BAD_DEPTH: &str = "unsupported depth; omit DEPTH to run all supported depths";
     pub const OURS: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
     pub const READ_ONLY: &str = "the disk is read-only; disk bench DISK measures reads";
 
@@ -137,6 +146,9 @@ impl DiskBenchmark {
         }
         if config.permission.is_some() && facts.is_read_only {
             return Err(Self::READ_ONLY);
+        }
+        if !TASKS.iter().any(|task| config.selects(task)) {
+            return Err(Self::BAD_DEPTH);
         }
         let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
         let span_sectors = inside.min(SPAN_SECTORS_MAX);
@@ -292,16 +304,12 @@ impl DiskBenchRun {
 
     /// Passes over loads that were not asked for, and over writes without permission.
     fn skip(&mut self) {
-        while self.current().is_some_and(|task| !self.is_wanted(&task)) {
+        while self
+            .current()
+            .is_some_and(|task| !self.config.selects(&task))
+        {
             self.task += 1;
         }
-    }
-
-    fn is_wanted(&self, task: &DiskBenchTask) -> bool {
-        let config = &self.config;
-        (config.permission.is_some() || task.operation == DiskOperation::Read)
-            && config.load.is_none_or(|load| load == task.name)
-            && config.depth.is_none_or(|depth| depth == task.depth)
     }
 
     /// Aborts if the disk was unplugged, or if writing would overwrite new contents.

@@ -308,3 +308,18 @@ fn a_comparison_runs_each_scheduler_and_restores_the_original() {
         ]
     );
 }
+
+#[test]
+fn a_depth_at_which_no_load_runs_is_rejected() {
+    let config = DiskBenchConfig {
+        disk: 0,
+        seconds: 1,
+        load: None,
+        depth: Some(2),
+        permission: None,
+        compared_with: None,
+    };
+    let (rig, memory) = (Rig::new(&[SECTORS]), &mut Rig::default());
+    let result = DiskBenchmark::default().start(channel().0, config, STATE, &rig, memory);
+    assert_eq!(result, Err(DiskBenchmark::BAD_DEPTH));
+}
