@@ -43,6 +43,7 @@ pub struct ContainerVolume {
 }
 
 /// A disk operation on a path relative to the volume's directory.
+#[cfg_attr(test, derive(PartialEq, Debug))]
 enum Step {
     List(String),
     Read(String),
@@ -291,29 +292,36 @@ impl ContainerVolume {
         if self.needs_resync {
             self.steps.push_back(Step::MakeDirectory(String::new()));
         }
-        // Paths that changed between file and directory are removed first.
-        let gone = self
-            .on_disk
-            .iter()
-            .rev()
-            .filter(|(path, _)| !path.is_empty());
-        let (gone, others): (Vec<_>, Vec<_>) = gone
-            .filter(|(path, kind)| {
-                wanted
-                    .get(*path)
-                    .is_none_or(|new| new.is_some() != kind.is_some())
+        // Whether the path or an ancestor changed between file and directory.
+        let is_replaced = |path: &str| {
+            let ancestors = path.match_indices('/').map(|(at, _)| &path[..at]);
+            ancestors.chain([path]).any(|path| {
+                let kinds = self.on_disk.get(path).zip(wanted.get(path));
+                kinds.is_some_and(|(old, new)| old.is_some() != new.is_some())
             })
-            .map(|(path, _)| path.clone())
-            .partition(|path| !wanted.contains_key(path));
-        self.steps.extend(others.into_iter().map(Step::Remove));
-        for (path, version) in wanted {
-            if self.needs_resync || self.on_disk.get(&path) != Some(&version) {
-                self.steps.push_back(match version {
-                    Some(_) => Step::Write(path),
-                    None => Step::MakeDirectory(path),
+        };
+        // Replacements follow the other writes, which may save files that were moved out of the way.
+        let (mut replacements, mut gone) = (VecDeque::new(), Vec::new());
+        for path in self.on_disk.keys().rev() {
+            if is_replaced(path) {
+                replacements.push_back(Step::Remove(path.clone()));
+            } else if !path.is_empty() && !wanted.contains_key(path) {
+                gone.push(path.clone());
+            }
+        }
+        for (path, version) in &wanted {
+            if self.needs_resync || self.on_disk.get(path) != Some(version) {
+                let steps = match is_replaced(path) {
+                    true => &mut replacements,
+                    false => &mut self.steps,
+                };
+                steps.push_back(match version {
+                    Some(_) => Step::Write(path.clone()),
+                    None => Step::MakeDirectory(path.clone()),
                 });
             }
         }
+        self.steps.extend(replacements);
         self.steps.extend(gone.into_iter().map(Step::Remove));
         (self.planned, self.next_at) = (Some(tree.version()), now);
     }
@@ -324,4 +332,32 @@ fn find(tree: &FileTree, path: &str) -> Option<InodeId> {
     names.try_fold(InodeId::root(tree.number()), |id, name| {
         tree.entries(id).ok()?.get(name).copied()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_emptied_before_a_file_replaces_it() {
+        let mut volume = ContainerVolume::new(Name::truncated("v"), 1, 1 << 20, Instant::ZERO);
+        for path in ["d", "moved"] {
+            assert_eq!(volume.add(path, InodeContent::File(Vec::new())), Ok(()));
+        }
+        volume.on_disk = BTreeMap::from([
+            ("d".into(), None),
+            ("d/child".into(), Some(1)),
+            ("d2".into(), Some(1)),
+        ]);
+        volume.steps.clear();
+        volume.plan(Instant::ZERO);
+        let expected = [
+            Step::Write("moved".into()),
+            Step::Remove("d/child".into()),
+            Step::Remove("d".into()),
+            Step::Write("d".into()),
+            Step::Remove("d2".into()),
+        ];
+        assert_eq!(volume.steps, expected);
+    }
 }
