@@ -136,13 +136,10 @@ fn check_cut(rig: &mut Rig, seed: u64, state: &State, running: &StorageOperation
     let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     let seen = later.read();
-    if state.matches(&seen) {
-        return;
-    }
     let mut done = state.clone();
     done.apply(running);
     assert!(
-        done.matches(&seen),
+        state.matches(&seen) || done.matches(&seen),
         "seed {seed}, {}:{}\nor{}",
         running.command(),
         state.difference(&seen),
