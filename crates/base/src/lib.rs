@@ -1,4 +1,25 @@
-//! Types shared by all layers; no devices, lock order or unsafe code.
+//! Types that all parts of RayOS share: time, bounded collections, reports.
+//!
+//! [`time`] has instants and durations, [`fixed`] the containers of fixed capacity, and [`mod@limits`] the shared
+//! limits. A command writes its output to a [`report::Report`]. Drivers and the simulator implement the device traits,
+//! such as [`disk::Disk`], [`network_port::NetworkPort`] and [`console::Console`].
+//!
+//! The crate has no devices, lock order or unsafe code.
+//!
+//! # Example
+//!
+//! A full container returns an error instead of growing:
+//!
+//! ```
+//! use rayos_base::fixed::{Full, Queue};
+//! use rayos_base::time::{Duration, Instant};
+//!
+//! let deadline = Instant::ZERO + Duration::from_millis(5);
+//! let mut timers = Queue::<Instant, 1>::new();
+//! assert_eq!(timers.push(deadline), Ok(()));
+//! assert_eq!(timers.push(Instant::FAR_FUTURE), Err(Full));
+//! assert_eq!(timers.pop(), Some(deadline));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

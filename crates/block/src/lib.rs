@@ -1,7 +1,33 @@
 //! The block layer: disk queues and I/O schedulers.
 //!
-//! A caller submits an `IoRequest` with its buffer and gets both back as an `IoDone`. It must order its own overlapping
-//! requests: schedulers may reorder them.
+//! A caller submits an [`IoRequest`] with its buffer through [`SubmitIo`] and gets both back as an [`IoDone`]. It must
+//! order its own overlapping requests: [`schedulers`] may reorder them. [`BlockQueues`] has a [`BlockQueue`] for each
+//! disk, which merges, sends and retries requests.
+//!
+//! # Example
+//!
+//! Read a sector from `Rig`, the in-memory [`SubmitIo`] for tests:
+//!
+//! ```
+//! use rayos_base::{disk::DiskOperation, tenant::Tenant, time::Instant};
+//! use rayos_block::{IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo, rig::Rig};
+//!
+//! let mut io = Rig::new(&[64]);
+//! let request = IoRequest {
+//!     disk: 0,
+//!     tag: IoTag { owner: IoOwner::File, number: 1 },
+//!     operation: DiskOperation::Read,
+//!     sector: 8,
+//!     sectors: 1,
+//!     data: io.take_buffer(512),
+//!     priority: IoPriority::DEFAULT,
+//!     deadline: None,
+//!     tenant: Tenant::KERNEL,
+//! };
+//! assert!(io.submit(Instant::ZERO, request).is_ok());
+//! let done = io.complete_next().unwrap();
+//! assert_eq!(done.request.data.unwrap().bytes(), [0; 512]);
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

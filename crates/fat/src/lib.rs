@@ -1,13 +1,40 @@
-//! The FAT12, FAT16 and FAT32 on-disk formats.
+//! The FAT12, FAT16 and FAT32 file systems.
 //!
-//! Nothing here does I/O. Code asks for sectors through `Sectors`; one that is not cached
-//! ends the call with `Stop::Miss`, and the caller reads it and calls again. So code that
-//! only reads keeps its position in a cursor, and code that changes something is a short
-//! transaction that may be repeated from its start: its changes count only when it succeeds.
+//! [`files::Files`] mounts a volume and runs each [`files::FileRequest`] through the block layer.
+//!
+//! The rest of the crate implements the on-disk formats and does no I/O. It asks for sectors through [`Sectors`]; one
+//! that is not cached ends the call with [`FatAbort::CacheMiss`], and the caller reads it and calls again. So code that
+//! only reads keeps its position in a cursor, and code that changes something is a short transaction that may be
+//! repeated from its start: its changes count only when it succeeds.
 //!
 //! Limits: each call handles a bounded number of sectors and reports whether work remains.
 //! Invariants: on-disk data is validated before use; each change has a `CommitStage` that orders its write, so that a
 //! power cut leaves files intact.
+//!
+//! # Example
+//!
+//! Format an in-memory disk and write a file:
+//!
+//! ```
+//! use rayos_base::{report::Report, time::Instant};
+//! use rayos_block::{image::FormatImage, region::DiskRegion, rig::Rig};
+//! use rayos_fat::files::{EmptyFatImage, FileAction, FileRequest, Files};
+//!
+//! let mut io = Rig::new(&[16_384]);
+//! let region = DiskRegion { disk: 0, first: 0, sectors: 16_384 };
+//! EmptyFatImage::new(&region, 1).next(&mut io.disks[0]).unwrap();
+//! let mut files = Files::boxed();
+//! files.mount(region, &mut io);
+//!
+//! let put = FileRequest::new("notes.txt", FileAction::Put { text: "hello".into() }).unwrap();
+//! let id = files.start(put, None).unwrap();
+//! let mut report = Report::new();
+//! while !files.show(id, &mut report) {
+//!     files.step(Instant::ZERO, &mut io);
+//!     if let Some(done) = io.complete_next() { files.on_done(Instant::ZERO, done) }
+//! }
+//! assert_eq!(report.error(), None);
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

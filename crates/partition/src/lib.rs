@@ -1,6 +1,28 @@
-//! Disk probing, and formatting on demand.
+//! Disk probing, GPT partitioning, formatting and installation.
+//!
+//! [`DiskLayouts`] probes each new disk for its [`DiskContents`], and formats a disk on a [`FormatRequest`]. A
+//! [`DiskLayout`] locates the partitions of a formatted disk. [`gpt`] parses and emits partition tables.
 //!
 //! Only `install` writes to another system's disk, and only after showing what it holds.
+//!
+//! # Example
+//!
+//! Probe an in-memory disk:
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_block::rig::Rig;
+//! use rayos_partition::{DiskContents, DiskLayouts, DiskState, initial_images};
+//!
+//! let mut io = Rig::new(&[65_536]);
+//! let mut layouts = DiskLayouts::new(7, initial_images, &mut io);
+//! loop {
+//!     layouts.step(Instant::ZERO, &mut io);
+//!     let Some(done) = io.complete_next() else { break };
+//!     layouts.on_done(Instant::ZERO, done, &mut io);
+//! }
+//! assert_eq!(layouts.state(0), DiskState::Known(DiskContents::Blank));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -4,10 +4,28 @@
 //! object, then the rules (first match; no match is a denial), then the object's mode and
 //! the capabilities that the context may hold. The first two are mandatory access control.
 //!
+//! [`Policy::check`] returns a [`Decision`], [`Policy::apply`] makes a [`PolicyChange`], and
+//! [`parser::parse_rule`] parses a [`Rule`].
+//!
 //! Limits: `POLICY_RULES_MAX`, `POLICY_CONTEXTS_MAX`, `POLICY_LABELS_MAX`,
 //! `POLICY_TRANSITIONS_MAX`.
 //! Invariants: `check` changes nothing and allocates nothing; after every change the serial
 //! console can still administer the policy; equal policies have equal digests.
+//!
+//! # Example
+//!
+//! ```
+//! use rayos_base::subject::Subject;
+//! use rayos_policy::{Object, Policy, PolicyChange, Verb, parser::parse_rule};
+//!
+//! let mut policy = Policy::builtin();
+//! let mem = Object::command("mem");
+//! assert!(policy.check(Subject::Anonymous, Verb::Look, &mem).is_allowed());
+//!
+//! let rule = parse_rule(&["deny", "visitor", "look", "command:mem"]).unwrap().rule;
+//! policy.apply(PolicyChange::AddRule { rule, number: Some(1) }).unwrap();
+//! assert!(!policy.check(Subject::Anonymous, Verb::Look, &mem).is_allowed());
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

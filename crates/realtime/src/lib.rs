@@ -1,6 +1,26 @@
 //! Real-time tasks: their parameters, their schedule, and its analysis.
 //!
-//! Scheduling is partitioned: a task stays on one core, and each core has its own `Schedule`.
+//! A [`RealTimeSpec`] describes a task, and [`analysis::analyze`] tests whether a set of tasks meets its deadlines.
+//! Scheduling is partitioned: a task stays on one core, and each core has its own [`schedule::Schedule`]. The kernel
+//! implements [`RealTimeCores`] to run the tasks.
+//!
+//! # Example
+//!
+//! Two tasks that use 97% of a core are schedulable with EDF, but not with rate-monotonic priorities:
+//!
+//! ```
+//! use rayos_realtime::analysis::analyze;
+//! use rayos_realtime::spec::{RealTimeSpec, SchedulingAlgorithm};
+//!
+//! const MS: u64 = 1_000_000;
+//! let is_schedulable = |algorithm| {
+//!     let task = |budget, period| RealTimeSpec::new(algorithm, budget * MS, period * MS);
+//!     let checks = analyze(&[(0, task(2, 5)), (1, task(4, 7))], 0);
+//!     checks.iter().all(|check| check.is_passed())
+//! };
+//! assert!(is_schedulable(SchedulingAlgorithm::EarliestDeadline));
+//! assert!(!is_schedulable(SchedulingAlgorithm::RateMonotonic));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,4 +1,25 @@
 //! TPM 2.0: two transports (TIS and CRB), the command encoding, and a client.
+//!
+//! [`open`] turns the TPM's registers into a [`TpmPort`]. [`client::TpmClient`] runs one [`client::TpmJob`] at a time
+//! on that port, without blocking: it extends, reads and quotes PCRs, gets random bytes, and accesses NV storage.
+//! [`codec`] encodes commands and responses. Call [`shut_down`] before power-off.
+//!
+//! # Example
+//!
+//! Every job gets a result, even on a machine without a TPM:
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_tpm::client::{TpmClient, TpmError, TpmJob};
+//!
+//! let seed = [7; 32]; // Must be random outside of tests.
+//! let mut client = TpmClient::new(seed);
+//! let job = client.request(TpmJob::Random { bytes: 16 }).unwrap();
+//! client.step(Instant::ZERO, None); // With a TPM: `Some(port)`, until the job is done.
+//!
+//! let (done, result) = client.take_done().unwrap();
+//! assert_eq!((done, result.err()), (job, Some(TpmError::Absent)));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -5,9 +5,33 @@
 //! replaced are free once that record is durable. So a power cut leaves exactly the state of the
 //! last durable record.
 //!
+//! [`Volumes`] is the pool and [`Journal`] its log. A [`VolumeChange`] creates, snapshots or
+//! deletes a volume; a [`VolumeRequest`] reads or writes its blocks.
+//!
 //! Limits: `VOLUMES_MAX`, `VOLUME_SNAPSHOTS_MAX`, `VOLUME_REQUESTS_MAX` and those beside them.
 //! Invariants: a block is free only when nothing points to it, neither in memory nor in the last
 //! durable transaction; every byte that is read is checked against a checksum stored elsewhere.
+//!
+//! # Example
+//!
+//! Create a volume in a mounted pool. `run` drives the journal, [`Volumes::step`] and [`Volumes::on_done`].
+//!
+//! ```
+//! use rayos_volumes::{VolumeChange, VolumeError, VolumeKind, VolumeName, Volumes};
+//!
+//! fn create(pool: &mut Volumes, mut run: impl FnMut(&mut Volumes)) -> Result<(), VolumeError> {
+//!     let name = VolumeName::truncated("db");
+//!     let id = pool.change(VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 })?;
+//!     loop {
+//!         match pool.poll_change(id) {
+//!             Some(result) => break result?,
+//!             None => run(pool),
+//!         }
+//!     }
+//!     assert!(pool.volume_named("db").is_ok());
+//!     Ok(())
+//! }
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

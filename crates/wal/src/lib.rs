@@ -4,9 +4,35 @@
 //! that follow two superblocks, so damage in one location loses nothing. `docs/design/storage-log.md` has the format, the
 //! guarantees and what is not guaranteed.
 //!
+//! [`Log::open`] starts recovery of the log that a [`LogSetup`] describes. [`Log::append`] returns the record's
+//! [`Lsn`]; the caller runs [`Log::step`] and [`Log::on_done`] until a [`Durable`] token covers it.
+//!
 //! Limits: `LOG_BATCHES_MAX` batches in flight, `LOG_RECORD_BYTES_MAX` per record.
 //! Invariants: sectors with durable records are not overwritten until the records are released; a `Durable` token
 //! covers only flushed records; space before a new head is reused only once both superblocks have that head.
+//!
+//! # Example
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_block::{region::DiskRegion, rig::Rig};
+//! use rayos_wal::{Log, LogId, LogSetup};
+//!
+//! let mut io = Rig::new(&[1024]);
+//! let region = DiskRegion { disk: 0, first: 0, sectors: 1024 };
+//! let setup = LogSetup { id: LogId(0), region, batch_bytes: 2048, new_identity: Some(7) };
+//! let mut log = Log::open(&setup, &mut io).unwrap();
+//! let mut run = |log: &mut Log| for _ in 0..1000 {
+//!     log.step(Instant::ZERO, &mut io, &mut |_lsn, _recovered| {});
+//!     if let Some(done) = io.complete_next() { log.on_done(Instant::ZERO, done) }
+//! };
+//! run(&mut log); // Recovery finds no log and creates one.
+//!
+//! let lsn = log.append(b"hello").unwrap();
+//! assert!(!log.durable().covers(lsn));
+//! run(&mut log);
+//! assert!(log.durable().covers(lsn));
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

@@ -1,7 +1,32 @@
 //! WASI preview 1: the host functions for WebAssembly programs.
 //!
-//! Independent of the engine: each function takes the program's memory and WASI context, and returns a result. A
-//! function that blocks is simply called again.
+//! Independent of the engine: each function in [`IMPORTS`] takes the program's [`WasiContext`] and [`LinearMemory`],
+//! and returns a [`WasiResult`]. A function that blocks returns [`WasiStop::Blocked`] and is called again.
+//!
+//! # Example
+//!
+//! Write to standard output:
+//!
+//! ```
+//! use rayos_base::time::Instant;
+//! use rayos_wasi::{IMPORTS, LinearMemory, WasiArguments, WasiConfig, WasiContext};
+//!
+//! let mut context = WasiContext::new(WasiConfig {
+//!     arguments: vec![],
+//!     environment: vec![],
+//!     ports: 0,
+//!     file_bytes: 0,
+//!     mounts: vec![],
+//!     seed: [7; 32],
+//!     clock: Box::new(|| Instant::ZERO),
+//!     wall: Default::default(),
+//! });
+//! let mut memory = *b"\x08\0\0\0\x03\0\0\0hi\n"; // One iovec: 3 bytes at address 8.
+//! let arguments = WasiArguments::new([1, 0, 1, 0].into_iter()); // fd, iovs, iovs_len, nwritten
+//! let fd_write = IMPORTS.iter().find(|import| import.name == "fd_write").unwrap().function;
+//! fd_write(&mut context, &mut LinearMemory(&mut memory), &arguments).unwrap();
+//! assert_eq!(context.output.oldest(), b"hi\n");
+//! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
