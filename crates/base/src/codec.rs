@@ -1,4 +1,4 @@
-//! A bounds-checked byte reader, and the little-endian encoding of messages and records.
+//! A bounds-checked byte reader, and the encoding of messages and records.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -93,7 +93,7 @@ impl<'a> WireReader<'a> {
         let mut reader = Self::over(bytes);
         match reader.u8()? {
             found if found == version => Ok(reader),
-            0 => Err(DecodeError::Malformed),
+            found if found < version => Err(DecodeError::Malformed),
             found => Err(DecodeError::NewerVersion(found)),
         }
     }

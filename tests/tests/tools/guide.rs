@@ -25,14 +25,6 @@ const COPIED: [&str; 7] = [
     "tests",
     "xtask",
 ];
-/// Our crates that do not depend on the kernel. With the same profile, their builds would replace those of the real tree.
-const SEPARATE: [&str; 5] = [
-    "rayos-features",
-    "rayos-ssh",
-    "rayos-symbols",
-    "rayos-tls",
-    "xtask",
-];
 /// A cold build on a busy machine; a warm one takes seconds.
 const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
@@ -111,9 +103,10 @@ impl TreeCopy {
             .current_dir(&self.root)
             .args(["--offline", "--locked", "--quiet"])
             // Compiling takes longer than these few tests run.
-            .args(["--config", "profile.dev.package.rayos-kernel.opt-level=0"])
-            .args(["--config", "profile.dev.package.rayos-kernel.debug=false"])
-            .args(SEPARATE.map(|name| format!("--config=profile.dev.package.{name}.debug=1")))
+            .args(["--config", "profile.dev.opt-level=0"])
+            // With the same profile, our crates would replace those of the real tree.
+            .args(["--config", "profile.dev.debug=1"])
+            .args(["--config", "profile.dev.package.'*'.debug=false"])
             .args(arguments)
             .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))
             .env("CARGO_BUILD_BUILD_DIR", workspace::target())

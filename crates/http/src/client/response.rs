@@ -103,6 +103,17 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
             retry_after = seconds.map(Duration::from_secs);
         }
     }
+    // A client may accept a repeated, identical Content-Length (RFC 9110, 8.6).
+    let mut headers = head.headers.to_vec();
+    let mut length = None;
+    headers.retain(|it| {
+        !it.name.eq_ignore_ascii_case("content-length")
+            || length.replace(it.value) != Some(it.value)
+    });
+    let head = http1::MessageHead {
+        headers: &headers,
+        ..head
+    };
     Ok(Some(ResponseHead {
         status,
         reason,

@@ -354,6 +354,15 @@ fn urls_are_parsed_and_normalised() {
 }
 
 #[test]
+fn a_content_length_may_be_repeated_but_not_contradicted() {
+    for (second, is_valid) in [(2, true), (3, false)] {
+        let head =
+            format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\ncontent-length: {second}\r\n\r\n");
+        assert_eq!(super::response::parse(head.as_bytes()).is_ok(), is_valid);
+    }
+}
+
+#[test]
 fn a_query_may_contain_a_url() {
     let url = Url::parse("host?u=http://a").unwrap();
     let next = url.join("/login?next=http://a/").unwrap();

@@ -5,13 +5,13 @@
 use alloc::vec::Vec;
 use core::mem::MaybeUninit;
 use core::net::IpAddr;
-use rayos_base::fixed::Vec as Few;
+use rayos_base::fixed::Vec as FixedVec;
 use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use rayos_http::http1::{self, Header, ParseError};
 use rayos_http::{BodyFraming, StatusCode};
 use rayos_socket::stream::{StreamId, Streams};
 
-type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
+type Headers<'a> = FixedVec<Header<'a>, HTTP_HEADERS_MAX>;
 
 /// Status and message with which the gateway rejects a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
