@@ -8,7 +8,7 @@
 //! use core::net::Ipv4Addr;
 //! use rayos_dns::{DnsRecordType, DomainName, rig};
 //!
-//! let mut test = rig::Rig::new(); // A resolver with scripted name servers.
+//! let mut test = rig::Rig::default(); // A resolver with scripted name servers.
 //! let name = DomainName::parse("example.org").unwrap();
 //! let id = test.resolver.resolve(test.now, &name, DnsRecordType::A).unwrap();
 //! test.resolver.step(test.now, &test.servers, &mut test.wire, &mut test.streams);

@@ -74,8 +74,8 @@ pub struct Rig {
     pub servers: Vec<IpAddr>,
 }
 
-impl Rig {
-    pub fn new() -> Self {
+impl Default for Rig {
+    fn default() -> Self {
         Self {
             now: Instant::ZERO,
             resolver: Resolver::new(1),
@@ -84,7 +84,9 @@ impl Rig {
             servers: [FIRST, SECOND].into(),
         }
     }
+}
 
+impl Rig {
     pub fn resolve(&mut self, name: &str, kind: DnsRecordType) -> LookupId {
         let name = DomainName::parse(name).unwrap();
         let id = self.resolver.resolve(self.now, &name, kind).unwrap();

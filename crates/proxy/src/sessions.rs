@@ -64,8 +64,8 @@ impl<S: Session> ProxySessions<S> {
         self.wake(client);
     }
 
-    pub fn len(&self) -> usize {
-        self.all.len()
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     pub fn wake_all(&mut self) {

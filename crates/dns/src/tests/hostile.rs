@@ -9,7 +9,7 @@ const X: &str = "x.example";
 
 #[test]
 fn forged_replies_are_counted_and_change_nothing() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     let (socket, server, question) = rig.next_query();
     let good = reply(&question, OK, &[a(X, 60, 1)], &[]);

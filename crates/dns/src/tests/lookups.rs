@@ -16,7 +16,7 @@ fn address(last: u8) -> IpAddr {
 
 #[test]
 fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     rig.wait(30);
     assert_eq!(rig.result(id), None);
@@ -43,7 +43,7 @@ fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
 
 #[test]
 fn servers_are_tried_in_rotation_until_the_timeout() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     let mut queried = Vec::new();
     let mut ids = Vec::new();
@@ -63,7 +63,7 @@ fn servers_are_tried_in_rotation_until_the_timeout() {
 #[test]
 fn a_server_that_refuses_is_followed_by_the_next() {
     for code in [1, 2, 4, 5] {
-        let mut rig = Rig::new();
+        let mut rig = Rig::default();
         let id = rig.resolve(X, DnsRecordType::A);
         rig.answer_next(0x8180 | code, &[]);
         rig.answer_next(OK, &[a(X, 60, 1)]);
@@ -79,7 +79,7 @@ fn a_server_that_refuses_is_followed_by_the_next() {
 
 #[test]
 fn aliases_are_followed_within_and_across_replies() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     // In the wrong order on purpose.
     rig.answer_next(
@@ -108,7 +108,7 @@ fn aliases_are_followed_within_and_across_replies() {
 
 #[test]
 fn endless_alias_chains_are_rejected() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve("n0.example", DnsRecordType::A);
     for index in 0..9 {
         let (owner, target) = (
@@ -136,7 +136,7 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
         (NO_SUCH_NAME, DnsError::NoSuchName),
         (OK, DnsError::NoAddress),
     ] {
-        let mut rig = Rig::new();
+        let mut rig = Rig::default();
         let id = rig.resolve(X, DnsRecordType::A);
         let mut soa = [name("ns.example"), name("root.example")].concat();
         soa.extend_from_slice(&[0; 16]);
@@ -162,7 +162,7 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
 
 #[test]
 fn a_negative_answer_expires_with_its_alias() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     rig.resolve(X, DnsRecordType::A);
     rig.answer_next(OK, &[cname(X, 1, "y.example")]);
     let (socket, server, question) = rig.next_query();
@@ -177,7 +177,7 @@ fn a_negative_answer_expires_with_its_alias() {
 
 #[test]
 fn a_truncated_reply_is_retried_over_tcp() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     let (socket, server, question) = rig.next_query();
     rig.wire
@@ -207,7 +207,7 @@ fn a_truncated_reply_is_retried_over_tcp() {
 
 #[test]
 fn excess_lookups_are_refused_until_slots_are_released() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let ids: Vec<_> = (0..DNS_LOOKUPS_MAX)
         .map(|index| rig.resolve(&format!("n{index}"), DnsRecordType::A))
         .collect();
@@ -229,7 +229,7 @@ fn excess_lookups_are_refused_until_slots_are_released() {
 
 #[test]
 fn the_cache_evicts_the_entry_that_expires_first() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     for index in 0..=DNS_CACHE_MAX {
         let host = format!("n{index}");
         let id = rig.resolve(&host, DnsRecordType::A);
@@ -245,7 +245,7 @@ fn the_cache_evicts_the_entry_that_expires_first() {
 
 #[test]
 fn localhost_needs_no_server() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     let id = rig.resolve("localhost", DnsRecordType::A);
     assert_eq!(
         rig.result(id).unwrap().unwrap().addresses[0],
@@ -258,7 +258,7 @@ fn localhost_needs_no_server() {
 
 #[test]
 fn tls_never_falls_back_to_plain_dns() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::default();
     rig.resolver.tls_mode = rayos_socket::stream::Protection::Tls("dns.test".into());
     // Streams in memory have no TLS.
     let id = rig.resolve("example.com", DnsRecordType::A);

@@ -116,7 +116,7 @@ impl Gateway {
     }
 
     pub fn has_connections(&self) -> bool {
-        self.sessions.len() > 0 || self.idle.len() > 0 || self.http2.next_deadline().is_some()
+        !self.sessions.is_empty() || self.idle.len() > 0 || self.http2.next_deadline().is_some()
     }
 
     pub fn log_changes(&mut self, now: Instant, log: &mut LogFn<'_>) {

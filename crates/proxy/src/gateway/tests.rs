@@ -83,7 +83,7 @@ fn response_is_forwarded_and_both_connections_are_reused() {
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
     );
     assert!(rig.read(client).ends_with("\r\n\r\n2\r\nok\r\n0\r\n\r\n"));
-    assert_eq!(rig.gateway.sessions.len(), 0);
+    assert!(rig.gateway.sessions.is_empty());
     assert_eq!(rig.gateway.idle.len(), 2);
     let backend = &rig.gateway.registry.services[0].group.backends()[0];
     assert_eq!(backend.counters.sent_bytes, 2);

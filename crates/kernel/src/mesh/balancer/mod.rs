@@ -217,6 +217,6 @@ impl Balancers {
     }
 
     fn is_idle(&self) -> bool {
-        self.all.is_empty() && self.sessions.len() == 0
+        self.all.is_empty() && self.sessions.is_empty()
     }
 }

@@ -8,6 +8,7 @@ use crate::cluster::kv::progress::{self, ProgressReport};
 use crate::cluster::kv::writes::LeaderTerm;
 use crate::cluster::traces::ClusterTraces;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::Instant;
@@ -60,8 +61,9 @@ impl RunningStore {
                 // The sender resends a write that does not appear in the log.
                 Ok(KvMessage::Write(_)) if !is_serving => {}
                 Ok(KvMessage::Write(entry)) => {
-                    let cause = cause_of(from, entry, cluster);
-                    let at = propose(raft, &mut entry.into(), info, prng);
+                    let mut entry = Arc::<[u8]>::from(entry);
+                    let cause = cause_of(from, &entry, cluster);
+                    let at = propose(raft, &mut entry, info, prng);
                     if let (Some(at), Some(cause)) = (at, cause) {
                         let of = (at, Some(node));
                         self.write_spans
