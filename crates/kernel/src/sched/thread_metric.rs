@@ -185,7 +185,9 @@ fn interrupt_preemption(index: usize) {
         let before = ROUNDS[1].load(Relaxed);
         apic::send_to_self(VECTOR.load(Relaxed));
         // Unlike a trap, the interrupt may come some instructions later.
-        while ROUNDS[1].load(Relaxed) == before && IS_RUNNING.load(Relaxed) {}
+        while ROUNDS[1].load(Relaxed) == before && IS_RUNNING.load(Relaxed) {
+            core::hint::spin_loop();
+        }
     });
 }
 
