@@ -299,7 +299,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
             && is_inside
             && !line.starts_with('#')
             && !rest.contains("path =")
-            && !name.ends_with(".workspace")
+            && !name.trim_end().ends_with(".workspace")
         {
             names.insert(name.trim().to_string());
         }
