@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 /// The linker's padding between functions (`int3`).
 const TRAP: u8 = 0xcc;
 const TRAPS: usize = 8;
+const ZEROS: usize = 1024;
 const HELP: &[u8] = b"show the state of the system, missing devices and full tables";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub enum KernelSection {
     Text,
     /// A letter of a help text.
     ReadOnlyData,
-    /// The column of a source location, which only a panic at that location would print.
+    /// The only long run of zeros: the empty result of a scheduler benchmark, which a boot does not read.
     Data,
 }
 
@@ -40,7 +41,9 @@ fn find(bytes: &[u8], section: KernelSection) -> anyhow::Result<usize> {
                 position(inside, &[TRAP; TRAPS]).map(|at| at + TRAPS / 2)
             }
             (KernelSection::ReadOnlyData, false, false) => position(inside, HELP),
-            (KernelSection::Data, _, true) => column(bytes, &segments, inside),
+            (KernelSection::Data, _, true) => {
+                position(inside, &[0; ZEROS]).map(|at| at + ZEROS / 2)
+            }
             _ => None,
         };
         at.map(|at| segment.file.start + at)
@@ -53,31 +56,9 @@ fn position(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     windows.position(|window| window == wanted)
 }
 
-/// Finds the column field of a `Location`, whose layout is: file name address and length, line, column.
-fn column(bytes: &[u8], segments: &[Segment], inside: &[u8]) -> Option<usize> {
-    const LOCATION: usize = 24;
-    const COLUMN: usize = 20;
-    let is_location = |at: &usize| {
-        let Some(location) = inside.get(*at..*at + LOCATION) else {
-            return false;
-        };
-        let (name, length) = (number(location, 0, 8), number(location, 8, 8));
-        let name = segments.iter().find_map(|segment| {
-            let offset = usize::try_from(name?.checked_sub(segment.address)?).ok()?;
-            let start = segment.file.start.checked_add(offset)?;
-            let end = start.checked_add(usize::try_from(length?).ok()?)?;
-            (end <= segment.file.end).then(|| &bytes[start..end])
-        });
-        name.is_some_and(|name| name.ends_with(b".rs"))
-    };
-    let mut offsets = (0..inside.len()).step_by(8);
-    offsets.find(is_location).map(|at| at + COLUMN)
-}
-
 struct Segment {
     is_executable: bool,
     is_writable: bool,
-    address: u64,
     file: Range<usize>,
 }
 
@@ -99,7 +80,6 @@ fn segments(bytes: &[u8]) -> anyhow::Result<Vec<Segment>> {
         segments.push(Segment {
             is_executable: flags & 1 != 0,
             is_writable: flags & 2 != 0,
-            address: number(header + 16, 8)?,
             file: start..end,
         });
     }
