@@ -1,4 +1,4 @@
-//! Tells `version` what this build is made of, and the linker where things go.
+//! Passes build metadata to `version`, and the linker script to the linker.
 //!
 //! The commit comes from the environment (`RAYOS_COMMIT`), so that the same source
 //! gives the same kernel with and without git.
@@ -24,7 +24,8 @@ fn main() {
     }
 }
 
-/// Cargo says only what a profile of the workspace inherits; its name is that of the folder.
+/// Derives the profile name from the output directory, because Cargo reports only the base profile that a custom
+/// profile inherits from.
 fn profile() -> Option<String> {
     let folder = PathBuf::from(env::var_os("OUT_DIR")?);
     let name = folder.ancestors().nth(3)?.file_name()?;

@@ -124,7 +124,7 @@ impl Frame {
     }
 }
 
-/// `0xffffffff80201234 function::name+0x12 at path/file.rs:12`, where only the address is always there.
+/// Parses `0xffffffff80201234 function::name+0x12 at path/file.rs:12`; everything after the address is optional.
 fn parse_frame(line: &str) -> anyhow::Result<Frame> {
     let (address, rest) = line.split_once(' ').unwrap_or((line, ""));
     let digits = address.strip_prefix("0x").unwrap_or_default();

@@ -32,7 +32,8 @@ pub fn until<T>(
     }
 }
 
-/// Keeps a fault in place, such as a stopped process. No test may rely on what happens within this time.
+/// Sleeps to prolong an injected fault, such as a stopped process. Tests must not rely on any progress during this
+/// time.
 pub fn hold(span: Duration) {
     std::thread::sleep(span);
 }

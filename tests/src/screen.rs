@@ -14,7 +14,7 @@ use crate::poll;
 
 /// A cell with less contrast than this is blank.
 const CONTRAST_MIN: u8 = 40;
-/// The mean squared difference of a pixel's coverage beyond which no letter is recognised.
+/// Maximum mean squared difference in pixel coverage at which a glyph still matches.
 const DIFFERENCE_MAX: u32 = 2500;
 const DUMP_WITHIN: Duration = Duration::from_secs(60);
 
@@ -126,7 +126,7 @@ fn recognise(cell: &[u8], letters: &[(char, Vec<u8>)]) -> char {
         .map_or(char::REPLACEMENT_CHARACTER, |(_, letter)| letter)
 }
 
-/// Waits until the screen shows all of these texts, and returns all that it shows; keeps a picture of it under
+/// Waits until the screen shows all of these texts, and returns its full text. Saves a screenshot in
 /// `target/xtask/screens`.
 pub fn wait_for_text(
     machine: &mut Machine,

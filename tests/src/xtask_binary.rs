@@ -22,7 +22,8 @@ pub fn call(arguments: &[&str], input: &str, within: Duration) -> anyhow::Result
 
 /// Path of the `xtask` binary, next to the test binaries.
 ///
-/// `cargo xtask test` has built it. Plain `cargo test` has not, so there it is built if it is missing or stale.
+/// `cargo xtask test` builds the binary in advance. Under plain `cargo test`, it is built here if it is missing or
+/// stale.
 pub fn path() -> anyhow::Result<&'static Path> {
     static PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let path = PATH.get_or_init(|| find_or_build().map_err(|error| format!("{error:#}")));

@@ -15,7 +15,7 @@ use crate::process;
 use crate::qemu::model::Model;
 use crate::workspace;
 
-/// Packages that name the newest kernel for virtual machines: Debian's, then Ubuntu's.
+/// Metapackages for the newest virtual machine kernel: Debian's, then Ubuntu's.
 const KERNEL_PACKAGES: &[&str] = &["linux-image-cloud-amd64", "linux-image-virtual"];
 const GENERIC_PACKAGES: &[&str] = &["linux-image-amd64"];
 const REAL_TIME_PACKAGES: &[&str] = &["linux-image-rt-amd64"];
@@ -141,7 +141,7 @@ impl Guest {
         Guest::with(|_| make_initramfs())
     }
 
-    /// With an initramfs that is made for the kernel of this version.
+    /// Creates a guest whose initramfs is built by `make`, which receives the kernel version.
     pub fn with(make: impl FnOnce(&str) -> anyhow::Result<PathBuf>) -> anyhow::Result<Guest> {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
         let (kernel, version) = match has_hardware() {
@@ -267,7 +267,7 @@ fn version_of(kernel: &Path) -> Option<String> {
         .map(str::to_string)
 }
 
-/// The version of a busybox that runs without libraries.
+/// The version of busybox, if it is statically linked.
 pub fn busybox_version() -> Option<String> {
     let path = Path::new(BUSYBOX);
     let is_static = path.exists() && !needs_a_loader(&fs::read(path).ok()?);
@@ -305,19 +305,19 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
     )
 }
 
-/// The distribution's kernel for all hardware and its version; it is fetched at its first use.
+/// The distribution's generic kernel and its version; downloaded on first use.
 pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
     let mut modules = [GUEST_MODULES, GRAPHICS_MODULES, DISK_MODULES].concat();
     modules.extend(HARDWARE_MODULES.split(' '));
     other_kernel("generic", GENERIC_PACKAGES, &modules)
 }
 
-/// The same for its kernel with PREEMPT_RT.
+/// Like `generic_kernel`, for the PREEMPT_RT kernel.
 pub fn real_time_kernel(modules: &[&str]) -> anyhow::Result<(PathBuf, String)> {
     other_kernel("real-time", REAL_TIME_PACKAGES, modules)
 }
 
-/// The same for the kernel for virtual machines, with `ZRAM_MODULES`.
+/// Like `generic_kernel`, for the virtual machine kernel with `ZRAM_MODULES`.
 pub fn zram_kernel() -> anyhow::Result<(PathBuf, String)> {
     other_kernel("zram", KERNEL_PACKAGES, ZRAM_MODULES)
 }

@@ -45,7 +45,7 @@ impl Namespace {
         &self.file
     }
 
-    /// A command that runs inside and dies with this process.
+    /// A command that runs in the namespace and is killed when this process exits.
     pub fn command(&self, program: &str) -> anyhow::Result<Command> {
         let path = process::find_program(program).with_context(|| {
             format!("{program} is not installed; `cargo xtask doctor --install` installs it")

@@ -112,7 +112,7 @@ pub fn stop(child: &mut Child) {
 
 /// Kills a child and all that it started.
 ///
-/// A process group of their own would be simpler to kill, but Ctrl-C at the terminal would no longer reach them.
+/// A separate process group would be simpler to kill, but would not receive Ctrl-C from the terminal.
 pub fn stop_with_descendants(child: &mut Child) {
     let mut processes = Vec::new();
     list_descendants(child.id(), &mut processes);
@@ -164,7 +164,7 @@ pub fn dying_with_parent(program: &Path) -> Command {
     }
 }
 
-/// The same in a network namespace, which is named by a file: `/proc/123/ns/net`.
+/// Like `dying_with_parent`, but in the network namespace at a path such as `/proc/123/ns/net`.
 pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
     let enter = find_program("nsenter").unwrap_or_else(|| PathBuf::from("nsenter"));
     let mut command = dying_with_parent(&enter);
@@ -176,8 +176,8 @@ pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
 
 /// Spawns from a thread that lives as long as this process.
 ///
-/// The signal that [`dying_with_parent`] asks for comes when the spawning *thread* ends; a test's thread may end before
-/// the machine that it booted and handed on.
+/// The signal requested by [`dying_with_parent`] is sent when the spawning *thread* exits, and a machine may outlive
+/// the test thread that booted it.
 pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
     type SpawnRequest = (Command, Sender<io::Result<Child>>);
     static SPAWNER: OnceLock<Mutex<Sender<SpawnRequest>>> = OnceLock::new();
@@ -314,7 +314,7 @@ mod tests {
         let mut id = String::new();
         std::io::BufRead::read_line(&mut output, &mut id).unwrap();
         stop_with_descendants(&mut child);
-        // The pipe ends when the last process that holds it is gone.
+        // The pipe reaches EOF once every process holding it has exited.
         assert_eq!(output.read_to_end(&mut Vec::new()).unwrap(), 0);
     }
 
@@ -327,7 +327,7 @@ mod tests {
         })
         .join()
         .unwrap();
-        // `cat` ends when its input does, and with success only when no signal came before.
+        // `cat` exits at EOF, and succeeds only if it was not killed earlier.
         drop(child.stdin.take());
         assert!(
             wait(&mut child, soon())

@@ -157,7 +157,7 @@ pub fn spawn(command: &mut Command) -> anyhow::Result<(Child, Receiver<String>)>
         .stdout(writer.try_clone()?)
         .stderr(writer);
     let child = command.spawn();
-    // The command holds the writing ends, and the reader would never see the end of the stream.
+    // Drop the command's write ends of the pipe; otherwise the reader would never see EOF.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let child =
         child.with_context(|| format!("cannot start {}", command.get_program().display()))?;

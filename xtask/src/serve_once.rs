@@ -9,7 +9,7 @@ pub fn serve_once(bytes: Vec<u8>) -> anyhow::Result<(u16, JoinHandle<()>)> {
     serve_once_at(Ipv4Addr::LOCALHOST, bytes)
 }
 
-/// The same at another address of this host.
+/// Like `serve_once`, but listens on `address`.
 pub fn serve_once_at(address: Ipv4Addr, bytes: Vec<u8>) -> anyhow::Result<(u16, JoinHandle<()>)> {
     let listener = TcpListener::bind((address, 0))?;
     let port = listener.local_addr()?.port();

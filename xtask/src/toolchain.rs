@@ -180,8 +180,8 @@ impl Toolchain {
 
     /// Clippy, prepared in the same way; `None` when it is not installed beside this cargo.
     ///
-    /// `cargo clippy` would not do: cargo looks for subcommands in the user's directory first, where rustup's clippy
-    /// is, which belongs to another compiler.
+    /// Avoids `cargo clippy`, which searches the user's directory first and would find rustup's clippy for a different
+    /// compiler.
     pub fn clippy(&self) -> Option<Command> {
         let beside = self.cargo.with_file_name("cargo-clippy");
         let program = if beside.is_absolute() {
@@ -352,7 +352,7 @@ fn linkers_on_path() -> Vec<PathBuf> {
     found.into_iter().map(|(_, path)| path).collect()
 }
 
-/// The version in a linker's name; the name without one is the system's choice and ranks highest.
+/// Parses the version suffix of a linker's name. An unversioned name is the system default and ranks highest.
 fn linker_version(name: &str) -> Option<u32> {
     match name.strip_prefix("ld.lld")? {
         "" => Some(u32::MAX),

@@ -15,8 +15,8 @@ const SERIAL_LOGS_MAX: usize = 200;
 
 /// The root of the checkout that this process works on.
 ///
-/// Cargo names it when it runs a program. A path compiled into the program would not do: a copied checkout comes with
-/// programs that were built in the original.
+/// The path comes from cargo at run time. A compiled-in path would be wrong in a copied checkout, whose binaries were
+/// built in the original.
 pub fn root() -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let starts = [
@@ -98,7 +98,7 @@ pub fn cached(
     Ok(whole)
 }
 
-/// A path for a new serial log; its directory exists, and logs beyond the newest few are gone.
+/// Returns a path for a new serial log, after creating its directory and pruning old logs.
 pub fn new_serial_log() -> io::Result<PathBuf> {
     let directory = cache().join("serial");
     fs::create_dir_all(&directory)?;

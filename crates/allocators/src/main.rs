@@ -1,4 +1,4 @@
-//! Replays the files of `heap-debug=trace` that it is given, with every allocator.
+//! Replays the given `heap-debug=trace` files against every allocator.
 
 extern crate alloc;
 
@@ -18,7 +18,7 @@ use talc::source::Manual;
 
 const REGION_BYTES: usize = 64 << 20;
 const FRAME_BYTES: usize = 4096;
-/// Those of a machine with 256 MiB; the address 0 means no block.
+/// The frame numbers of a 256 MiB machine. Frame 0 is excluded because address 0 means "no block".
 const FRAMES: std::ops::Range<usize> = 1..65_536;
 
 macro_rules! peer {
@@ -62,7 +62,7 @@ peer!(
     it.dealloc(block.as_ptr(), layout)
 );
 
-/// The kernel uses its buddy for frames, so it is compared in that unit, too.
+/// Allocates in whole frames, so that allocators can be compared with the kernel's buddy frame allocator.
 struct InFrames<A>(A);
 
 impl Region for InFrames<Buddy<'_>> {

@@ -27,7 +27,7 @@ pub fn measure_rate(
         })?;
         let elapsed = end.wrapping_sub(start);
         rate = Some((u128::from(elapsed) * u128::from(timer_hz) / u128::from(counted)) as u64);
-        // A longer step is a pause, in which a counter may have wrapped: the PIT's does in 55 ms.
+        // A long step means that the machine was paused, so the timer may have wrapped (the PIT wraps every 55 ms).
         if longest_step <= elapsed / 4 {
             break;
         }
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn a_pause_at_any_moment_leaves_the_rate_right() {
-        // Each reading takes 5 us, so the measurement has about 400.
+        // Each reading takes 5 us, so one measurement consists of about 400 readings.
         let pauses = [4_000, MASK + 100, 3 * MASK + 4_000];
         for (paused_at, pause) in (0..500).flat_map(|at| pauses.map(|pause| (at, pause))) {
             let (readings, micros) = (Cell::new(0), Cell::new(MASK - 1_000));

@@ -6,9 +6,9 @@
 use crate::crc32::crc32;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst, compiler_fence};
 
-/// One crash may have had another cause.
+/// Two crashes are required, because a single crash may be unrelated to the running work.
 const CRASHES_MAX: usize = 2;
-/// A log may hold several bad entries, since clients retry.
+/// The number of crashes remembered. Clients retry, so a log may hold several entries that crash the kernel.
 const HISTORY: usize = 64;
 const IDLE: u64 = 0;
 /// A checksum and the history.

@@ -34,7 +34,7 @@ pub enum SeedSource {
 }
 
 impl SeedSource {
-    /// Cheap enough to be read for every request.
+    /// The sources that are cheap enough to read on every request.
     const FAST: [Self; 3] = [Self::Rdseed, Self::Rdrand, Self::Virtio];
 
     pub const fn name(self) -> &'static str {

@@ -22,7 +22,7 @@ pub fn collect(mut counter: impl FnMut() -> u64) -> Option<Seed> {
         for sample in &mut samples {
             let start = counter();
             for _ in 0..accesses {
-                // Another page and another cache line each time.
+                // The stride moves each access to a different page and cache line.
                 index = (index + 4096 + 67) % MEMORY_BYTES;
                 *black_box(&mut memory[index]) ^= 1;
             }

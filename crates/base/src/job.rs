@@ -19,7 +19,7 @@ pub struct JobOptions {
     pub priority: u8,
     /// The job is not started after this time.
     pub deadline: Option<Instant>,
-    /// Of two tenants, the one with fewer running jobs goes first.
+    /// The job's owner. Tenants with fewer running jobs are served first.
     pub tenant: Tenant,
     /// The estimated run time; simulated cores take exactly this long.
     pub cost: Duration,

@@ -57,7 +57,7 @@ impl LogRateLimiter {
             window_start: now,
             written: 1,
         };
-        // Lines differ more often than files, and are compared faster.
+        // Compare line numbers first: they differ more often than file names and are cheaper to compare.
         let is_same =
             |site: &LogSite| site.location.line() == location.line() && site.location == location;
         let Some(site) = self.sites.iter_mut().find(|site| is_same(site)) else {

@@ -48,8 +48,9 @@ pub const fn is_on_cluster_network(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
 }
 
-/// Announcements and certificates allow offline guessing of the key. Key stretching that is affordable at boot would
-/// add only about 16 bits to a password, so the key must be as long as 128 bits in hexadecimal.
+/// Parses the cluster key, which must have at least 32 characters (128 bits in hexadecimal). Announcements and
+/// certificates allow offline guessing, and key stretching that is fast enough for boot would add only about 16 bits to
+/// a password.
 pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
     let key = Secret::parse(value)
         .ok()

@@ -14,7 +14,7 @@ pub enum CompressionLevel {
     None,
     /// LZ4.
     Fast,
-    /// Deflate for the pages that LZ4 does not halve.
+    /// Uses LZ4, and falls back to Deflate for pages that LZ4 does not shrink by half.
     Balanced,
     /// Whichever of LZ4 and Deflate gives the smaller result.
     Best,

@@ -41,7 +41,8 @@ pub trait NetworkPort {
         NETWORK_RECEIVE_FRAMES_MAX
     }
 
-    /// Sets the number of this NIC's frames that are queued elsewhere; it must not replace them with transmit buffers.
+    /// Sets how many of this NIC's receive buffers are queued elsewhere, so that the NIC does not refill its receive
+    /// queue with transmit buffers in their place.
     fn set_lent(&mut self, _frames: usize) {}
 
     /// A polled NIC raises no interrupts and keeps the loop awake.

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
-/// An entry that was never changed reads as the blank one. Indexes are below 65,535.
+/// A sparse table in which unmodified entries read as a shared blank value. Indexes must be below 65,535.
 #[derive(Default)]
 pub struct Sparse<T> {
     /// For each index, where its entry is in `entries`.

@@ -101,6 +101,6 @@ pub struct TpmTable {
     pub interface: Result<TpmInterface, UnsupportedStartMethod>,
     /// The address of the control area; 0 for a FIFO.
     pub control_address: u64,
-    /// `None` if the table is too short to name one.
+    /// The event log area; `None` if the table is too short to contain it.
     pub log: Option<LogArea>,
 }

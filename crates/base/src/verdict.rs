@@ -38,7 +38,7 @@ impl Verdict {
             .find(|verdict| verdict.digit() == digit)
     }
 
-    /// Reduces the status to success or failure, for hosts that know no others.
+    /// Reduces the status to success or failure, for hosts that understand only those two.
     pub const fn coarse(self) -> Self {
         match self {
             Self::Succeeded => Self::Succeeded,

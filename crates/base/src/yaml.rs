@@ -48,7 +48,8 @@ pub fn scan<'a, E>(
 struct Scanner<'a, V> {
     rest: &'a str,
     path: Vec<YamlSegment<'a>>,
-    /// For each segment in block style: twice its column, plus one for a list item, which may be in its key's column.
+    /// The nesting rank of each block-style segment: twice its column, plus one for a list item, because an item may
+    /// start in the same column as its parent key.
     ranks: Vec<usize>,
     visit: V,
 }

@@ -14,7 +14,7 @@ use rayos_base::sparse::Sparse;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-/// The default: the only one that considers both priorities and deadlines.
+/// The default scheduler, chosen because no other considers both priorities and deadlines.
 const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
 
 /// A change to the queue settings.

@@ -66,7 +66,7 @@ impl IoOwner {
     /// Whether this owner may write to `disk` at all.
     pub(crate) const fn may_write(self, disk: usize) -> bool {
         match self {
-            // These stay within their own partitions, or create them.
+            // These owners write only within their own partitions, or create the partitions.
             Self::Layout | Self::Log | Self::Volume | Self::File | Self::Update => true,
             Self::Load => false,
             Self::Raw(permission) | Self::Bench(permission) => match permission {

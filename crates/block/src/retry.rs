@@ -3,7 +3,7 @@
 use rayos_base::time::{Duration, Instant};
 
 const DELAY_MIN: Duration = Duration::from_secs(1);
-/// The wait doubles up to this, so that a broken disk costs little.
+/// The upper bound of the exponential backoff; long enough that retrying a broken disk costs little.
 const DELAY_MAX: Duration = Duration::from_secs(64);
 /// The backoff resets after this long without an error.
 const RESET_AFTER: Duration = Duration::from_secs(120);

@@ -15,7 +15,7 @@ pub struct Rig {
     pub waiting: VecDeque<IoRequest>,
     /// Requests to these sectors fail.
     pub bad_sectors: Vec<u64>,
-    /// Nothing needs a flush.
+    /// Simulates disks without a write cache, which need no flushes.
     pub has_no_cache: bool,
     /// The executed requests, in order.
     pub done: Vec<(DiskOperation, u64, u64)>,

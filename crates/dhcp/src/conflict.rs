@@ -85,7 +85,8 @@ impl Probe {
 pub(crate) struct Defence {
     announcements: u32,
     announce_at: Instant,
-    /// An earlier conflict is blamed on the server: the hosts may not have noticed each other yet.
+    /// When to start defending the address. A conflict before this time is blamed on the server, because the two hosts
+    /// may not have noticed each other yet.
     defend_from: Instant,
     last_conflict: Option<Instant>,
 }

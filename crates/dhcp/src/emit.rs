@@ -64,7 +64,7 @@ impl DhcpMessage {
 impl DhcpParameters {
     fn emit(&self, writer: &mut Writer<'_>) -> Result<(), Full> {
         writer.address(code::SUBNET_MASK, self.subnet_mask)?;
-        // Before the routers, which it replaces (RFC 3442).
+        // Classless routes are written before the router option, which they override (RFC 3442).
         self.emit_routes(writer)?;
         writer.addresses(code::ROUTERS, &self.routers)?;
         writer.addresses(code::NAME_SERVERS, &self.name_servers)?;

@@ -1,7 +1,7 @@
 //! SATA disks on an AHCI controller (AHCI 1.3.1, ACS-3), with command queuing.
 //!
-//! Each port is a task of its own. Invariants: a command that is not queued runs alone; requests
-//! return only after their port has completed them or has stopped.
+//! Each port runs as a separate task. Invariants: a non-NCQ command never runs concurrently with another command;
+//! requests are returned only after their port has completed them or has stopped.
 
 use crate::controller::disk::{
     COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,

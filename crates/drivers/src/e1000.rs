@@ -1,7 +1,7 @@
 //! Intel's gigabit cards: the families e1000, e1000e and igb.
 //!
-//! Sections are those of the 82574's datasheet, revision 3.4. An igb has the same registers, but
-//! the advanced descriptors of the 82576's datasheet, 7.1.5 and 7.2.2.
+//! Section numbers refer to the 82574 datasheet, revision 3.4. The igb family has the same registers, but uses the
+//! advanced descriptors of the 82576 datasheet, 7.1.5 and 7.2.2.
 
 use crate::controller::card::{
     FRAGMENT_BYTES, NicRings, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload,
@@ -124,7 +124,8 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
     };
     let common = [
         (CONTROL, host.read(CONTROL) & !OVERRIDES | SET_LINK_UP),
-        // With this offload QEMU passes on unfinished checksums, which must not be forwarded.
+        // Disable receive checksum offload: with it, QEMU delivers frames with partial checksums, which must not be
+        // forwarded.
         (RECEIVE_CHECKSUMS, 0),
         (RECEIVE_CONTROL, RECEIVE_ALL),
         (SEND_CONTROL, SEND_PADDED),

@@ -27,7 +27,7 @@ pub(crate) const RTL8168: ControllerKind = ControllerKind {
     ..RTL8169
 };
 
-/// Only QEMU's emulation: real cards have shorter rings or none.
+/// Matches only QEMU's emulation, because real cards have shorter descriptor rings or none.
 pub(crate) const RTL8139: ControllerKind = ControllerKind {
     matches: |it| (it.vendor, it.device, it.subsystem) == (VENDOR, 0x8139, 0x1100),
     run: |host| Box::pin(run(host, &C_PLUS)),

@@ -39,7 +39,7 @@ pub fn read(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<W
     let mut before = None;
     for _ in 0..ATTEMPTS_MAX {
         let fields = read_fields(century, register)?;
-        // An update between two registers would mix two times.
+        // Require two identical readings, because the clock may update between two register reads.
         if before == Some(fields) {
             return decode(&fields, register(STATUS_B));
         }
@@ -146,7 +146,7 @@ mod tests {
                     }
                 }
                 STATUS_B => IS_24_HOURS | IS_BINARY,
-                // It ends between reading the seconds and the minutes: 16:59:59 becomes 17:00:00.
+                // The update ends between reading the seconds and the minutes: 16:59:59 becomes 17:00:00.
                 0x00 => {
                     if reads < 4 {
                         59

@@ -75,7 +75,7 @@ pub(crate) fn encode(command: Command) -> Cdb {
     cdb
 }
 
-/// Identifies a unit; `None` leaves it idle with a reason. `execute` runs a data-in command.
+/// Identifies a unit, or marks it idle with a reason and returns `None`. `execute` runs a data-in command.
 pub(crate) async fn identify(
     host: &Host,
     (unit, description): (&Unit, &'static str),

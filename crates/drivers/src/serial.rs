@@ -16,7 +16,7 @@ use rayos_platform::arch::{clock, port, uart};
 use uart_16550::spec::registers::{IER, LSR};
 use uart_16550::{BaudRate, Config};
 
-/// Iterations per interrupt; remaining work is left to the next one.
+/// Maximum iterations per interrupt; remaining work is left to the next interrupt.
 const ROUNDS_MAX: usize = 64;
 
 const DATA: u16 = 0x3f8;
@@ -27,13 +27,13 @@ const PRESENT: u8 = 0b1001;
 const REQUEST_TO_SEND: u8 = 0b0010;
 const RECEIVE_INTERRUPTS: IER = IER::DATA_READY.union(IER::RECEIVER_LINE_STATUS);
 
-/// The line's interrupt on every PC.
+/// The standard IRQ of COM1.
 pub const IRQ: u8 = 4;
 
 struct Line {
     uart: uart::Uart,
     received: Queue<u8, SERIAL_RECEIVE_BYTES>,
-    /// Arrival time of the oldest queued byte; `read` has that of the first byte read.
+    /// Arrival time of the oldest queued byte. `read` holds the arrival time of the first byte read.
     arrived: Option<Instant>,
     read: Option<Instant>,
     to_send: Queue<u8, SERIAL_TRANSMIT_BYTES>,

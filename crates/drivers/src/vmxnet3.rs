@@ -129,7 +129,7 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
         shared.write_u32(at + 56 + 4 * index, entries as u32);
         Ok(memory)
     };
-    // The ring for copies of headers must exist, too.
+    // The data ring, which holds copies of packet headers, must also exist.
     ring(0, 1, SEND_ENTRIES, 128)?;
     ring(1, 1, SPARE_ENTRIES, DESCRIPTOR_BYTES)?;
     Ok(Descriptors {
@@ -176,7 +176,7 @@ impl NicRings for Descriptors {
         if usize::from(index & 0xfff) != at % RECEIVE_ENTRIES {
             return invalid("received descriptor", index & 0xfff);
         }
-        // sop and eop, and no err.
+        // The frame is complete if `sop` and `eop` are set and `err` is clear.
         let is_whole = index >> 14 == 3 && length & 1 << 14 == 0;
         Ok(Some(if is_whole {
             usize::from(length & 0x3fff)
@@ -191,7 +191,7 @@ impl NicRings for Descriptors {
         (address, bytes): (u64, usize),
         tcp: Option<TcpOffload>,
     ) -> usize {
-        // msscof, and hlen with om.
+        // `size` is the `msscof` field; `offload` combines the `hlen` and `om` fields.
         let (size, offload) = match tcp {
             None => (0, 0),
             Some(it) if it.segment_bytes == 0 => (it.tcp + 16, it.tcp | 2 << 10),

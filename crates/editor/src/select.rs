@@ -39,7 +39,8 @@ pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
     }
 }
 
-/// Creates a report that filters rows early, so that filters see even rows that would not fit.
+/// Creates a report that filters rows while it is being filled, so that filters also work on output that exceeds its
+/// capacity.
 pub fn report() -> Box<Report> {
     let mut report = Box::new(Report::new());
     report.set_filter(prefilter);
@@ -133,7 +134,7 @@ fn sort_blocks(column: &str, is_descending: bool, report: &mut Report) {
     }
 }
 
-/// Keeps the first rows of tables and the first lines of texts; fields stay.
+/// Keeps the first `count` rows of each table and lines of each text. Fields are unaffected.
 fn limit(count: usize, report: &mut Report) {
     for index in 0..report.block_count() {
         let kind = report.block(index).map(|block| block.kind());

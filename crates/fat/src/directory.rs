@@ -200,7 +200,7 @@ pub struct VacantSlots {
     pub is_last: bool,
     /// The directory's next sector, if there is one and `is_last` is set.
     pub next: Option<u64>,
-    /// The last cluster of the directory; `None` for one that cannot grow.
+    /// The last cluster of the directory; `None` if the directory cannot grow.
     pub tail: Option<u32>,
     pub short: ShortName,
 }

@@ -84,7 +84,7 @@ pub(crate) enum DirectorySlot {
     Short(ShortEntry),
 }
 
-/// A part of a long name; the last comes first.
+/// One part of a long name. Parts are stored in reverse order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LongEntry {
     pub number: u8,

@@ -57,7 +57,7 @@ pub enum FatError {
     Name(FileNameError),
     #[error("source and destination are the same file")]
     SameFile,
-    /// A directory cannot move below itself.
+    /// A directory cannot be moved into its own subtree.
     #[error("cannot move a directory into itself")]
     IntoItself,
     /// The source of a copy was replaced or removed meanwhile.

@@ -114,7 +114,7 @@ impl FatGeometry {
         if clusters > kind.clusters_max() {
             return invalid("it has more clusters than its tables can tell apart");
         }
-        // A table that is too short shortens the volume.
+        // If the FAT is too small, only the clusters that it covers are used.
         let bits = table_sectors * SECTOR_BYTES as u64 * 8;
         let table_entries = bits / kind.entry_bits();
         if table_entries <= 2 {

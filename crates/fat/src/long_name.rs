@@ -13,7 +13,7 @@ pub(crate) const PARTS_MAX: usize = 20;
 pub(crate) struct LongNameBuilder {
     units: [u16; PARTS_MAX * PART_UNITS],
     parts: u8,
-    /// The part that has to come next; 0 for the entry itself.
+    /// The number of the part expected next; 0 if the short entry is next.
     next: u8,
     checksum: u8,
 }

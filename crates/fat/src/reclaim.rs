@@ -41,7 +41,7 @@ pub struct ClusterReclaimer {
     tree: Box<Tree>,
     /// The chain that is being marked.
     chain: Option<Marking>,
-    /// Clusters visited in this round. More than the volume has means that chains are cross-linked.
+    /// Clusters visited in this round. A count above the volume's total means that chains are cross-linked.
     marked: u32,
     moved: Option<Move>,
     sweep: Option<Sweep>,
@@ -51,7 +51,7 @@ pub struct ClusterReclaimer {
 #[derive(Clone, Copy)]
 struct Marking {
     cluster: u32,
-    /// Clusters that the file needs from here on; `None` where all of the chain counts.
+    /// Number of clusters that the file still needs from this one on; `None` to keep the whole chain.
     needed: Option<u32>,
 }
 

@@ -197,7 +197,7 @@ fn short_names_are_those_that_other_systems_make() {
         let different: std::collections::BTreeSet<_> = all.iter().collect();
         assert_eq!(different.len(), all.len());
     }
-    // From the specification of long names, by hand.
+    // Computed by hand from the long name specification.
     assert_eq!(checksum(b"THEQUI~1FOX"), 0x07);
     assert_eq!(
         format!("{}", display_name(b"README  TXT", (true, false))),

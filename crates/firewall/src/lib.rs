@@ -111,7 +111,7 @@ pub struct VerdictCounts {
     pub allowed: u64,
     pub denied: u64,
     pub rejected: u64,
-    /// Dropped silently, because too many were rejected.
+    /// Rejected packets that got no reply because of the rate limit.
     pub rejects_suppressed: u64,
     /// In the order of `Reason::NAMES`.
     pub by_reason: [Hits; VerdictReason::KINDS],

@@ -108,7 +108,7 @@ impl DefaultPolicy {
     /// Loopback packets and those essential to IP are subject only to rules that target them. For such a packet,
     /// returns the filter that selects those rules.
     ///
-    /// So `deny in any` blocks outside traffic without breaking neighbour discovery or DHCP.
+    /// This lets `deny in any` block outside traffic without breaking neighbour discovery or DHCP.
     pub(crate) fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
         match facts.protocol {
             _ if self.is_loopback(facts.interface) => Some(|rule| rule.interface.is_some()),

@@ -18,11 +18,11 @@ use rayos_socket::packet::Direction;
 
 pub(crate) struct Rules {
     entries: Vec<RuleEntry>,
-    /// One for each block of rules.
+    /// One search index per block of rules.
     searches: Vec<RuleIndex>,
     /// Incremented on every change.
     pub version: u64,
-    /// Covers only the first block, as the table is too small for more.
+    /// The deny list. Covers only the first block of rules, as the table is too small for more.
     denied_hosts: Cache<Host, u16>,
     /// The deciding rule, or `None` where none matches the tuple.
     verdicts: Cache<Tuple, Option<u16>>,

@@ -1,7 +1,8 @@
 //! A benchmark workload: the packets of a busy node and a long rule list.
 //!
-//! Ten in twelve packets belong to 64 connections, which reopen after 12 packets each way. One is from a denied port
-//! scanner, and one from a host seen only once. All rules deny: the first one the scanner, each of the others a port.
+//! Of every twelve packets, ten belong to 64 connections, which reopen after 12 packets each way; one is from a denied
+//! port scanner; and one is from a host seen only once. The first rule denies the scanner, and every other rule denies
+//! one port.
 
 use crate::flow::{ACK, SYN};
 use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
@@ -9,7 +10,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-/// Adding more would exceed the time budget of a command.
+/// Adding more rules would exceed a command's time budget.
 pub const RULES: usize = 256;
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));

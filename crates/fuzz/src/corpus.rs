@@ -87,7 +87,7 @@ mod tests {
         for target in TARGETS {
             for entry in target.entries() {
                 let line = format!("{}: {:.100}", target.name, target.format(&entry.input));
-                // Identifies the input if it panics.
+                // Print the entry first, to identify the input if the harness panics.
                 println!("{line}");
                 if target.run(&entry.input) != entry.is_accepted {
                     wrong.push(line);

@@ -12,7 +12,7 @@ pub use targets::TARGETS;
 /// Separates the messages of an input. Unlike a length prefix, it survives insertions and deletions.
 const SEPARATOR: &[u8] = b"\xfe|\xfd";
 
-/// Feeds an input to the kernel, and returns `Some` if it was accepted. A finding is a panic.
+/// Feeds an input to the kernel, and returns `Some` if it was accepted. Panics if it finds a bug.
 type Harness = fn(&[u8]) -> Option<()>;
 
 /// Related harnesses that are fuzzed together. The first byte of an input selects one.
@@ -21,7 +21,7 @@ pub struct Target {
     harnesses: &'static [(&'static str, Harness)],
     corpus: &'static str,
     heap_bytes_max: usize,
-    /// For one input in the instrumented build. Tests do not check it, because it depends on the host.
+    /// CPU time limit per input in the instrumented build. Tests do not check it, because it depends on the host.
     pub cpu_secs_max: f64,
 }
 

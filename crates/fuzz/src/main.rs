@@ -46,7 +46,7 @@ fn prepare() -> io::Result<()> {
     Ok(())
 }
 
-/// Unlike libFuzzer's timeout, it does not depend on the host's load.
+/// The CPU time used, which unlike libFuzzer's timeout does not depend on the host's load.
 fn cpu_secs() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

@@ -1,6 +1,7 @@
-//! The start, and all that needs unsafe code.
+//! The guest's entry point and all of its unsafe code.
 //!
-//! Memory: program from 2 MiB, stack below 3 MiB, heap up to `ARENA`. Rust owns nothing from there on.
+//! Memory layout: the program starts at 2 MiB, the stack grows down from 3 MiB, and the heap ends at `ARENA`. No Rust
+//! object lives at or above `ARENA`.
 
 use alloc::alloc::{Layout, alloc_zeroed, dealloc};
 use core::arch::{asm, global_asm};
@@ -89,7 +90,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
         asm!("lgdt [{}]", in(reg) &TablePointer(31, segments.as_ptr() as u64));
         asm!("lidt [{}]", in(reg) &TablePointer(4095, gates.as_ptr() as u64));
         let number = |at: usize| parameters.add(at).cast::<u32>().read() as usize;
-        // The third range of memory is all above 1 MiB.
+        // The third E820 entry covers all memory above 1 MiB.
         (
             CStr::from_ptr(number(0x228) as _),
             number(0x300) + (1 << 20),
@@ -150,7 +151,7 @@ pub fn poke(address: u64, value: u32) {
     unsafe { Direct::write_u32(address as _, value) };
 }
 
-/// Microseconds for 2^32 ticks, by kvm-clock.
+/// Microseconds per 2^32 TSC ticks, according to kvm-clock.
 fn scale() -> u128 {
     (u128::from(peek(CLOCK + 24)) << (peek(CLOCK + 28) & 0xff)) / 1000
 }
@@ -160,7 +161,7 @@ pub fn now_us() -> u64 {
     ((u128::from(unsafe { core::arch::x86_64::_rdtsc() }) * scale()) >> 32) as u64
 }
 
-/// Waits for an interrupt, at most until then.
+/// Halts until an interrupt arrives or the deadline `until_us` passes.
 pub fn sleep(until_us: Option<u64>) {
     write_register(
         0x6e0,
@@ -170,7 +171,7 @@ pub fn sleep(until_us: Option<u64>) {
     unsafe { asm!("sti", "hlt", "cli") };
 }
 
-/// Counts the debug traps of three instructions.
+/// Single-steps three instructions and returns the number of debug traps.
 pub fn single_step() -> u64 {
     let mut count = 0;
     // SAFETY: the handler changes only RAX, and the flags are restored.
@@ -194,7 +195,7 @@ pub fn transport(slot: usize) -> Option<MmioTransport<'static>> {
     unsafe { MmioTransport::new(NonNull::new(registers(slot) as _)?, 0x200).ok() }
 }
 
-/// Addresses are physical ones.
+/// A `Hal` for identity-mapped memory.
 pub struct Direct;
 
 fn layout(pages: usize) -> Layout {
@@ -209,7 +210,7 @@ unsafe impl Hal for Direct {
     fn dma_alloc(pages: usize, _: BufferDirection) -> (PhysAddr, NonNull<u8>) {
         // SAFETY: drivers ask for at least a page.
         let start = unsafe { alloc_zeroed(layout(pages)) };
-        // Address 0 tells the driver that there is no room.
+        // Physical address 0 tells the driver that the allocation failed.
         let pointer = NonNull::new(start).unwrap_or(NonNull::dangling());
         (start as _, pointer)
     }
@@ -231,7 +232,8 @@ unsafe impl Hal for Direct {
     unsafe fn unshare(_: PhysAddr, _: NonNull<[u8]>, _: BufferDirection) {}
 }
 
-/// The monitor understands only plain moves, and the compiler would fold an inlined read into a comparison.
+/// Defines MMIO accessors that are never inlined. The monitor emulates only plain `mov` instructions, and the compiler
+/// would fold an inlined read into a comparison.
 macro_rules! plain_moves {
     ($( $read:ident $write:ident $word:ty; )+) => {
         impl MmioOps for Direct {$(

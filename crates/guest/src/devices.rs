@@ -16,7 +16,7 @@ use virtio_drivers::{Error, PAGE_SIZE, Result};
 
 pub type Registers = MmioTransport<'static>;
 
-/// The places of the devices.
+/// The MMIO slot of each device.
 pub const NETWORK: usize = 0;
 pub const DISK: usize = 1;
 pub const CONSOLE: usize = 2;
@@ -26,7 +26,7 @@ pub const GPU: usize = 5;
 pub const KEYBOARD: usize = 6;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// The program's own, which never go into the balloon.
+/// Pages reserved for this program, which are never given to the balloon.
 const OWN_PAGES: u32 = 2048;
 
 pub struct Devices {
@@ -52,7 +52,7 @@ impl Devices {
         }
     }
 
-    /// Does what has come; says when it wants to be called again.
+    /// Handles pending device events. Returns when to call it again.
     pub fn serve(&mut self) -> Option<u64> {
         if let Some(keyboard) = &mut self.keyboard {
             keyboard.ack_interrupt();
@@ -114,7 +114,7 @@ impl Devices {
         gpu.flush()
     }
 
-    /// Asks for a line on the virtio console.
+    /// Prompts for a line on the virtio console and returns it.
     pub fn ask(&self) -> Result<String> {
         let (mut console, mut line) = (
             VirtIOConsole::<Direct, _>::new(present(transport(CONSOLE))?)?,
@@ -132,7 +132,7 @@ impl Devices {
     }
 }
 
-/// Gives the last pages of the memory away.
+/// A balloon driver that returns the highest pages of memory to the host.
 struct Balloon {
     registers: Registers,
     queues: [VirtQueue<Direct, 4>; 2],

@@ -1,7 +1,7 @@
-//! A driver that lies in every register, ring field, descriptor and length.
+//! A hostile virtio driver that corrupts registers, rings and descriptors.
 //!
-//! A round offers requests with senseless contents, lengths and directions. Then one lie breaks the ring itself, and the
-//! device is reset. No lie points at the program, so it lives to tell.
+//! Each round submits requests with random contents, lengths and directions, corrupts the ring itself in one way, and
+//! then resets the device. No address points into this program, so it survives to report the result.
 
 use crate::arch::{ARENA, now_us, peek, poke, registers};
 use crate::devices::{BALLOON, DISK, ENTROPY, GPU, KEYBOARD, NETWORK};
@@ -11,14 +11,15 @@ const OFFERED: u64 = ARENA + 0x1000;
 const USED: u64 = ARENA + 0x2000;
 const ASKED: u64 = ARENA + 0x4000;
 const ANSWERED: u64 = ARENA + 0x1_0000;
-/// Behind a buffer of odd length, other words could name any page to the balloon.
+/// Zeroed memory for balloon requests. After an odd-length buffer, nonzero words would be read misaligned and could
+/// form any page number.
 const ZEROS: u64 = ARENA + 0x6_0000;
 const REQUESTS: u32 = 64;
 const STATUS: u64 = 0x70;
 const NEEDS_RESET: u32 = 64;
 const TIMEOUT_US: u64 = 20_000;
 
-/// None is the number of a page that the program needs.
+/// Values for request contents. None of them is the number of a page that this program needs.
 const WORDS: [u32; 12] = [0, 0, 0, 1, 1, 2, 4, 8, 64, 4096, 1 << 31, u32::MAX];
 const LENGTHS: [u32; 12] = [0, 1, 11, 16, 16, 24, 48, 64, 1526, 4097, 4112, 200_000];
 
@@ -28,7 +29,7 @@ struct Liar {
     memory_bytes: u64,
 }
 
-/// Goes on until each device has answered or rejected so many requests.
+/// Attacks each device until it has completed or rejected `count` requests.
 pub fn attack(count: u64, memory_bytes: u64) {
     for slot in (NETWORK..=KEYBOARD).filter(|slot| peek(registers(*slot) + 8) != 0) {
         let (mut liar, mut seen) = (
@@ -63,7 +64,7 @@ impl Liar {
     }
 
     fn round(&mut self) -> u32 {
-        // Mostly the queue that the device reads without waiting for input.
+        // Usually pick the queue that the device processes without waiting for input.
         let queue = u32::from(!matches!(self.slot, DISK | ENTROPY | BALLOON | GPU))
             ^ u32::from(self.below(32) == 0);
         let features = self.below(u32::MAX);
@@ -83,7 +84,7 @@ impl Liar {
         self.break_ring();
         self.set(0x44, 1);
         self.set(0x50, queue);
-        // Sometimes the reset comes while the device works.
+        // Occasionally reset the device while it is still processing requests.
         let end = now_us() + if self.below(16) == 0 { 0 } else { TIMEOUT_US };
         let is_broken = || peek(registers(self.slot) + STATUS) & NEEDS_RESET != 0;
         while peek(USED) >> 16 < REQUESTS && !is_broken() && now_us() < end {
@@ -94,14 +95,14 @@ impl Liar {
         seen
     }
 
-    /// A request of two buffers.
+    /// Builds request `index` from two descriptors.
     fn describe(&mut self, index: u32) {
         let asked = ASKED + 64 * u64::from(index);
         (0..16).for_each(|word| poke(asked + 4 * word, self.pick(&WORDS)));
         if self.slot == GPU {
             poke(asked, 0x100 + self.below(9));
         } else if self.slot == NETWORK && index == 0 {
-            // With the card's own address, a frame gets further.
+            // Use the card's MAC address as the source, so that the frame passes more checks.
             let [low, high] = [0x100, 0x104].map(|at| peek(registers(NETWORK) + at));
             poke(asked + 16, low << 16);
             poke(asked + 20, high << 16 | low >> 16);
@@ -131,7 +132,7 @@ impl Liar {
         let pair = index / 2 * 4;
         poke(OFFERED + 4 + u64::from(pair), (pair + 2) << 16 | pair);
         if self.slot == BALLOON && index == 0 {
-            // What other devices have left there could name any page.
+            // Overwrite data left by other devices, which the balloon could read as any page number.
             (1024..1280).for_each(|word| poke(ASKED + 4 * word, 4000));
         }
     }

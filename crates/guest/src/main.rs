@@ -1,4 +1,4 @@
-//! A small system for virtual machines: it uses each device and reports.
+//! A minimal guest OS that exercises each device and reports the results.
 //!
 //! It answers pings and HTTP, and takes commands on the serial line; see `docs/guide/virtual-machines.md`.
 
@@ -96,7 +96,7 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
     })
 }
 
-/// How often it succeeds in so many milliseconds.
+/// Runs `work` repeatedly for `ms` milliseconds and returns the number of successes.
 fn repeat(ms: u64, mut work: impl FnMut() -> bool) -> usize {
     let end = arch::now_us() + 1000 * ms;
     (0_u64..)

@@ -1,4 +1,4 @@
-//! An address and a web server that counts its requests, on smoltcp.
+//! IP configuration and a request-counting web server, built on smoltcp.
 
 use crate::arch::{self, Direct};
 use crate::devices::{NETWORK, Registers};
@@ -35,7 +35,7 @@ fn set_address(interface: &mut Interface, address: Ipv4Cidr) {
 }
 
 impl Network {
-    /// In a subnet, its address ends like its hardware address; without one, it asks DHCP.
+    /// With a `subnet`, derives the IP address from the end of the MAC address; otherwise uses DHCP.
     pub fn new(subnet: Option<Ipv4Addr>) -> Option<Self> {
         let mut card = Card(VirtIONet::new(arch::transport(NETWORK)?, 2048).ok()?);
         let hardware = card.0.mac_address();
@@ -65,7 +65,7 @@ impl Network {
         })
     }
 
-    /// A clone is told that its hardware address has changed.
+    /// Whether the card signalled a configuration change, which tells a cloned VM that it has a new MAC address.
     pub fn has_new_card(&mut self) -> bool {
         self.card
             .0
@@ -81,7 +81,7 @@ impl Network {
         })
     }
 
-    /// Sends a frame of the type for experiments.
+    /// Broadcasts a frame with the experimental EtherType 0x88b5.
     pub fn broadcast(&mut self) -> virtio_drivers::Result {
         let frame = [
             &[0xff; 6][..],
@@ -167,7 +167,7 @@ impl TxToken for &mut Card {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, length: usize, fill: F) -> R {
         let mut buffer = self.0.new_tx_buffer(length);
         let result = fill(buffer.packet_mut());
-        // A frame that is not taken is lost, as on any link.
+        // If the card does not accept the frame, it is dropped, as on any link.
         _ = self.0.send(buffer);
         result
     }

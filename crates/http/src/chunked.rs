@@ -1,6 +1,6 @@
 //! Decodes a chunked body as it arrives (RFC 9112, 7.1).
 //!
-//! The mesh forwards chunk lines unchanged, so this accepts only lines whose end every server finds at the same byte.
+//! The mesh forwards chunk lines unchanged, so the decoder rejects any line whose end servers could disagree on.
 
 use crate::head::is_token;
 use rayos_base::limits::HTTP_HEADER_BYTES_MAX;

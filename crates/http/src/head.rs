@@ -106,8 +106,7 @@ pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     }
 }
 
-/// HTTP/1.2 and later minor versions are read as HTTP/1.1 (RFC 9110, 2.5); `httparse` knows
-/// only those that exist.
+/// Parses HTTP/1.2 and later minor versions as HTTP/1.1 (RFC 9110, 2.5), because `httparse` accepts only 1.0 and 1.1.
 fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let (line, fields) = match bytes.iter().position(|byte| *byte == b'\n') {
         Some(end) => bytes.split_at(end + 1),

@@ -213,9 +213,9 @@ impl HttpServer {
         true
     }
 
-    /// Picks a connection to evict for a new client: the stalest of the greediest client, or else the stalest that is
-    /// slow or incomplete. Connections with a job are exempt: unlike the new client, they have passed the service's
-    /// access check.
+    /// Picks a connection to evict for a new client: the longest-stalled connection of the client with the most slots,
+    /// or else the longest-stalled one that is slow or incomplete. Connections with a job are exempt: unlike the new
+    /// client, they have passed the service's access check.
     fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.has_job());
         let greedy = greediest(clients.map(|it| it.client()), incoming);

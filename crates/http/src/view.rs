@@ -15,7 +15,7 @@ pub struct RequestRecord {
     pub peer: IpAddr,
     /// `None` if the request was malformed.
     pub method: Option<Method>,
-    /// Without the query and the arguments of a command.
+    /// The request path, excluding the query string and any command arguments.
     pub path: Text<HTTP_PATH_SHOWN>,
     pub status: StatusCode,
     /// Time from the request's last byte to the response's last byte.

@@ -42,7 +42,8 @@ impl<'a> WebSocketHandshake<'a> {
         list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
     }
 
-    /// The response, which names `protocol` if the client has offered it. `None` if this is no handshake.
+    /// Builds the handshake response, selecting `protocol` if the client offered it. Returns `None` if the request is
+    /// not a WebSocket handshake.
     pub fn accept(&self, protocol: &str) -> Option<String> {
         let is_upgrade = self.upgrade?.eq_ignore_ascii_case(b"websocket") && self.version? == b"13";
         let key = self.key.filter(|key| is_upgrade && key.len() == 24)?;

@@ -157,8 +157,8 @@ pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     report_and_end(reason, &fault)
 }
 
-/// Makes this core the reporter and stops the others. Returns at once if it already is the
-/// reporter, which then ends the first report.
+/// Makes this core the reporter and stops the other cores. Returns immediately on a nested failure, when this core is
+/// already the reporter.
 fn become_reporter() {
     x86_64::instructions::interrupts::disable();
     let own = core_local::index();

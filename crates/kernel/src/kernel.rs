@@ -245,7 +245,7 @@ impl Kernel {
                 }
                 continue;
             };
-            // The line of a request runs in the tick in which it arrives.
+            // A command line from a subsystem's console runs in the same tick in which it arrives.
             if let Attachment::Subsystem(..) = attachment {
                 session.receive(console);
             }

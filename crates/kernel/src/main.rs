@@ -1,4 +1,4 @@
-//! The bare-metal binary: the two ways in, and what a panic calls.
+//! The bare-metal binary: its two entry points and the panic handler.
 #![cfg_attr(target_os = "none", no_std, no_main)]
 
 #[cfg(target_os = "none")]

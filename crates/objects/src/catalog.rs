@@ -184,7 +184,7 @@ impl CatalogEdit<'_> {
         self.swap.writes.push((field.into(), Vec::new()));
     }
 
-    /// `change` sees the next epoch, which is used up only if it changes something.
+    /// Calls `change` on the map with its epoch incremented. The new epoch is committed only if the map was modified.
     pub(crate) fn change_map(
         &mut self,
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
@@ -203,7 +203,7 @@ impl CatalogEdit<'_> {
         Ok(())
     }
 
-    /// When the arena is used up, the largest free range becomes the next one.
+    /// Allocates an extent. When the arena is exhausted, the largest free range becomes the new arena.
     pub(crate) fn allocate(
         &mut self,
         map: &mut PlacementMap,
@@ -232,7 +232,7 @@ impl CatalogEdit<'_> {
                 },
             );
         }
-        // With the epoch, the value never repeats.
+        // Include the epoch, so that the stored value never repeats.
         self.set(NEXT, &(first + count, map.arena.epoch));
         Ok(ChunkExtent {
             first,

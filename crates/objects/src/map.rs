@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlacementMap {
-    /// Random; names the volume on each node, so that another cluster's data is never mistaken for ours.
+    /// Random ID that names the backing volume on each node, so that another cluster's data is never mistaken for ours.
     pub id: u32,
     pub epoch: u64,
     pub replicas: usize,
@@ -166,7 +166,7 @@ impl ShardPlacement {
             && self.next_members().map(vote).sum::<i32>() > 0
     }
 
-    /// Whether every majority includes a member that agrees.
+    /// Whether every majority includes a member for which `agrees` returns `true`.
     pub(crate) fn intersects_quorums(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
     }

@@ -35,7 +35,7 @@ pub struct ObjectRecord {
     pub is_replicated: bool,
 }
 
-/// Records of older kernels end before the field.
+/// Defaults to `false`, because records written by older kernels lack this trailing field.
 fn false_if_absent<'a, D: Deserializer<'a>>(record: D) -> Result<bool, D::Error> {
     Ok(bool::deserialize(record).unwrap_or(false))
 }
@@ -273,7 +273,7 @@ impl ObjectWriter {
         self.md5.clone().finalize().into()
     }
 
-    /// `name` puts the finished object into the catalog.
+    /// Waits for pending writes, then calls `name` to add the finished object to the catalog.
     pub(crate) async fn publish(
         mut self,
         headers: String,

@@ -24,7 +24,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// Chunks that are copied at a time.
 const COPIES: usize = 4;
 const TRIES: usize = 3;
-/// Doublings of the pause while shards cannot be repaired.
+/// Maximum number of times the retry delay doubles while shards cannot be repaired.
 const BACKOFF_MAX: u32 = 4;
 
 impl ObjectNode {
@@ -163,7 +163,7 @@ impl ObjectNode {
                 self.sleep(Duration::from_millis(50)).await;
             }
             is_whole &= tries < TRIES;
-            // Users get at least half of the time.
+            // While clients are active, sleep so that repair takes at most half of the time.
             if self
                 .map()
                 .nodes

@@ -19,7 +19,8 @@ use rayos_base::time::Duration;
 
 /// Maximum number of concurrent disk requests; each holds a chunk in memory.
 pub const LOCKS_MAX: usize = 12;
-/// Until then, a write that the damaged replica acknowledged may still be short of a majority.
+/// Delay before repairing a chunk, because a write that the damaged replica acknowledged may not have reached a
+/// majority yet.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.plus(Duration::from_secs(1));
 
 /// An exclusive lock on a range of local chunks.

@@ -1,6 +1,6 @@
 //! Block volumes at their three levels of consistency.
 //!
-//! Invariant: in each epoch, one boot of one node writes to a volume. So its stamps need no agreement.
+//! Invariant: in each epoch, only one boot of one node writes to a volume, so block stamps need no consensus.
 
 use crate::DISTSTORE_VOLUMES_MAX;
 use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks};

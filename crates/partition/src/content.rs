@@ -220,7 +220,7 @@ impl DiskState {
             }
             Self::Known(DiskContents::Ours { .. }) => Some("RayOS's own partitions"),
             Self::Known(DiskContents::Damaged(_)) => Some("a damaged partition table"),
-            // Also when it looks blank: only its ends were read.
+            // A disk that looks blank is also unknown, because only its start and end were read.
             _ => None,
         }
     }

@@ -20,7 +20,7 @@ pub const BOOT_STATE_AT: u64 = PARTITION_AT - 1;
 pub const UPDATE_SLOT_SECTORS: u64 = (40 << 20) / SECTOR_BYTES as u64;
 /// Where FAT16 and FAT32 have their labels.
 const LABELS_AT: [usize; 2] = [43, 71];
-/// The entries of a master boot record, each with its type at 4 and its range at 8.
+/// Offsets of the MBR partition entries. Each entry has its type at byte 4 and its sector range at byte 8.
 const ENTRIES_AT: [usize; 3] = [446, 462, 478];
 
 #[derive(Clone)]
@@ -168,7 +168,7 @@ pub(crate) fn only_source(
     }
 }
 
-/// Copies an image run by run: reads one, writes it, and reads it back.
+/// Copies an image in runs of sectors; each run is read, written and read back.
 #[derive(Clone, Copy)]
 pub(crate) struct ImageCopy {
     source: DiskRegion,
@@ -200,7 +200,7 @@ impl ImageCopy {
         self.run_sectors() == 0
     }
 
-    /// The disk of the next request, unless that is the target.
+    /// The source disk if the next request goes to it; `None` if it goes to the target.
     pub(crate) fn source(&self) -> Option<usize> {
         matches!(self.stage, Stage::Read).then_some(self.source.disk)
     }

@@ -196,7 +196,7 @@ impl DiskLayouts {
                         return;
                     };
                     if job.is_outdated || facts != job.facts {
-                        // The contents may differ from those that the code confirmed.
+                        // The contents may have changed since the user entered the confirmation code.
                         self.disks[job.disk] = DiskState::Probing;
                         job.facts = facts;
                         job.restart();
@@ -468,7 +468,7 @@ impl DiskLayouts {
                 self.disks[job.disk] = DiskState::Probing;
                 self.job = None;
             }
-            // A partly formatted disk is finished.
+            // Once writing has begun, formatting runs to completion.
             _ => {
                 job.pending = Some(PendingFormat {
                     reply: None,

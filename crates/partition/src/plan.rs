@@ -24,7 +24,7 @@ const EXCHANGE_NAME: &str = "RayOS exchange";
 const ALIGNMENT: u64 = MEBIBYTE;
 const MEBIBYTE: u64 = (1 << 20) / SECTOR_BYTES as u64;
 const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f_5355);
-/// The exchange and the log get this share of a disk, within these bounds.
+/// The exchange and log partitions each get 1/N of the disk, within the bounds below.
 const SHARE: u64 = 8;
 const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
 const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);

@@ -8,7 +8,7 @@ use rayos_block::IoError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FormatRequest {
-    /// Without a code it only shows what would be lost, and the code.
+    /// Formats a disk. Without `code`, only reports the data that would be lost and the confirmation code.
     Format { disk: usize, code: Option<u32> },
     /// Like `Format`, and copies the boot image from another disk.
     Install { disk: usize, code: Option<u32> },

@@ -275,7 +275,7 @@ impl ByzantineInjector {
                 let others = || (0..members as u8).map(Signer);
                 let wanted = others().map(|it| change_of(it, status.view + 1));
                 let wanted = wanted.map(|it| BftMessage::ViewChange(it).bytes());
-                // The next view but one that this member would lead.
+                // This member's turn as leader two rotations from now.
                 let later =
                     status.view - status.view % members + 2 * members + u64::from(self.me.0);
                 let changes = others().take(self.sizes.quorum);

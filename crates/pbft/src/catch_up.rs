@@ -77,7 +77,7 @@ impl Bft {
         self.resend_reads();
     }
 
-    /// A view, and a bitmap of the members whose view changes for it are not missing.
+    /// Returns a view, and a bitmap of the members whose view changes for that view need not be resent.
     fn known_changes(&self) -> (u64, u32) {
         let bits = |signers: &mut dyn Iterator<Item = Signer>| {
             signers.fold(0, |bits, signer| bits | 1_u32 << (signer.0 & 31))

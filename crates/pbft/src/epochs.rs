@@ -17,7 +17,8 @@ use core::mem;
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
 
-/// A node that lacks more batches of a past epoch skips them: others may be waiting for its vote.
+/// A node missing more than this many batches of a past epoch skips them, because other members may be waiting for its
+/// vote.
 const HISTORY_BATCHES: u64 = 64;
 
 impl Bft {

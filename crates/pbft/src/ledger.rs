@@ -66,7 +66,8 @@ impl Ledger {
         self.newest = decided.checkpoint.clone();
         self.bytes += decided.bytes();
         self.batches.push_back(Retained { decided, lsn });
-        // Retain this many regardless of size, so that no record of an open slot is older than the first.
+        // Retain `BFT_WINDOW + 1` batches regardless of size, so that no record of an open slot precedes the oldest
+        // retained batch.
         while self.batches.len() > BFT_WINDOW + 1
             && (self.bytes > self.bytes_max || self.batches.len() > BFT_LEDGER_BATCHES_MAX)
         {

@@ -62,7 +62,7 @@ pub struct Bft {
     pub(crate) handover_records: BTreeMap<EpochNumber, Lsn>,
     pub(crate) budgets: Vec<PeerBudget>,
     pub(crate) next_status: Instant,
-    /// The view change timer counts from no earlier than this; pauses of the node move it.
+    /// Earliest start of the view-change timer; moved forward when this node is paused.
     pub(crate) timer_start_min: Instant,
     pub(crate) replier: u8,
     /// Each member's progress, from its last status message.
@@ -136,7 +136,7 @@ impl Bft {
     /// Submits an entry to the ledger and returns this member's request number for it.
     pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
         match Consent::parse(text) {
-            // An outsider could submit the text through an application that runs on all nodes.
+            // Reject consent text: an outsider could otherwise submit it through an application that runs on all nodes.
             Some(_) => Err(BftError::Reserved),
             None => self.request(now, text),
         }

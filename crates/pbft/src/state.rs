@@ -48,7 +48,7 @@ impl LedgerState {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 
-    /// Executes the next batch. Every member skips requests that are not their author's next.
+    /// Executes the next batch, skipping any request that is out of sequence for its author.
     pub fn apply(&mut self, batch: &RequestBatch) {
         self.sequence += 1;
         for request in batch.requests() {

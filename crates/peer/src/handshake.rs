@@ -8,9 +8,9 @@
 //!                   <------  welcome
 //! ```
 //!
-//! All datagrams here have a valid MAC, but may be replays from any address. So an announcement is only answered, and
-//! the others count only if they echo a cookie that is newer than the last handshake with their sender. Answers go to
-//! the source of each datagram, so that a copy from elsewhere does not divert them.
+//! All datagrams here have a valid MAC, but may be replayed from any address. An announcement therefore only triggers a
+//! reply, and other datagrams are accepted only if they echo a cookie newer than the last handshake with their sender.
+//! Replies go to each datagram's source address, so that a replay from elsewhere cannot divert them.
 
 use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerRejection, VERSION};
 use crate::notice::{PeerEvent, PeerNotice};
@@ -84,7 +84,7 @@ impl ClusterTransport {
         let is_joined = self
             .peer(node)
             .is_some_and(|peer| peer.is_joined_as(sender.boot_id));
-        // A joined peer that addresses this node wants new keys.
+        // Ignore a joined peer's broadcasts; an announcement addressed to this node is a request for new keys.
         if sender.boot_id == self.boot_id || is_joined && to == ANY_NODE {
             return;
         }
@@ -101,7 +101,7 @@ impl ClusterTransport {
             self.counters.late += 1;
             return None;
         }
-        // The boot that the current one replaced is still running: two machines share the ID.
+        // If the peer's previous boot is still active, two machines share the node ID.
         let is_duplicate =
             |peer: &TransportPeer| peer.has_joined && peer.previous_boot_id == Some(sender.boot_id);
         if node == self.config.node || peer.is_some_and(is_duplicate) {
@@ -172,7 +172,7 @@ impl ClusterTransport {
             let doublings = handshake.tries.min(HELLO_DOUBLINGS_MAX);
             handshake.due = now + HELLO_INITIAL_INTERVAL.doubled(doublings);
             handshake.tries += 1;
-            // If a hello had no answer, its offer may be out of date.
+            // If a hello went unanswered, the peer's offer may be stale, so request a new one.
             if peer.offer.is_none() || handshake.tries > 1 {
                 self.announce_to(to, node);
             }

@@ -198,7 +198,7 @@ pub struct ClusterTransport {
     control_queue: Queue<(Endpoint, Vec<u8, CONTROL_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
     handshakes: TokenBucket,
     reject_limiter: TokenBucket,
-    /// Used or expired; replaying their requests causes no further writes to the store.
+    /// Used or expired tokens, remembered so that replayed join requests cause no further writes to the store.
     spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
     joins: Table<PendingJoin, CLUSTER_GUESTS_MAX>,
     last_join_id: JoinId,

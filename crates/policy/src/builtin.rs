@@ -12,7 +12,7 @@ use rayos_base::limits::POLICY_CONTEXTS_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
-/// In the order of the table; the contexts of the tenants follow.
+/// Names of the built-in contexts, in table order. The tenants' contexts come after them.
 pub(crate) const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
 const KERNEL: ContextId = ContextId::at(0);
 const OPERATOR: ContextId = ContextId::at(1);

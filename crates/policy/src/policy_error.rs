@@ -37,13 +37,12 @@ pub enum PolicyError {
     NoSuchLabel,
     TransitionExists,
     NoSuchTransition,
-    /// From an untrusted context to one of another level.
+    /// The transition would move an untrusted context to a different level.
     TransitionChangesLevel,
     TransitionRaisesLevel,
     TransitionGainsTrust,
     TransitionGainsCapabilities,
-    /// No transition leads there from the subject's context, or the subject may not execute the
-    /// object.
+    /// The subject's context has no transition to the target, or the subject may not execute the object.
     NoTransition,
     LocksOut,
 }

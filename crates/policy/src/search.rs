@@ -124,7 +124,7 @@ impl RuleIndex {
         indices(rules)
     }
 
-    /// The rules whose object has this name, or a prefix of it with a star.
+    /// The rules whose object pattern matches this name, exactly or as a wildcard prefix.
     fn named(&self, name: &str) -> RuleSet {
         let mut rules = NONE;
         let mut hash = Hash::EMPTY;

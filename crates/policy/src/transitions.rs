@@ -64,9 +64,8 @@ impl Transitions {
 
 /// Refuses a transition that would gain rights.
 ///
-/// An untrusted context must keep its level: a higher one could read more, a lower one
-/// could write to more. A trusted context may write everywhere anyway, so it only must not
-/// rise.
+/// An untrusted context must keep its level: raising it would allow more reads, and lowering it more writes. A trusted
+/// context can already write down, so it may lower its level but not raise it.
 pub(crate) fn check_escalation(
     from: &SecurityContext,
     to: &SecurityContext,

@@ -33,7 +33,7 @@ pub enum AdminState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackendState {
     Healthy,
-    /// Its last check failed, but too few in a row to make it unhealthy.
+    /// The last health check failed, but there are not yet enough consecutive failures to mark it unhealthy.
     Degraded,
     Unhealthy,
     Draining,
@@ -79,7 +79,7 @@ pub struct Backend {
     pub address: Endpoint,
     pub weight: u8,
     pub region: Option<Region>,
-    /// This node has a region, and the back end has another.
+    /// This node has a region, and the back end is in a different region.
     pub is_remote: bool,
     pub admin_state: AdminState,
     pub health: BackendHealth,

@@ -184,7 +184,8 @@ impl BackendGroup {
         move |backend| match best {
             _ if tried.contains(&backend.id) => 0,
             Some(best) if backend.rank() == best => backend.share(now, slow_start),
-            // An attempt is better than a certain error, so breakers apply only while alternatives remain.
+            // Trying a back end is better than failing outright, so circuit breakers are ignored if there is no
+            // alternative.
             None if backend.is_last_resort() => u64::from(backend.weight),
             _ => 0,
         }

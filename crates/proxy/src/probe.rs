@@ -53,7 +53,7 @@ impl HealthProbe {
         };
         let stream = match check {
             HealthCheck::Http { .. } => protocol.connect(to, tls_mode, None, streams),
-            // A stream on a connection that is already open would prove nothing.
+            // A TCP check needs a new connection; opening a stream on an existing one would prove nothing.
             _ => streams.connect_with(to, tls_mode, Alpn::None),
         };
         (stream != Err(ConnectError::Full)).then(|| Self {

@@ -12,7 +12,7 @@ pub enum UpstreamProtocol {
 }
 
 impl UpstreamProtocol {
-    /// Either way, the caller writes and reads HTTP/1.1.
+    /// Connects to an instance. The caller reads and writes HTTP/1.1 regardless of the protocol on the wire.
     pub(crate) fn connect(
         self,
         to: Endpoint,

@@ -9,7 +9,7 @@ const BUCKETS: usize = SECONDS as usize + 1;
 #[derive(Clone, Debug)]
 pub struct EventRate {
     counts: [u32; BUCKETS],
-    /// The seconds of the newest and of the first event.
+    /// Timestamps of the newest and the first event, in seconds.
     newest: u64,
     first: Option<u64>,
 }

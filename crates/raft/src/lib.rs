@@ -151,7 +151,7 @@ pub enum RaftError {
     /// The log is full until more entries are committed or a snapshot is written.
     Full,
     TooLong,
-    /// A membership change is in progress, or the leader is too new to know.
+    /// A membership change is in progress, or the leader has not yet committed an entry in its term.
     ChangePending,
     Change(MembershipError),
     /// A learner that has not caught up.

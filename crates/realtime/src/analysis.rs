@@ -207,7 +207,7 @@ impl Level {
         caught_up.min(u128::from(2 * hyperperiod.min(YEARS))) as Nanos
     }
 
-    /// Walks down from the horizon, and reports the tightest window on its way.
+    /// Tests windows in descending order from the horizon, and reports the tested window with the least slack.
     fn demand(&self, horizon: Nanos, is_required: bool) -> Option<SchedulabilityCheck> {
         let mut check = SchedulabilityCheck {
             test: SchedulabilityTest::Demand(self.group),
@@ -224,7 +224,7 @@ impl Level {
             let blocking =
                 self.blocking(|it| it.algorithm.band() == Band::Deadline && it.deadline <= window);
             let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
-            // Windows between that time and this one cannot fail, so they are skipped.
+            // Skip windows that are long enough to supply this demand: they cannot fail.
             below = self.time_for(work + blocking);
             if window.checked_sub(below) < min_slack {
                 min_slack = window.checked_sub(below);
@@ -247,7 +247,7 @@ impl Level {
 /// Maximum run time of a task within a window.
 fn interference(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
-        // It gets a new budget whenever it is not ahead of its bandwidth.
+        // A constant-bandwidth server gets a new budget whenever it has not exceeded its bandwidth.
         SchedulingAlgorithm::ConstantBandwidth => {
             spec.budget + scale(window.saturating_sub(spec.budget), spec.budget, spec.period)
         }

@@ -7,7 +7,7 @@ use rayos_base::fixed::Vec;
 
 /// Laxity is compared in these steps, or equal tasks would switch all the time.
 const LAXITY_STEP: Nanos = 500_000;
-/// Pending refills of a sporadic server; further ones delay the last.
+/// Maximum pending refills of a sporadic server. Further refills are merged into the last one, delaying it.
 const REFILLS_MAX: usize = 8;
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! The schedule of one core: which task runs, at whose cost, and until when.
+//! Per-core schedule: which task runs, which is charged, and for how long.
 //!
 //! A task that waits for a lock or a reply keeps its rank. When it is chosen, the holder or the service runs instead.
 //! This is priority inheritance, for deadlines as well as for fixed priorities.
@@ -12,7 +12,7 @@ use crate::task::{Claim, DeadlineMiss, Misses, NO_TASK, Task};
 use alloc::boxed::Box;
 use rayos_base::time::Duration;
 
-/// The time slice of shares, and of soft tasks in the background.
+/// Time slice of proportional-share tasks, and of soft tasks running in the background.
 const TIME_SLICE: Nanos = 1_000_000;
 
 const _: () = assert!(CORE_TASKS_MAX < u64::BITS as usize);
@@ -40,7 +40,7 @@ pub struct Schedule {
     running: Running,
     is_urgent: bool,
     charged_until: Nanos,
-    /// The pass of the share that ran last.
+    /// Virtual time (`pass`) of the most recently scheduled task or workers in the share band.
     share_clock: u64,
     workers_pass: u64,
     /// New tasks start no earlier, because a removed task may have used its budget in advance.
@@ -167,7 +167,7 @@ impl Schedule {
         }
     }
 
-    /// Returns the rank and the index of the most urgent task or group, and the next event of any.
+    /// Returns the rank and index of the most urgent task or group, and the time of the earliest upcoming event.
     fn update(&mut self, now: Nanos) -> (Rank, usize, Nanos) {
         let (mut best, mut event) = ((Rank::NONE, NO_TASK), NEVER);
         let mut busy_groups = 0_u64;
@@ -207,7 +207,7 @@ impl Schedule {
             .resource
             .filter(|_| chosen.claim == Claim::Wanted);
         let owner = wanted.and_then(|it| self.holder(it)).unwrap_or(chosen);
-        // A holder without budget continues at the cost of the task that waits for it.
+        // A resource holder that has exhausted its budget is charged to the waiting task.
         let payer = if owner.budget.left > 0 { owner } else { chosen };
         span = span.min(match payer.budget.left {
             0 => TIME_SLICE,
@@ -288,7 +288,7 @@ impl Schedule {
         }
     }
 
-    /// Takes the message for which a service runs.
+    /// Receives the message that the service was scheduled to handle.
     pub fn receive(&mut self, service: usize) -> Option<u64> {
         let sender = self.holder(Resource::Service(service))?.index;
         let sender = self.task_mut(sender)?;

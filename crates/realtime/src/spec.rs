@@ -65,7 +65,7 @@ impl SchedulingAlgorithm {
     }
 }
 
-/// A band runs only while those before it have nothing to run.
+/// Priority bands, highest first. A band runs only while all higher bands are idle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Band {
     Deadline,
@@ -78,7 +78,7 @@ pub enum Band {
     Background,
 }
 
-/// A band and a key within it, in one word; the lowest runs.
+/// A band and a sort key within it, packed into one word. The task with the lowest rank runs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank(u64);
 
@@ -86,7 +86,7 @@ impl Rank {
     /// The rank of a task that cannot run.
     pub(crate) const NONE: Self = Self(u64::MAX);
 
-    /// Keys have 61 bits, which is 73 years.
+    /// Keys have 61 bits, enough for 73 years in nanoseconds.
     #[inline]
     pub(crate) const fn new(band: Band, key: u64) -> Self {
         Self((band as u64) << 61 | key)
@@ -120,7 +120,7 @@ pub enum RealTimeWork {
     Periodic,
     /// The jobs of a tenant, such as slices of containers and virtual processors.
     Tenant,
-    /// No thread: its members share its budget.
+    /// A budget shared by its member tasks; it has no thread of its own.
     Group,
     /// Answers messages, with the rank and the budget of their senders.
     Service,
@@ -150,7 +150,7 @@ pub struct RealTimeSpec {
     pub weight: u64,
     /// The index of its group.
     pub group: Option<usize>,
-    /// Only one, so that there are no deadlocks.
+    /// A task uses at most one resource, which rules out deadlocks.
     pub resource: Option<Resource>,
     /// How long a job holds the resource.
     pub hold: Nanos,

@@ -9,7 +9,7 @@ use rayos_base::time::Duration;
 
 /// Deadline misses not yet collected; further ones are only counted.
 pub(crate) type Misses = Queue<DeadlineMiss, { MISSES_PER_TASK * CORE_TASKS_MAX }>;
-/// Keeps a task that misses all the time from hiding the others.
+/// Prevents a task that constantly misses deadlines from crowding out other tasks' reports.
 const MISSES_PER_TASK: usize = 2;
 /// Pseudo task index for time in which no task ran.
 pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
@@ -33,7 +33,8 @@ pub struct RealTimeStatistics {
 pub struct DeadlineMiss {
     pub task: usize,
     pub deadline: Nanos,
-    /// The task itself if it overran, else the one that ran longest while it waited; `None` if that was no task.
+    /// The task blamed for the miss: this task if it overran, otherwise the task that delayed it longest. `None` if
+    /// that time was spent outside real-time tasks.
     pub culprit: Option<usize>,
     /// How long the culprit ran.
     pub culprit_time: Nanos,
@@ -42,7 +43,7 @@ pub struct DeadlineMiss {
 #[derive(Clone, Copy)]
 pub(crate) struct Job {
     released: Nanos,
-    /// `NEVER` once it has been missed.
+    /// The job's deadline; set to `NEVER` once missed.
     due: Nanos,
     pub used: Nanos,
     pub is_begun: bool,
@@ -69,13 +70,13 @@ pub struct Task {
     next_release: Nanos,
     /// Whether the task's thread, or a member of the group, can run.
     pub(crate) is_awake: bool,
-    /// When a tenant's task woke, until it runs.
+    /// Wake-up time of a tenant's task; cleared when the task runs.
     pub(crate) woke_at: Option<Nanos>,
     pub(crate) claim: Claim,
     pub(crate) message: u64,
     /// As of the last decision.
     pub(crate) rank: Rank,
-    /// Virtual time of a share: its run time divided by its weight.
+    /// Virtual time for proportional-share scheduling: run time divided by weight.
     pub(crate) pass: u64,
     /// How long each task ran while this one waited.
     delays: [Nanos; NO_TASK + 1],

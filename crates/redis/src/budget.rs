@@ -12,15 +12,15 @@ use crate::error::RedisError;
 use crate::{STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE};
 use core::cell::Cell;
 
-/// The first entry version that was written under these limits. Older entries may have been acknowledged, so they are
-/// replayed without limits. One that crashes the node is left to the `CrashGuard`.
+/// The first entry version subject to these limits. Older entries may already have been acknowledged, so they are
+/// replayed without limits. `CrashGuard` handles any that crash the node.
 pub(crate) const BOUNDED_VERSION: u8 = 5;
 
 /// Work for a byte of a request or a reply.
 pub(crate) const BYTE_WORK: usize = 8;
 /// Work to step over an element.
 pub(crate) const VISIT_WORK: usize = 8;
-/// Work to look up or insert members in a tree, for each byte that they count against the quota.
+/// Work to look up or insert members in a tree, per byte of their quota size.
 pub(crate) const TREE_WORK: usize = 4;
 /// Any argument may be a key or a member to look up.
 const ARGUMENT_WORK: usize = 256;
@@ -95,12 +95,13 @@ pub(crate) fn request_work(args: Arguments<'_>) -> usize {
 
 /// Estimates the bytes that the arguments take once they are stored. Short ones take far more than their length.
 pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
-    /// Half of a key's overhead, since a key comes with a value. Elements have less.
+    /// Half of the per-key overhead, since a key and its value are two arguments. Collection elements have less
+    /// overhead.
     const ARGUMENT_BYTES: usize = 96;
     (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }
 
-/// The size that the data may reach with the write that crosses the quota.
+/// Hard limit on the data size, including the margin by which a write may overshoot the quota.
 pub(crate) const fn hard_quota(version: u8, quota: u64) -> u64 {
     match version {
         BOUNDED_VERSION.. => quota.saturating_add(quota / 8),

@@ -78,7 +78,7 @@ pub struct RedisClients {
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
-    /// Sources of wrong passwords.
+    /// Addresses that have sent wrong passwords.
     pub offenders: Offenders,
     pub connected: u64,
     pub counters: Counters,

@@ -27,7 +27,7 @@ pub enum RedisError {
     TooMuchWork,
     /// The command was executed, but this node cannot buffer its reply.
     ReplyDropped,
-    /// Parts of a long command were evicted by those of others.
+    /// The buffered parts of a long command were evicted to make room for other commands.
     Interrupted,
     /// The command is not allowed between `MULTI` and `EXEC`.
     NotInTransaction,

@@ -1,4 +1,4 @@
-//! The condition of a simulated machine's hardware, as far as a drill sets it.
+//! Simulated hardware conditions that drills can control.
 
 use rayos_base::sensors::Sensors;
 use rayos_base::time::Instant;
@@ -26,7 +26,7 @@ impl Hardware {
     pub fn view(&self, view: &mut DevicesView) {
         *view = DevicesView::default();
         for (address, label) in self.devices() {
-            // A bus has fewer devices than the list holds.
+            // Cannot fail: the list has room for every device on a bus.
             let _ = view.devices.push(DeviceView {
                 address,
                 vendor: 0,

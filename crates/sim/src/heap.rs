@@ -106,7 +106,7 @@ impl Heap {
     }
 }
 
-/// Runs `body` without charging any heap. Simulated devices use it for memory that real ones have themselves.
+/// Runs `body` without charging any heap. Simulated devices use it for what would be on-device memory in real hardware.
 pub(crate) fn uncharged<R>(body: impl FnOnce() -> R) -> R {
     with_current(None, body)
 }

@@ -15,7 +15,7 @@ const FRAME: &str = r#"(module
   (elem (i32.const 0) $main)
   (func $main (export "_start") BODY))"#;
 
-/// A name, the body of the entry, and a part of the reason why it ends. Error 21 of WASI is `EFAULT`.
+/// Each program's name, entry function body, and a substring of its expected exit reason. WASI error 21 is `EFAULT`.
 #[rustfmt::skip]
 const ALL: &[(&str, &str, &str)] = &[
     ("unreachable", "unreachable", "unreachable"),
@@ -79,7 +79,7 @@ pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..=prng.below(4) / 3 {
         let mut offset = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
-        // The code comes after the names of imports, in which any change is refused.
+        // Bias towards later offsets, where the code is: mutations of the import names before it are always rejected.
         let (at, other) = (offset().max(offset()).max(offset()), offset());
         match prng.below(16) {
             0 => drop(bytes.remove(at)),

@@ -12,7 +12,7 @@ const SNAPSHOTS: u64 = 3;
 
 pub type Texts = BTreeMap<String, String>;
 
-/// By name: files, objects, and the objects of each snapshot, which are found when one is restored.
+/// Expected files, objects and snapshots, by name. A snapshot holds the objects expected after restoring it.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub files: Texts,

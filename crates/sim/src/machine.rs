@@ -44,7 +44,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Clone)]
 pub struct Settings {
     pub seed: u64,
-    /// The only source that the machine can read.
+    /// The machine's only entropy source, if any.
     pub entropy: Option<SeedSource>,
     pub cores: usize,
     pub memory_bytes: u64,

@@ -1,7 +1,7 @@
-//! How tightly the scheduler packs: the smallest cluster that takes 512 containers, placed as they arrive.
+//! Measures the smallest cluster that fits 512 containers placed on arrival.
 //!
-//! No placement can need fewer nodes than the sums of CPU and memory do, so the ratio to that bound is at most the ratio
-//! to the optimum.
+//! Total CPU and memory demand give a lower bound on the number of nodes. Packing efficiency relative to this bound
+//! never exceeds the efficiency relative to the optimum.
 
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
@@ -28,7 +28,8 @@ type Run = Vec<(u64, u64)>;
 
 const WORKLOADS: [(&str, Sizes); 2] = [
     ("uniform", |prng| (1 + prng.below(95), 1 + prng.below(95))),
-    // As in Google's traces: most are small, a few take half a machine, and CPU and memory go together loosely.
+    // As in Google's traces: most containers are small, a few take half a machine, and CPU and memory are loosely
+    // correlated.
     ("heavy-tailed", |prng| {
         let size = 10_000 / (1 + prng.below(1000));
         let mut near = || (size * (40 + prng.below(140)) / 100).min(400);

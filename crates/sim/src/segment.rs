@@ -233,7 +233,7 @@ pub struct SegmentPort {
     index: usize,
     /// Number of frames held by the kernel.
     outstanding: usize,
-    /// Sent frames of other owners.
+    /// Transmitted frames whose buffers belong to other owners.
     borrowed: Vec<(u8, Frame)>,
     counters: NicCounters,
 }
@@ -257,7 +257,7 @@ impl SegmentPort {
         wire.now = wire.now.max(now);
     }
 
-    /// When a frame arrives.
+    /// The arrival time of the next frame.
     pub fn next_event(&self) -> Option<Instant> {
         let wire = self.segment.lock();
         let port = &wire.ports[self.index];

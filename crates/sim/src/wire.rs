@@ -65,7 +65,7 @@ impl Wire {
         self.rows = rows;
     }
 
-    /// While it is stuck the device takes nothing more than its buffer holds.
+    /// While stuck, the device accepts bytes only until its buffer is full.
     pub fn set_stuck(&mut self, is_stuck: bool) {
         self.is_stuck = is_stuck;
     }

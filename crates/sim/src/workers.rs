@@ -14,7 +14,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// The first core is the control loop's, if there are others.
+    /// With more than one core, the first is reserved for the control loop.
     pub fn new(cores: usize) -> Self {
         Self {
             count: cores.saturating_sub(1).max(1),
@@ -34,7 +34,7 @@ impl Workers {
             && let Some(job) = self.queue.take(|_| true)
         {
             let (number, order) = (job.number, job.options);
-            // As on metal, a panic ends the job and nothing else.
+            // As on real hardware, a panic terminates only the job.
             let ended = catch_unwind(AssertUnwindSafe(|| job.run(now)));
             let ended = ended.unwrap_or(FinishedJob {
                 number,

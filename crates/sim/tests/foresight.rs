@@ -111,7 +111,7 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
     world
         .put_file(0, "a.wasm", &programs::growing(0..1, 60_000).unwrap())
         .unwrap();
-    // 64 MiB are left, and 60 more go in a minute.
+    // Leak 60 MiB per minute until 64 MiB are left.
     for second in 0..190 {
         world.machine(0).hardware.leaked_bytes = second << 20;
         world.run_for(SECOND);

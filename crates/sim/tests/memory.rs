@@ -1,7 +1,7 @@
-//! Every network service of a node under load, while its heap runs out and allocations fail at random.
+//! Load-tests every network service while allocations fail.
 //!
-//! An allocation that the kernel cannot refuse and the heap cannot satisfy aborts the test, as it would stop a node.
-//! `RUST_BACKTRACE=1` shows where it was made.
+//! The heap runs out and allocations fail at random. If an infallible allocation fails, the test aborts, just as a node
+//! would stop. `RUST_BACKTRACE=1` shows the call site.
 
 use crate::cluster::s3::{Key, signed_head};
 use rayos_base::prng::Prng;
@@ -33,7 +33,7 @@ const PEER_COMMANDS: [&str; 5] = [
     "diststore put notes/first text",
 ];
 
-/// A request, and a part of the answer that shows that it was served.
+/// A request, and a fragment that a successful response must contain.
 struct Exchange {
     port: u16,
     request: Vec<u8>,
@@ -286,7 +286,7 @@ impl Testbed {
         }
     }
 
-    /// Sends bursts of requests. Some clients stop in the middle of theirs, and some never read the answer.
+    /// Sends bursts of requests. Some clients stop mid-request, and some never read the response.
     fn overload(&mut self, exchanges: &[Exchange], prng: &mut Prng) {
         let mut clients = Vec::new();
         let mut below = |bound: usize| prng.below(bound as u64) as usize;

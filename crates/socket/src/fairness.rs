@@ -25,7 +25,7 @@ pub const fn is_greedy(held: usize, requester_holds: usize) -> bool {
     held > requester_holds + 1
 }
 
-/// The client with the most slots, if `is_greedy` holds for it against the requester.
+/// Returns the client with the most slots, if it is greedy relative to the requester (see `is_greedy`).
 pub fn greediest<I: Iterator<Item = ClientKey> + Clone>(
     holders: I,
     requester: ClientKey,

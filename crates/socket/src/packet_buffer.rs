@@ -90,7 +90,7 @@ impl PacketPool {
         }
     }
 
-    /// An empty frame of `length` bytes.
+    /// Takes a buffer for a frame of `length` bytes; `None` if the pool is empty or its buffers are too small.
     pub fn take(&mut self, length: usize) -> Option<PacketBuffer> {
         if length > self.frame_bytes || self.free.is_empty() {
             self.refused += 1;

@@ -13,7 +13,7 @@ mod error;
 mod exchange;
 mod keys;
 pub mod sftp;
-// Also for the fuzzer, which cannot get past the encryption without it.
+// Also used by the fuzzer, which needs this client to get past the encryption.
 #[cfg(not(target_os = "none"))]
 #[path = "tests/client.rs"]
 pub mod test_client;

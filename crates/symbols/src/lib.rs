@@ -1,9 +1,8 @@
 //! Maps a code address to its function, file and line.
 //!
 //! xtask reads the debug information of the linked kernel, packs it as below and writes it into the section
-//! `.rayos_symbols` of the same file, so that a panic can print a backtrace that a person can read. The reader takes any
-//! bytes: a blob that is missing, cut short or scribbled over gives an error or no answer, never a panic, and it
-//! allocates nothing, because it runs when the kernel has already failed.
+//! `.rayos_symbols` of the same file, so that a panic can print a readable backtrace. The reader runs after the kernel
+//! has failed, so it never allocates or panics: a missing, truncated or corrupt blob yields an error or no result.
 //!
 //! Format, little-endian; `varint` is LEB128 of at most 32 bits, `zigzag` a varint of a signed number:
 //!
@@ -39,7 +38,7 @@ use core::fmt;
 pub const MAGIC: [u8; 8] = *b"RAYSYM00";
 /// The version of the format that this reader understands.
 pub const VERSION: u32 = 1;
-/// Size of the fixed part at the front.
+/// Size of the fixed header.
 pub const HEADER_BYTES: usize = 40;
 /// Size of one entry in the function table.
 pub const FUNCTION_BYTES: usize = 8;
@@ -48,7 +47,7 @@ pub const FILE_BYTES: usize = 4;
 
 /// Number of low bits in a row's first varint that select its encoding.
 pub const WAY_BITS: u32 = 2;
-/// The row stays in its file.
+/// The row is in the same file as the previous row.
 pub const WAY_SAME_FILE: u32 = 0;
 /// The row goes back to the file used before.
 pub const WAY_FILE_BEFORE: u32 = 1;
@@ -94,7 +93,7 @@ pub struct Source<'a> {
 pub enum SymbolsError {
     /// The magic number is missing.
     NoMagic,
-    /// The section is as the compiler left it.
+    /// xtask has not filled the section with symbols.
     NotEmbedded,
     /// Written by another version of xtask.
     UnknownVersion { found: u32 },
@@ -102,7 +101,7 @@ pub enum SymbolsError {
     Truncated { needed_bytes: u64, found_bytes: u64 },
 }
 
-/// The header as the kernel is compiled with it: xtask finds it by its magic and fills the section after linking.
+/// The placeholder header compiled into the kernel. xtask finds it by its magic and fills the section after linking.
 pub const fn unfilled() -> [u8; HEADER_BYTES] {
     let mut section = [0; HEADER_BYTES];
     let mut index = 0;
@@ -315,7 +314,7 @@ impl fmt::Display for SymbolsError {
 
 impl core::error::Error for SymbolsError {}
 
-/// A file and the line in it that the last row named.
+/// A file index and the most recently decoded line in that file.
 #[derive(Clone, Copy, Default)]
 struct FileLine {
     file: u32,
@@ -329,7 +328,7 @@ impl FileLine {
     }
 }
 
-/// Reads numbers from the front of what is left.
+/// A cursor that decodes numbers from a byte slice.
 struct Cursor<'a> {
     rest: &'a [u8],
 }

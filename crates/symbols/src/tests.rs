@@ -1,4 +1,4 @@
-//! Symbols: a blob written by hand is read back, and damaged ones do no harm.
+//! Tests the reader with a handwritten blob and with corrupted blobs.
 
 use super::*;
 

@@ -72,7 +72,7 @@ impl ChunkPool {
             should_wake: false,
             sent_ranges: VecPool::new(spills, TCP_FLIGHTS_MAX),
             reassembly: VecPool::new(spills, TCP_GAPS_MAX),
-            // Both directions of a connection may need one.
+            // A connection may need a chunk table for each direction.
             rings: VecPool::new(2 * spills, TCP_RING_CHUNKS_MAX),
         }
     }

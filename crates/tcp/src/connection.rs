@@ -117,7 +117,7 @@ pub(crate) struct Connection {
     /// Time of the last progress in either direction, and its value at the last LRU update.
     pub progress_at: Instant,
     pub ranked_at: Instant,
-    /// When it was opened or last completed `BUSY_BYTES`, and the bytes since then.
+    /// When the connection was opened or last transferred a full `BUSY_BYTES`, and the bytes transferred since.
     pub busy_at: Instant,
     pub busy_bytes: u16,
     /// The connection is closed after this long without progress.

@@ -15,7 +15,7 @@ use rayos_socket::fairness::is_greedy;
 
 /// A connection that transfers less than `BUSY_BYTES` in this time can be evicted for any peer.
 const QUIET: Duration = Duration::from_secs(1);
-/// If any byte counted, slow uploads could keep out all other clients behind their NAT or proxy.
+/// If a single byte counted as activity, slow uploads could lock out all other clients behind the same NAT or proxy.
 const BUSY_BYTES: usize = 8 * 1024;
 /// Orphans without progress for this long are aborted; allows five retransmissions.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -219,7 +219,7 @@ impl Tcp {
         (self.syns_answered, self.counters.connections_accepted)
     }
 
-    /// The client with the most connections, and their number, if its group has at least `min`.
+    /// Returns the client with the most connections and its connection count, if its group has at least `min`.
     pub fn top_client(&self, min: usize) -> Option<(IpAddr, usize)> {
         let largest = (self.inbound.count() >= min).then(|| self.inbound.eviction_candidate())?;
         let (member, _) = largest.filter(|(_, size)| *size >= min)?;

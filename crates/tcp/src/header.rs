@@ -144,7 +144,7 @@ impl Header {
         Ok(())
     }
 
-    /// Writes the header; its checksum stays 0. Returns its bytes.
+    /// Writes the header with a zero checksum and returns the encoded bytes.
     pub(crate) fn emit<'a>(
         &self,
         source_port: u16,

@@ -289,7 +289,7 @@ impl Connection {
         }
         let is_forced = sender.is_window_probe_due && window > 0;
         if limit < mss {
-            // A small window is used when it is half of the largest ever seen.
+            // Send into a small window only if it is at least half of the largest window that the peer has advertised.
             let is_worth_it = window <= allowed && 2 * window >= sender.window_max && window > 0;
             return (is_forced || (is_worth_it && sender.scoreboard.is_empty()))
                 .then(|| window.min(unsent).min(mss));

@@ -23,7 +23,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::rtt::RTO_MAX;
 use serde::{Deserialize, Serialize};
 
-/// Above that of any interface.
+/// Larger than the MTU of any interface.
 const MTU_MAX: usize = 1 << 20;
 
 /// The states in which a connection can be saved.
@@ -143,7 +143,8 @@ impl Tcp {
         saved
     }
 
-    /// `None` if it is invalid or there is no slot or memory for it; the peer then gets a reset.
+    /// Restores a connection. Returns `None` if `saved` is invalid or no slot or memory is free; the peer then gets a
+    /// reset.
     pub fn restore(&mut self, now: Instant, saved: &SavedConnection) -> Option<ConnectionId> {
         self.now = now;
         if !saved.is_valid() {
@@ -283,7 +284,7 @@ impl SavedConnection {
         })
     }
 
-    /// Another node has written it.
+    /// Validates the saved state, which comes from another node.
     fn is_valid(&self) -> bool {
         let outgoing = &self.outgoing;
         let in_flight = outgoing.next.since(self.unacked);

@@ -174,7 +174,8 @@ impl Tcp {
 
     /// Takes the connection's future buffers from a share that belongs to `client`.
     pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
-        // Not the share of the client's own connections: if those had filled it, their data could never be forwarded.
+        // Use a different group from the client's own connections: if they exhausted a shared quota, their data could
+        // never be forwarded.
         let group = self.secret.group(client) ^ 1;
         if let Some(connection) = self
             .table

@@ -1,6 +1,6 @@
 //! The host's side of the framed shell protocol, byte by byte.
 
-/// One line's answer.
+/// The response to one command line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
     pub text: String,

@@ -1,7 +1,7 @@
 //! A linearizability checker for register histories, independent of Raft.
 //!
-//! Each operation must seem to have happened at one moment between its call and its return. All
-//! orders that the times allow are tried, and no state twice (Wing and Gong; Lowe).
+//! Each operation must appear to take effect at one instant between its call and its return. The checker tries every
+//! order consistent with those times, and skips states that it has already visited (Wing and Gong; Lowe).
 
 use std::collections::HashSet;
 

@@ -21,7 +21,7 @@ const DAY_SECS: u64 = 86_400;
 const LIFETIME_SECS: u64 = 7 * DAY_SECS;
 /// From 2020 to 2100.
 const ROOT_VALIDITY: Range<u64> = 1_577_836_800..4_102_444_800;
-/// Hashes per guess of the secret; anyone with a certificate can test guesses.
+/// Key-stretching rounds, which slow down guessing the secret; anyone with a certificate can test guesses.
 const STRETCH_ROUNDS: usize = 1 << 15;
 
 const INTEGER: u8 = 0x02;

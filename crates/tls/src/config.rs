@@ -138,7 +138,7 @@ fn server(
             .with_client_cert_verifier(clients)
             .with_cert_resolver(certificates);
     config.ignore_client_order = true;
-    // Each role has its own key, or a ticket from a public port would stand in for a client certificate.
+    // Each role has its own ticket key; otherwise a ticket from a public port could bypass client authentication.
     config.ticketer = Arc::new(TicketKey::new(provider.random));
     config.send_tls13_tickets = 1;
     Ok(config)

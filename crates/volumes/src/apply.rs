@@ -20,7 +20,7 @@ impl Volumes {
         change: &VolumeChange,
         record: &mut JournalRecord,
     ) -> Result<(), VolumeError> {
-        // Another change of the same transaction may have come first.
+        // Validate again: an earlier change in this transaction may conflict with this change.
         match change {
             VolumeChange::Snapshot { volume, name } => {
                 self.check_new(name)?;

@@ -87,7 +87,7 @@ impl DistributedVolumes {
 }
 
 impl Volumes {
-    /// A volume or snapshot of the pool hides a distributed volume of its name.
+    /// A local volume or snapshot shadows a distributed volume of the same name.
     pub fn distributed_named(&self, name: &str) -> Option<&DistributedVolume> {
         self.distributed
             .named(name)

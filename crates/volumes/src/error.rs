@@ -103,7 +103,7 @@ pub enum PoolFailure {
     Disk(IoError),
     #[error("the pool stopped: its log failed; see storage logs")]
     Journal,
-    /// No memory for the counts, or too little for the blocks in use.
+    /// There is not enough memory for the reference counts of the blocks in use.
     #[error("not enough memory for the pool; give the machine more")]
     Memory,
     #[error("{0}")]

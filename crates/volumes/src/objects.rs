@@ -1,4 +1,4 @@
-//! Values by key; each put and each delete is atomic.
+//! Key-value storage with atomic puts and deletes.
 //!
 //! Limits: one operation at a time; a value has up to 256 MiB, transferred in request-sized parts.
 //! Invariant: a directory entry is written after its value is mapped, and the old value is discarded after that, so a

@@ -46,9 +46,9 @@ pub struct VolumeRequest {
     /// Chosen by the caller; returned with the result.
     pub tag: u64,
     pub operation: VolumeOperation,
-    /// The first block of the volume, in units of `BLOCK_BYTES`.
+    /// Start of the request within the volume, in units of `BLOCK_BYTES`.
     pub block: u64,
-    /// 0 for a flush; at most `VOLUME_REQUEST_BLOCKS_MAX` with data.
+    /// 0 for a flush; at most `VOLUME_REQUEST_BLOCKS_MAX` for a read or write.
     pub blocks: u64,
     /// Source or destination buffer; may be larger than needed.
     pub data: Option<Buffer>,

@@ -174,7 +174,7 @@ impl JournalRecord {
     /// Clears the record for a new transaction.
     pub(crate) fn begin(&mut self, generation: u64) {
         self.0.clear();
-        // The capacity is far larger.
+        // Cannot fail: the record's capacity is far larger than its header.
         let _ = self.0.extend_from_slice(&MAGIC.to_le_bytes());
         let _ = self.0.extend_from_slice(&generation.to_le_bytes());
         let _ = self.0.extend_from_slice(&[0, 0]);

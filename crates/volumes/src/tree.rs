@@ -16,7 +16,7 @@ use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 
 /// Pages that one change may need: two paths, as it may cross a leaf boundary.
 pub(crate) const PAGES_PER_CHANGE: usize = 8;
-/// Blocks that one change may free: a whole leaf's, and the pages above.
+/// Maximum blocks freed by one change: all data blocks of a leaf, plus the map pages above them.
 const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
 
 /// Why a tree operation cannot proceed yet.
@@ -327,7 +327,7 @@ impl TreeWriter<'_> {
             if !is_empty(self.cache.bytes(frame)) {
                 return Ok(());
             }
-            // It was never on the disk, so its block is free at once.
+            // The page was never written to disk, so its block can be freed immediately.
             self.cache.drop_dirty(frame);
             self.counts.decrement(pointer.block);
             self.tree.map_pages = self.tree.map_pages.saturating_sub(1);

@@ -1,4 +1,4 @@
-//! The layout of a log: positions that only grow, in two circular copies.
+//! Log layout: maps monotonic positions onto two circular copies.
 
 use crate::bytes::{Emitter, u32_at, u64_at};
 use crate::{LogError, LogId};

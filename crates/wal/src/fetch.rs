@@ -187,7 +187,7 @@ impl SectorFetch {
         }
     }
 
-    /// The request completed. If it failed, the other copy is read, or else each sector.
+    /// Handles a completed request. A failed read is retried on the other copy, or else sector by sector.
     pub(crate) fn on_done(
         &mut self,
         buffer: Option<Buffer>,

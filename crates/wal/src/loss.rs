@@ -1,4 +1,4 @@
-//! Lost records of a damaged log: surveyed, then deleted on request.
+//! Lists the lost records of a damaged log, and deletes them on request.
 
 use crate::area::LogCursor;
 use crate::machine::{Log, LogState};

@@ -23,7 +23,8 @@ use rayos_base::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoError, IoMemory, SubmitIo};
 
-/// Idle time after which the superblocks record the last batch as durable, since no later batch may come to do so.
+/// Idle time after which the superblocks record the last batch as durable. Normally the header of a later batch does
+/// this.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written immediately if it frees at least 1/n of the area.
 const FREED_DIVISOR: u64 = 8;
@@ -63,7 +64,7 @@ pub struct Log {
     /// When a batch last became durable.
     pub(crate) progress_at: Instant,
     pub(crate) needs_seal: bool,
-    /// The log's identity, and the batch number below which all was durable when it failed.
+    /// Saved when the log fails: its identity, and the number below which all batches were durable.
     pub(crate) known_durable: Option<(u64, u64)>,
     /// Whether an unreadable sector is an error rather than treated as empty.
     pub(crate) is_strict: bool,

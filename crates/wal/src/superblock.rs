@@ -27,7 +27,7 @@ pub struct Superblock {
     pub keep_from: u64,
     /// Start of the epoch. Earlier batches are durable; from here on, those of other epochs are stale.
     pub fork: LogCursor,
-    /// Batches below that number were on the disk when this was written.
+    /// Batches numbered below this were durable when the superblock was written.
     pub synced: u64,
     /// End of the last durable batch.
     pub synced_position: u64,

@@ -14,7 +14,7 @@ pub(crate) struct ChainBreak {
     /// From the batch's header, if that is readable.
     pub records: Option<u32>,
     pub bytes: Option<u32>,
-    /// First byte of the batch that is wrong, and the first record that is lost.
+    /// Offset of the batch's first invalid byte, and the LSN of the first lost record.
     pub offset: usize,
     pub lsn: u64,
 }

@@ -12,7 +12,7 @@ use rayos_base::fixed::Queue;
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
-/// More than a program without threads serves well.
+/// Maximum concurrent clients; more than a single-threaded program can serve well.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
 pub(crate) const WINDOW_BYTES: usize = 8_192;
 /// Clients cannot take the last slots, so that a busy program still gets its probes and reaches its backends.
@@ -111,7 +111,7 @@ impl WasiConnections {
     pub(crate) fn close(&mut self, index: usize) {
         if let Ok(connection) = self.get(index) {
             connection.is_closed = true;
-            // The kernel holds no state for these.
+            // The kernel has not opened a connection in these states, so the slot can be freed at once.
             if matches!(
                 connection.dial,
                 DialState::Unconnected | DialState::Requested | DialState::Refused

@@ -23,7 +23,7 @@ pub(crate) const OUTPUT_BYTES: usize = 4_096;
 const RANDOM_BYTES_PER_SLICE: usize = 64 << 10;
 
 pub struct WasiContext {
-    /// The first is the program's name.
+    /// Command-line arguments, starting with the program's name.
     pub arguments: Vec<String>,
     /// Entries such as `A=1`.
     pub environment: Vec<String>,
@@ -173,7 +173,7 @@ impl WasiContext {
         Err(WasiStop::Blocked(Some(self.now())))
     }
 
-    /// Closes what an instance has left open, and gives the next one these descriptors.
+    /// Closes the descriptors that an instance left open, and installs `descriptors` for the next instance.
     pub fn reopen(&mut self, descriptors: DescriptorTable) {
         let left = core::mem::replace(&mut self.descriptors, descriptors);
         left.iter().for_each(|it| self.on_closed(it));

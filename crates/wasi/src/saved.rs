@@ -1,6 +1,6 @@
 //! A serialisable WASI context: files, descriptors, connections and clock.
 //!
-//! Arguments and variables follow from the container's settings, and the random seed is new.
+//! Arguments and environment variables are rebuilt from the container's settings, and a new random seed is used.
 
 use crate::connections::{DialState, WasiConnection};
 use crate::context::WasiContext;

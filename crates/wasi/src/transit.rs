@@ -18,7 +18,7 @@ const UNWINDING: u64 = 1;
 const REWINDING: u64 = 2;
 /// Twice the stack of a compiled program.
 const STACK_BYTES_MAX: usize = 256 << 10;
-/// Header before the locals: their end address, and that of the buffer.
+/// Size of the header before the saved locals, which holds the end addresses of the locals and of the buffer.
 const HEAD_BYTES: usize = 8;
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
@@ -190,8 +190,8 @@ fn global(instance: &mut dyn InstanceState, number: usize, new: Option<u64>) -> 
     instance.global(&format!("rayos.global.{number}"), new)
 }
 
-/// The end of the program's memory, borrowed for its locals. None of its own code runs meanwhile, and locals that do
-/// not fit cause a trap instead of damage.
+/// The end of the program's memory, borrowed to store its locals. No application code runs while it is borrowed, and an
+/// overflow traps instead of corrupting memory.
 struct UnwindBuffer {
     start: usize,
     original: Vec<u8>,

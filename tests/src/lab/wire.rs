@@ -185,7 +185,7 @@ impl Forwarder {
             }
             let due = self.held.peek().map(|held| held.due.duration_since(now));
             let timeout = due.unwrap_or(SLEEP_MAX).min(SLEEP_MAX);
-            // Zero would mean for ever.
+            // A zero timeout would mean no timeout.
             let timeout = timeout.max(Duration::from_micros(50));
             if self.from.set_read_timeout(Some(timeout)).is_err() {
                 return;

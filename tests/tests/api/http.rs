@@ -480,7 +480,7 @@ mod interop {
 
     #[test]
     fn promtool_accepts_the_metrics() -> anyhow::Result<()> {
-        // With exporters, whose metrics are checked, too.
+        // Enable the exporters so that their metrics are checked too.
         let server = HttpServer::boot("otlp=http://10.0.2.2:9 syslog=10.0.2.2:9")?;
         let plain = server.request("GET /metrics", "Accept: text/plain\r\n", "")?;
         let scratch = Scratch::new()?;

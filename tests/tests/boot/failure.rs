@@ -194,7 +194,7 @@ fn a_panic_report_is_complete_while_the_other_cores_are_busy() {
     let shape = shape(cores).setting("panic=halt");
     for command in ["debug panic", "debug fault", "debug overflow"] {
         let mut session = Session::boot(&shape).unwrap();
-        // Threads on every core that run and are pre-empted for longer than this test lasts.
+        // Keep threads running and being pre-empted on every core for the rest of the test.
         assert!(session.run("selftest preemption 600").unwrap().ok);
         assert!(session.run(command).unwrap().ok);
         let report = PanicReport::wait(&mut session, REPORT_WITHIN).unwrap();

@@ -39,7 +39,7 @@ pub fn query<T>(mut request: impl FnMut() -> RedisResult<T>) -> anyhow::Result<T
 /// The Raft term of a node, if it has this role.
 pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Option<u64>> {
     let report = Report::parse(&cluster.run(node, "raft status | json")?.output)?;
-    // Right after the boot, a node still reads its disk, and has no such fields.
+    // These fields are missing right after boot, while the node is still reading its disk.
     let raft = report.fields("raft").ok().filter(|it| it["role"] == role);
     raft.map(|it| it["term"].as_u64().context("no term"))
         .transpose()

@@ -128,7 +128,7 @@ mod interop {
     impl Site {
         /// Switches a node off, flips a bit in the blocks of its pool that begin with the mark, and starts it again.
         fn flip(&mut self, node: u8, mark: &[u8]) -> Result<()> {
-            // It may have missed writes while it was slow.
+            // A slow node may have missed writes, so wait until the store is healthy.
             self.expect_state(node, "healthy")?;
             self.cluster.crash(node)?;
             let disk = File::options()
@@ -249,7 +249,7 @@ echo load is over
         guest::make(System::Debian, disks.path())?;
         linux::copy_with_libraries(root.path(), Path::new("/usr/bin/fio"))?;
         linux::write_program(&root.path().join("load"), LOAD)?;
-        // Linux unpacks one archive after the other.
+        // Linux unpacks concatenated initramfs archives in order.
         let ram_disk = disks.path().join(guest::RAM_DISK);
         fs::write(
             &ram_disk,
@@ -300,7 +300,7 @@ echo load is over
                 )
             })
         };
-        // When the second one dies, every majority needs the one that has missed writes.
+        // While node 3 is down, every majority must include node 2, which missed writes earlier.
         for node in [2, 3] {
             write_more(&mut site)?;
             site.cluster.crash(node)?;

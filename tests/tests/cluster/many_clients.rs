@@ -116,7 +116,8 @@ fn set(stream: &mut TcpStream) -> anyhow::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// All clients send at once; every second one has sent half of its command beforehand. Returns the latencies.
+/// Sends from all clients at once, and returns the latencies. Half of the clients send the first half of their command
+/// in advance.
 fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
     let barrier = Barrier::new(THREADS);
     let run_clients = || -> anyhow::Result<Vec<Duration>> {

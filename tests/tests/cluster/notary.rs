@@ -28,7 +28,8 @@ impl Rig {
         let mut plan = Plan::new(nodes);
         let settings = format!("founders={nodes} debug=1");
         plan.machine = plan.machine.setting(&settings);
-        // Four nodes check signatures on a second core, seven on their only one.
+        // In a four-node cluster, each node verifies signatures on a second core; with seven nodes, each has a single
+        // core.
         plan.machine = plan.machine.cores(if nodes == 4 { 2 } else { 1 });
         plan.has_tpm = true;
         let disks = Scratch::new()?;

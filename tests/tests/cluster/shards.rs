@@ -20,7 +20,7 @@ const CLIENTS: u64 = 3;
 const CLIENTS_LONG: u64 = 6;
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Blocks, so its futures are never pending.
+/// A blocking client, whose futures are therefore never pending.
 struct Client(BufReader<TcpStream>);
 
 impl Connection for Client {
@@ -242,7 +242,7 @@ mod interop {
         expect("cluster keyslot {foo}bar", "12182")?;
         expect("mset foo one bar two", "OK")?;
         expect("get foo", "one")?;
-        // More than the log holds, for one shard only, while the others are idle.
+        // Write more than the log's capacity to one shard while the other shards are idle.
         let mut client =
             lab.within(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;
         client.set_read_timeout(Some(WITHIN))?;

@@ -182,7 +182,7 @@ fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
     operations
 }
 
-/// Traces a write on a node that is a follower from its start to its end, and returns that node.
+/// Traces a write on a node that remains a follower throughout the write, and returns that node.
 fn trace_write_on_follower(cluster: &mut Cluster) -> anyhow::Result<u8> {
     poll::until("a write without an election", TIMEOUT, || {
         let node = leader(cluster)? % 3 + 1;

@@ -152,7 +152,7 @@ fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
     )
     .unwrap();
     let machine = guest.session.machine().unwrap();
-    // A key is four events. These fit into the device's queue, however late the kernel reads it.
+    // Each key produces four events. The whole line fits in the device's queue, even if the kernel reads it late.
     screen::type_line(machine, "echo typed").unwrap();
     expect_on_screen(&mut guest, &["\ntyped\n"], "gpu-shell").unwrap();
     // The command also appears in the audit trail, read over the serial line.

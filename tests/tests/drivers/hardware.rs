@@ -53,7 +53,7 @@ fn has_no_errors(guest: &mut Guest) -> Result<()> {
     guest.check_health()
 }
 
-/// Tries all models before it fails.
+/// Runs `test` with every model before reporting any failure.
 fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
     let (models, missing): (Vec<Model>, Vec<Model>) =
         models.iter().partition(|it| it.is_emulated());
@@ -360,7 +360,7 @@ mod interop {
             let output = offer(&mut guest, package.to_vec())?;
             ensure!(output.contains(answer), "{output}");
         }
-        // The power is cut each time.
+        // Each reboot in this test is a power cut.
         drop(guest);
         let mut guest = boot_installed(pc)?;
         expect(&mut guest, "log info", "good is ready")?;

@@ -157,7 +157,7 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         for port in 20_000..20_300 {
             send(port)?;
         }
-        // The node keeps the last 256.
+        // The node retains only the newest 256 flows.
         for port in 20_044..20_300 {
             let ((client, flow), index) = (send(port)?, usize::from(port % 2));
             let mut bytes = [0; 2];

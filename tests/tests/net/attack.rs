@@ -22,7 +22,7 @@ const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
 /// Connections that the attacker holds, in three kinds.
 const HELD: usize = 5000;
 const THREADS: usize = 8;
-/// SYNs from addresses that never answer, for each request of the good client.
+/// Number of spoofed SYNs sent per request of the legitimate client.
 const SYNS_PER_REQUEST: usize = 6;
 /// The web server treats a connection as stalled after this time without progress.
 const STALLED_AFTER_NS: u64 = 250_000_000;
@@ -121,7 +121,7 @@ fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Opens the attacker's connections: silent ones, some in the middle of a request, some that read no answer.
+/// Opens the attacker's connections: some send nothing, some stall mid-request, and some never read their responses.
 fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
     lab.within(|| {
         thread::scope(|scope| {

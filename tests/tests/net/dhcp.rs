@@ -18,7 +18,7 @@ const LEASED_WITHIN: Duration = Duration::from_secs(120);
 /// One for the NIC itself and one per tenant.
 const CLIENTS: usize = 8;
 const LOGGED_WITHIN: Duration = Duration::from_secs(60);
-/// dnsmasq gives no shorter lease; T1 and T2 can be chosen.
+/// The minimum lease time of dnsmasq; T1 and T2 are configurable.
 const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
 /// A field of the first client in `dhcp status`.
@@ -256,7 +256,7 @@ mod interop {
 
     use super::*;
 
-    /// chrony with the host's clock, which it does not touch.
+    /// Starts chrony, which serves the host's time without adjusting its clock.
     fn time_server(lab: &Lab) -> anyhow::Result<Server> {
         let pid = lab.scratch().path().join("chronyd.pid");
         let pid = format!("pidfile {}", pid.display());

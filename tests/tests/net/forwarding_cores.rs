@@ -190,7 +190,7 @@ fn a_burst_that_overflows_the_rings_stalls_no_flow() -> Result<()> {
     let sender = site.hosts[0].within(|| UdpSocket::bind("10.0.0.1:0"))??;
     sender.set_nonblocking(true)?;
     for port in (10_000..18_000).cycle().take(40_000) {
-        // Most are dropped; that is the point.
+        // The overload is intentional, so most datagrams are dropped.
         let _ = sender.send_to(&[0; 200], ("10.0.0.2", port));
     }
     (5000..5000 + FLOWS).try_for_each(|port| {

@@ -31,7 +31,7 @@ fn transfer_bytes(long: u64) -> u64 {
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
 const WHOLE_TRANSFER: u64 = 100_000_000;
 
-/// 5 % lost, reordering, and some of everything else.
+/// 5 % packet loss, plus reordering and every other impairment.
 const BAD: Impairments = Impairments {
     seed: 5,
     lost: 50,
@@ -290,7 +290,7 @@ fn hostile_frames_break_nothing() {
     let errors = report.column("drops", "received").unwrap();
     let dropped: u64 = errors.iter().filter_map(|count| count.as_u64()).sum();
     println!("of {count} hostile frames {dropped} were dropped with a reason");
-    // The others were valid by chance, or belong to a protocol with its own error counters.
+    // Frames not counted as dropped were valid by chance, or belong to a protocol with its own error counters.
     assert!(dropped > count / 4, "{dropped} of {count}");
     guest.check_health().unwrap();
 }

@@ -14,7 +14,7 @@ use xtask::workspace::Scratch;
 
 /// Longer than the timeouts of a short TPM command and of cluster peers.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Lets the kernel get to where it is to be paused. If it is slower, the test proves less.
+/// Time for the kernel to reach the point where it should be paused. A slower kernel only weakens the test.
 const HEAD_START: Duration = Duration::from_millis(200);
 const WITHIN: Duration = Duration::from_secs(90);
 
@@ -55,7 +55,7 @@ fn a_tpm_command_survives_a_pause() {
     session.run("tpm verify").unwrap();
     let machine = session.machine().unwrap();
     let (qemu, tpm) = (machine.pid(), machine.tpm().unwrap().pid());
-    // The TPM is stopped for a little longer at both ends, so the command spans the pause.
+    // Stop the TPM before the pause and resume it afterwards, so that the command spans the pause.
     signal("STOP", &[tpm]);
     let answer = thread::scope(|scope| {
         scope.spawn(|| {
@@ -71,7 +71,7 @@ fn a_tpm_command_survives_a_pause() {
     assert_eq!(status.fields("tpm").unwrap()["state"], "attested");
 }
 
-/// The term, if all nodes are in the same one and have applied an entry of its leader.
+/// The Raft term, if all nodes agree on it and have applied an entry from its leader.
 fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
     let mut terms = Vec::new();
     for node in cluster.numbers() {

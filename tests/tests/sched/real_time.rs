@@ -126,7 +126,7 @@ fn all_policies_share_a_core_and_overruns_harm_nobody() -> Result<()> {
     Ok(())
 }
 
-/// Without inheritance, the 6 ms of the middle task would make the high one miss.
+/// Without priority inheritance, the 6 ms of task `middle` would make task `high` miss its deadline.
 #[test]
 fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<()> {
     let mut guest = boot_counting()?;

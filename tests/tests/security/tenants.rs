@@ -183,7 +183,8 @@ fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
     let modest = format!("device load start {MODEST} block 409600 {SECONDS}");
     let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
-    // Only the limit of pending requests may refuse it, when the host stalls the disk.
+    // The modest tenant may be denied only by its limit on pending requests, which it reaches if the host stalls the
+    // disk.
     let (_, pending) = quota(&mut guest, MODEST, "block-requests");
     assert_eq!((beside.denied, beside.failed), (pending, 0));
     assert!(flooding.done <= allowance(200, &flooding), "{flooding:?}");

@@ -1,4 +1,4 @@
-//! Parses an event log and computes the registers that follow from it.
+//! Parses an event log and replays it to compute PCR values.
 //!
 //! TCG PC Client Platform Firmware Profile, section 10 (crypto-agile format). Written from the specification and not
 //! from the kernel's writer, so that a mistake there is not repeated here.
@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use super::bank::Bank;
 use super::reader::Reader;
 
-/// Registers of a PC's TPM.
+/// Number of PCRs in a PC's TPM.
 pub const REGISTERS: usize = 24;
 /// More events than any machine logs; a log that claims more is broken or hostile.
 const EVENTS_MAX: usize = 4096;

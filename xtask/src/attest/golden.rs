@@ -191,7 +191,7 @@ fn redacted(settings: &str) -> String {
     }
 }
 
-/// The fingerprint of the token in force: the last good one.
+/// The fingerprint of the effective token, which is the last valid one in `settings`.
 fn token(settings: &str) -> String {
     let lines = settings
         .lines()

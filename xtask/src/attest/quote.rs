@@ -33,10 +33,10 @@ pub type Registers = Vec<(usize, [u8; 32])>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote<'a> {
     pub nonce: &'a [u8],
-    /// How often the TPM was reset, and restarted since.
+    /// The TPM's reset count, and its restart count since the last reset.
     pub resets: u32,
     pub restarts: u32,
-    /// Banks by their numbers, with the registers of each.
+    /// The algorithm ID of each bank, with its selected PCRs.
     pub selection: Vec<(u16, Vec<usize>)>,
     /// Hash of the concatenated selected PCRs.
     pub digest: &'a [u8],

@@ -1,7 +1,7 @@
 //! `bench keys`: how soon the shell answers a key while jobs keep the other core busy.
 //!
-//! The kernel reports key latency (`optimize profile`). The jobs also occupy a host core, so the run without jobs spins
-//! on one to keep the host load equal.
+//! The kernel reports key latency (`optimize profile`). The jobs also occupy a host core, so the run without jobs keeps
+//! a host core busy to equalise the load.
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Write};
@@ -86,7 +86,7 @@ impl Consoles {
         if is_busy {
             writeln!(self.console, "selftest jobs {JOBS_SECONDS}\r")?;
             self.type_keys()?;
-            // Ctrl-C: the jobs have lasted long enough.
+            // Stop the jobs with Ctrl-C.
             self.console.write_all(b"\x03")?;
         } else {
             while_a_core_is_busy(|| self.type_keys())?;
@@ -114,7 +114,7 @@ impl Consoles {
                 .and_then(|()| self.serial.expect(&key, RESPONSE_TIMEOUT))
                 .map_err(failed)?;
             if KEYS_TYPED.ends_with(&key) {
-                // Ctrl-C: a new line.
+                // Discard the typed line with Ctrl-C.
                 self.serial
                     .send(b"\x03", RESPONSE_TIMEOUT)
                     .and_then(|()| self.serial.expect(PROMPT, RESPONSE_TIMEOUT))

@@ -115,7 +115,7 @@ impl<L: Copy + 'static> Runs<L> {
 mod tests {
     use super::*;
 
-    /// Each of its runs is faster than the one before, and the second one fails.
+    /// A fake system that gets faster with each run, and whose second run fails.
     struct Counting(f64);
 
     impl SystemUnderTest<()> for Counting {

@@ -38,9 +38,9 @@ const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Its disk is overwritten.
+    /// A machine whose disk the loads may overwrite.
     Plain,
-    /// One with the replicated store.
+    /// A machine that runs the replicated store.
     Store,
 }
 
@@ -235,7 +235,7 @@ impl Machine {
         sum.with_context(|| format!("`cpu` shows no busy time: {document}"))
     }
 
-    /// Moves bytes by one of the loads of `bench net`; returns how many KiB.
+    /// Runs a transfer from `bench net`, and returns the number of KiB transferred.
     fn transfer(&self, work: fn(Ipv4Addr) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
         self.namespace.within(|| work(GUEST))??;
         Ok((TRANSFER_BYTES / 1024) as f64)

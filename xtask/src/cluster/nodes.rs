@@ -23,9 +23,9 @@ const PORTS: [(u16, u16); 5] = [
     (8443, 8443),
     (9001, 9000),
 ];
-/// Longer than one machine needs alone: they share the host's cores.
+/// Longer than a single boot needs, because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
-/// A sparse file. The data of the store may take a 256th of it.
+/// Size of the sparse disk image. The store's data may use 1/256 of it.
 const DISK_BYTES: u64 = 4 << 30;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,7 +45,8 @@ pub struct Plan {
     pub has_tpm: bool,
     /// Directory for persistent disks; `None` for temporary ones.
     pub disks: Option<PathBuf>,
-    /// Forwards the fixed host ports of `PORTS` instead of free ones, which concurrent clusters need.
+    /// Whether to forward the fixed host ports in `PORTS`. Otherwise free ports are chosen, so that clusters can run
+    /// concurrently.
     pub has_usual_ports: bool,
 }
 

@@ -116,8 +116,8 @@ fn policy(package: &str) -> anyhow::Result<String> {
     Ok(process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?.stdout)
 }
 
-/// `qemu-utils=VERSION`, if another version is installed. One from backports conflicts with the release's QEMU, and apt
-/// would remove it or give up.
+/// Returns `qemu-utils=VERSION` if the installed version differs from QEMU's. A backported `qemu-utils` conflicts with
+/// the release's QEMU, so apt would remove it or fail.
 fn matching_utilities(qemu_policy: &str, utilities_policy: &str) -> Option<String> {
     let version = |policy: &str, label: &str| {
         let found = policy.lines().find_map(|it| it.trim().strip_prefix(label));

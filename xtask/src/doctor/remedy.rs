@@ -56,7 +56,7 @@ pub struct System {
     privilege: Privilege,
 }
 
-/// How commands that need root get it.
+/// How commands obtain root privileges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
     Root,

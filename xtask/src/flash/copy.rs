@@ -138,7 +138,7 @@ fn open_exclusively(device: &Path) -> anyhow::Result<File> {
     }
 }
 
-/// Opens the device so that reads come from it and not from memory.
+/// Opens the device so that reads bypass the page cache.
 fn open_uncached(device: &Path) -> io::Result<File> {
     match OpenOptions::new()
         .read(true)

@@ -9,7 +9,7 @@ use anyhow::Context;
 use super::device::{Device, Kind, Rejection, Use};
 use crate::outcome::Unusable;
 
-/// Sizes in `/sys` are in units of this, whatever the device's sectors are.
+/// Unit of the sizes in `/sys`, regardless of the device's sector size.
 const SYS_UNIT_BYTES: u64 = 512;
 
 /// Describes the block device at `path`; fails for anything else.
@@ -134,7 +134,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<Use>> {
 
 /// Where a line of `mountinfo` mounts this device.
 ///
-/// File systems over several devices show a number of their own, so the source's name counts as well.
+/// Multi-device file systems report their own device number, so the mount source is matched by name as well.
 fn mount_point_of(line: &str, number: &str, name: &str) -> Option<String> {
     let (mount, file_system) = line.split_once(" - ")?;
     let mut fields = mount.split(' ');
@@ -172,7 +172,7 @@ mod tests {
 
     const NO_SWAPS: &str = "Filename Type Size Used Priority\n";
 
-    /// A directory as `/sys` has it for a stick with one partition.
+    /// Creates a fake `/sys` directory for a USB stick with one partition.
     fn stick(scratch: &Scratch) -> PathBuf {
         let entry = scratch.path().join("sdq");
         for (file, text) in [

@@ -16,13 +16,13 @@ pub const HARDWARE_ADDRESS: &str = "52:54:00:52:4f:01";
 pub enum Backend {
     /// QEMU's own network: DHCP, DNS, and nothing that needs root.
     User,
-    /// A tap that is there already. Frames carry virtio's header, so checksums and segments can be left to the host.
+    /// An existing tap. Frames carry a virtio header, so checksums and segmentation can be offloaded to the host.
     Tap(String),
     /// A tap with the given number of queue pairs.
     QueuedTap(String, u16),
     /// A listening Unix socket that carries a stream of frames.
     Stream(PathBuf),
-    /// Two unix sockets, a frame a datagram: `local` is QEMU's, `remote` the other side's.
+    /// A pair of Unix sockets with one frame per datagram: `local` is QEMU's, `remote` is the peer's.
     Datagrams { local: PathBuf, remote: PathBuf },
 }
 

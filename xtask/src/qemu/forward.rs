@@ -17,7 +17,7 @@ use crate::deadline::Deadline;
 /// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
 
-/// The ports of a machine that take UDP, too.
+/// Guest ports that are forwarded for UDP as well as TCP.
 const HTTP3_PORTS: [u16; 2] = [443, 8443];
 
 /// How many free ports are tried when the usual one is taken.
@@ -110,7 +110,7 @@ fn open_one(
     };
     for _ in 0..ATTEMPTS_MAX {
         if maybe_add("tcp", host_port)? {
-            // Clients fall back to TCP if another program has the port of UDP.
+            // Clients fall back to TCP if the UDP port is already in use.
             if HTTP3_PORTS.contains(&guest_port) {
                 maybe_add("udp", host_port)?;
             }

@@ -43,7 +43,7 @@ pub enum Exit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
     pub exit: Exit,
-    /// QEMU's word for it: `guest-shutdown`, `guest-reset`, `host-qmp-quit` ...
+    /// QEMU's shutdown reason, such as `guest-shutdown`, `guest-reset` or `host-qmp-quit`.
     pub reason: Option<String>,
 }
 
@@ -232,7 +232,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Waits for QEMU to connect, but not longer than it lives.
+/// Waits for QEMU to connect; fails if QEMU exits first.
 fn accept(
     listener: &UnixListener,
     child: Option<&mut Child>,

@@ -41,7 +41,7 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// The payload for a shape, out of this kernel.
+    /// Prepares the payload that boots `kernel` on `shape`.
     pub fn prepare(shape: &Shape, kernel: &Path) -> anyhow::Result<Payload> {
         match shape.boot {
             Boot::Pvh => Ok(Payload::Kernel(kernel.to_path_buf())),

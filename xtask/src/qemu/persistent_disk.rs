@@ -20,7 +20,7 @@ pub struct PersistentDisk {
     pub lock: Arc<File>,
 }
 
-/// Takes the first image of this directory that is free, and makes it where it is missing.
+/// Locks the first free image in `directory`, creating it if necessary.
 pub fn take(directory: &Path) -> anyhow::Result<PersistentDisk> {
     let Some((number, lock)) = take_number(directory, "disk")? else {
         bail!(

@@ -21,7 +21,7 @@ pub struct Qmp {
 }
 
 impl Qmp {
-    /// Takes the greeting and leaves the negotiation mode, in which nothing else is allowed.
+    /// Reads the QMP greeting and completes capability negotiation, which must precede all other commands.
     pub fn handshake(stream: UnixStream, deadline: Deadline) -> anyhow::Result<Self> {
         let mut qmp = Qmp {
             stream,
@@ -72,7 +72,7 @@ impl Qmp {
         let _ = self.execute("quit", json!({}), deadline);
     }
 
-    /// Writes the screen into a file: PNG when its name ends so, else PPM.
+    /// Saves a screenshot: as PNG if the path ends in `.png`, otherwise as PPM.
     pub fn screendump(&mut self, path: &Path, deadline: Deadline) -> anyhow::Result<()> {
         let format = if path.extension().is_some_and(|ending| ending == "png") {
             "png"
@@ -169,8 +169,8 @@ impl Qmp {
         Ok(answer["status"].as_str().unwrap_or("unknown").to_string())
     }
 
-    /// Why the machine ended, in QEMU's words (`guest-shutdown`, `guest-reset`, ...), reading what is still to come
-    /// until QEMU closes the connection or the deadline is over.
+    /// Returns QEMU's shutdown reason (`guest-shutdown`, `guest-reset`, ...), reading events until the connection
+    /// closes or the deadline expires.
     pub fn shutdown_reason(&mut self, deadline: Deadline) -> Option<String> {
         loop {
             let shutdown = self

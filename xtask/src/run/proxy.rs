@@ -1,9 +1,9 @@
 //! Carries bytes between the user's terminal and a machine's serial line until one of them ends.
 //!
-//! Input waits for the first prompt, because a serial port that is being set up loses what it holds. Lines from a pipe
-//! or a file wait for a prompt each, so that none ends the command before it, as a key ends `watch`. The kernel is told
-//! how large the terminal is, at first and when that changes. When the input ends, `poweroff` is typed; a kernel that
-//! does not obey in time is ended from outside.
+//! Input is held until the first prompt, because initialising the serial port discards buffered bytes. Lines from a
+//! pipe or file are sent one per prompt, so that they do not interrupt a command such as `watch`. The terminal size is
+//! sent at startup and on every resize. At the end of input, `poweroff` is sent, and QEMU is stopped if the kernel does
+//! not power off in time.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -27,7 +27,7 @@ use crate::session::PROMPT;
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a command runs longer than this, the proxy stops waiting for prompts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Limits after the end of input: on the kernel's silence, and on the total time.
+/// Timeouts after the end of input: for time without kernel output, and for the total time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const END_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl Traffic {
             return;
         };
         if panics {
-            // The kernel either reboots and shows a prompt, or never shows one.
+            // After a panic, a prompt appears only if the kernel reboots.
             *prompt = Deadline::after(PROMPT_TIMEOUT);
         }
         self.tail.extend_from_slice(bytes);
@@ -121,7 +121,7 @@ impl Traffic {
         self.prompt.is_some()
     }
 
-    /// A kernel that hangs shows no prompt for the lines that are left either.
+    /// Stops waiting for prompts after one timeout, since a hung kernel would time out on every remaining line.
     fn maybe_stop_waiting(&mut self) {
         if self.prompt.is_some_and(|deadline| deadline.is_over()) {
             self.prompt = None;
@@ -256,7 +256,7 @@ fn relay(
             PollFd::from_borrowed_fd(signals.as_fd(), PollFlags::IN),
             PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN),
         ];
-        // Input that has ended stays readable for ever and would keep this loop from sleeping.
+        // Stop polling stdin after EOF: it would always be readable, and this loop would spin.
         let watched = if shutdown.is_none() { 3 } else { 2 };
         match poll(&mut sources[..watched], Some(&slice)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -285,7 +285,7 @@ fn relay(
             }
         }
         if shutdown.is_none() && stdin_ready.intersects(has_input) {
-            // Not through `Stdin`'s buffer: bytes in there would not wake `poll`.
+            // Bypass `Stdin`'s buffer, because buffered bytes would not wake `poll`.
             match rustix::io::read(stdin, &mut buffer) {
                 Ok(0) => {
                     traffic.on_end_of_input();
@@ -300,7 +300,7 @@ fn relay(
         if traffic.is_prompt_awaited()
             && let Some(shutdown) = &mut shutdown
         {
-            // A machine that boots, or works on a line, has not been told to power off yet.
+            // Restart the timeouts: `poweroff` is not sent while the machine is booting or running a command.
             *shutdown = Shutdown::begin();
         }
         if !traffic.sendable().is_empty() {
@@ -326,7 +326,7 @@ fn show(bytes: &[u8]) -> io::Result<()> {
     stdout.flush()
 }
 
-/// A socket that becomes readable when this process is asked to end, so that the terminal's mode is put back first.
+/// A socket that becomes readable on a termination signal, so that the terminal mode can be restored before exiting.
 fn signals() -> anyhow::Result<UnixStream> {
     use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
     let (ours, theirs) = UnixStream::pair()?;
@@ -337,7 +337,7 @@ fn signals() -> anyhow::Result<UnixStream> {
     Ok(ours)
 }
 
-/// True at first, and again whenever the terminal has changed its size.
+/// A flag that is set initially and whenever the terminal is resized.
 fn resizes() -> anyhow::Result<Arc<AtomicBool>> {
     let resized = Arc::new(AtomicBool::new(true));
     signal_hook::flag::register(signal_hook::consts::SIGWINCH, resized.clone())

@@ -33,7 +33,7 @@ pub fn hint(host_port: u16) -> String {
     format!("log in with: ssh -p {host_port} -o NoHostAuthenticationForLocalhost=yes 127.0.0.1")
 }
 
-/// Every key begins with the length of its type's name.
+/// Extracts the Base64 key. It always starts with `AAAA`, the zero bytes of its type name's length prefix.
 fn key_of(text: &str) -> Option<&str> {
     text.split_whitespace()
         .nth(1)

@@ -57,8 +57,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Starts a machine without waiting for its shell, for callers that want the serial log of a failing boot too.
-    /// A shape that names no `shell=` gets the framed one.
+    /// Starts a machine without waiting for its shell, so that callers can get the serial log even if the boot fails.
+    /// Uses the framed shell unless `shape` sets `shell=`.
     pub fn start(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
         let shape = if shape.has_setting("shell") {
             shape.clone()
@@ -122,7 +122,7 @@ impl Session {
             let waiting_for = format!("answer to \"{line}\"");
             match self.next_event_with(deadline, &waiting_for, timeout, on_data)? {
                 Event::Answer { output, ok } => return Ok(Answer { output, ok }),
-                // A kernel that asks for a line instead of answering has lost this one.
+                // `Ready` instead of a response means that the kernel lost the line.
                 Event::Ready => {
                     return Err(self.end(Failure::Garbled("a prompt instead of an answer".into())));
                 }
@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    /// Waits until the machine has ended, and says how. A panic on the way is a failure.
+    /// Waits for the machine to stop, and returns how it stopped. Fails if the kernel panics.
     pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
         let deadline = Deadline::after(timeout);
         loop {
@@ -244,7 +244,8 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
     const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
-    /// A peer that says `greeting`, and then for each line that comes the next of `answers`; returns the lines.
+    /// A fake kernel that sends `greeting`, then replies to each line with the next of `answers`; returns the lines
+    /// received.
     fn peer(
         greeting: &'static [u8],
         answers: &'static [&'static [u8]],

@@ -1,7 +1,7 @@
 //! Parses the framed protocol of the serial shell.
 //!
-//! Outside a frame there is the boot log. ENQ: the kernel takes a line. STX, output, ETX, then `0` or `1`: the answer.
-//! CAN, report, EOT: a panic, which may come at any byte.
+//! Bytes outside frames are the boot log. ENQ means that the kernel is ready for a line. A response is STX, the output,
+//! ETX, then `0` or `1`. A panic is CAN, the report, then EOT, and may start at any byte.
 
 pub const ENQ: u8 = 0x05;
 const STX: u8 = 0x02;
@@ -30,7 +30,7 @@ pub enum Event {
 enum State {
     Log,
     Output(Vec<u8>),
-    /// The output is complete, its verdict is not there yet.
+    /// The output is complete, and the status byte is expected next.
     Verdict(Vec<u8>),
     Report(Vec<u8>),
 }

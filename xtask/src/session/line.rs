@@ -14,9 +14,9 @@ use crate::kernel;
 use crate::qemu::{Ending, Exit, Machine, Payload, Shape};
 use crate::workspace;
 
-/// Between the end of the serial line and the end of QEMU's process.
+/// Time allowed for QEMU to exit after the serial line closes.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// A write waits only for a peer that does not read; it is tried in slices so that a deadline is kept.
+/// Maximum time that one write blocks on a peer that is not reading, before the deadline is checked again.
 const WRITE_SLICE_MAX: Duration = Duration::from_millis(200);
 
 /// The result of a read.
@@ -61,7 +61,7 @@ impl Line {
         Ok(line)
     }
 
-    /// A line to something else that speaks like a kernel.
+    /// Wraps a stream to any peer that speaks the kernel's serial protocol.
     pub fn over(stream: UnixStream) -> anyhow::Result<Line> {
         let log_path =
             workspace::new_serial_log().context("cannot create the serial log's directory")?;
@@ -133,7 +133,7 @@ impl Line {
         }
     }
 
-    /// How the other end ended, once its line has.
+    /// Returns how the peer terminated, after the line has closed.
     pub fn ending(&mut self) -> Ending {
         let unknown = |what: &str| Ending {
             exit: Exit::Unknown(what.to_string()),

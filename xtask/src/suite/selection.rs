@@ -78,7 +78,7 @@ impl Selection {
                 .clone()
                 .filter(|(_, it)| it.iter().any(may_match));
             packages.extend(found.map(|(name, _)| name.clone()));
-            // The tests of an engine do not have its name in their paths.
+            // Test paths do not include the crate name, so select a crate's tests by package.
             if kernel::crates().contains(filter) {
                 packages.push(format!("rayos-{filter}"));
                 terms.push(format!("package(rayos-{filter})"));

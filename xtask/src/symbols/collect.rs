@@ -82,7 +82,7 @@ fn functions(object: &object::File<'_>) -> Vec<Function> {
             code_ends.insert(section.index(), section.address() + section.size());
         }
     }
-    // Of several names for one address the largest sized function wins; labels of assembly have no size at all.
+    // If several symbols share an address, the largest one wins; assembly labels have no size.
     let mut by_address: BTreeMap<u64, (u64, &str, u64)> = BTreeMap::new();
     for symbol in object.symbols() {
         let code_end = symbol
@@ -169,8 +169,8 @@ fn rows(
 
 /// The line that a reader of a backtrace wants to see for `address`.
 ///
-/// Where functions were inlined there is one for each, from the innermost outwards. The innermost of the project's own
-/// source is the best: the lines of an inlined `Option::expect` say nothing about who called it.
+/// Inlined code has one source line per inlined function. The innermost line in the project's own source is preferred,
+/// because a line inside `Option::expect` does not identify the caller.
 fn best_line(
     context: &Context<Slice<'_>>,
     files: &mut Files,

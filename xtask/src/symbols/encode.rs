@@ -58,7 +58,7 @@ fn push_record(
     push_varint(records, strings.offset(&function.name)?);
     push_varint(records, narrow(function.rows.len() as u64)?);
     let mut address = function.address;
-    // The file in use with its last line, and the one used before it.
+    // The latest line in the current source file, and in the previously used file.
     let (mut here, mut before) = (None::<Line>, None::<Line>);
     for row in &function.rows {
         let distance = narrow((row.address - address) << WAY_BITS)?;

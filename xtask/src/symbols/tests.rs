@@ -96,7 +96,7 @@ fn a_filled_kernel_names_its_functions_and_their_lines() {
             let found = symbols.lookup(address).unwrap();
             assert_eq!(found.function, "outer");
             assert_eq!(found.offset, address - outer);
-            // Code that the optimiser merged from several lines has none.
+            // Code that the optimiser merged from several lines has no source location.
             let source = found.source?;
             assert!(source.file.ends_with("fixture.rs"), "{found}");
             Some(source.line)

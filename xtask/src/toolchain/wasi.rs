@@ -27,7 +27,7 @@ pub struct Wasi {
     options: Vec<String>,
 }
 
-/// Whether `Wasi::prepare` has what it needs, and the compiler's version.
+/// The compiler's version, if the prerequisites of `Wasi::prepare` are installed.
 pub fn available() -> Option<String> {
     let compiler = installed().or_else(|| Some(debians()?.0))?;
     Some(short(&compiler.version).to_string())

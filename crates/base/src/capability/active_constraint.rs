@@ -11,9 +11,9 @@ use crate::metric::Usage;
 use crate::time::Instant;
 use crate::token_bucket::TokenBucket;
 
-/// With segmentation offload one frame has up to 64 KiB; two of them must fit.
+/// With segmentation offload a frame can be 64 KiB, and a burst must allow two such frames.
 const BURST_BYTES_MIN: u64 = 128 * 1024;
-/// Kinds of constraints; a right has each at most once.
+/// The number of constraint kinds. A right has at most one constraint of each kind.
 const KINDS: usize = 3;
 
 pub(crate) enum ActiveConstraint {
@@ -37,7 +37,7 @@ pub(crate) struct ResourceDemand {
 pub(crate) struct ActiveConstraints(Pool<ActiveConstraint, CONSTRAINTS_MAX>);
 
 impl ActiveConstraints {
-    /// Adds all of them, or none.
+    /// Adds all of the constraints, or none on failure.
     pub(crate) fn add(&mut self, constraints: &Constraints) -> Result<ConstraintHandles, Full> {
         self.0.check_capacity(constraints.count())?;
         let mut handles = ConstraintHandles::new();

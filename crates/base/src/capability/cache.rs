@@ -15,7 +15,7 @@ use crate::limits::SUBJECTS_MAX;
 use crate::subject::Subject;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// The capabilities that have a bit: the first eight.
+/// The capabilities that have a bit in the cache: the first eight.
 const CACHED: CapabilitySet = CapabilitySet::from_bits(0xff);
 const CONSTRAINED_SHIFT: u32 = 16;
 

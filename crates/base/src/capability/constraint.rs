@@ -75,7 +75,7 @@ impl Constraints {
         }
     }
 
-    /// The effective constraints of a delegation: its own, and the source's where it has none.
+    /// The effective constraints of a delegation. Any constraint that it does not set is inherited from `source`.
     pub(crate) fn within(self, source: Self) -> Self {
         Self {
             ports: self.ports.or(source.ports),
@@ -96,7 +96,7 @@ impl Constraints {
     }
 }
 
-/// As typed in the shell, or `none`.
+/// Formats the constraints in shell syntax, or as `none` if there are none.
 impl fmt::Display for Constraints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";

@@ -68,7 +68,7 @@ pub struct CapabilityEvent {
 pub(crate) struct CapabilityEventLog {
     ring: VecDeque<CapabilityEvent>,
     dropped: u64,
-    /// The number of the latest check of each subject, capability and result, plus one.
+    /// For each subject, capability and result: the sequence number of the latest check event, plus one.
     newest: Sparse<[[u64; RESULTS]; Capability::ALL.len()]>,
     counts: [u64; CapabilityEventKind::ALL.len()],
 }

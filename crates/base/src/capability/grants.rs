@@ -40,7 +40,7 @@ pub struct Grants {
     pub(super) events: CapabilityEventLog,
     /// Passed fast checks, by subject and capability.
     pub(super) passes: Sparse<[u64; CACHED]>,
-    /// The standard subjects and all that ever held a right; new ones go to the end.
+    /// The standard subjects and every subject that has ever held a right. New subjects are appended.
     subjects: Vec<Subject>,
     version: u64,
     next_number: u64,
@@ -270,7 +270,7 @@ impl Grants {
         visit(&self.events.usage());
     }
 
-    /// The standard subjects and all that ever held a right; the others hold nothing.
+    /// The standard subjects and every subject that has ever held a right. Unlisted subjects hold no capabilities.
     pub fn subjects(&self) -> &[Subject] {
         &self.subjects
     }

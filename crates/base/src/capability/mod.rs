@@ -74,7 +74,7 @@ impl Capability {
         }
     }
 
-    /// Case does not matter.
+    /// Parses a capability name, ignoring case.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -157,7 +157,7 @@ impl BitOr for CapabilitySet {
     }
 }
 
-/// Names separated by bars, or `none`.
+/// Formats the set as names separated by `|`, or as `none` if it is empty.
 impl fmt::Display for CapabilitySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {

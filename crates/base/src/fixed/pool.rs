@@ -1,4 +1,4 @@
-//! `N` slots with handles; a handle to a reused slot finds nothing.
+//! A pool of `N` slots with generational handles that detect reuse.
 
 use super::Full;
 use crate::metric::Usage;

@@ -5,7 +5,7 @@ use crate::time::Instant;
 use crate::token_bucket::TokenBucket;
 
 const PERCENT: u8 = 10;
-/// At about ten spans per trace, a busy node retains its last half minute.
+/// At this rate and about ten spans per trace, a busy node retains roughly the last 30 seconds of traces.
 const TRACES_PER_SECOND: u64 = 8;
 /// Large enough that a manual experiment is traced completely.
 const BURST: u64 = 64;

@@ -93,7 +93,7 @@ fn about_a_tenth_is_sampled_unless_there_are_too_many() {
     };
     let slowly = run(2000, 100, 0);
     assert!((150..250).contains(&slowly), "{slowly}");
-    // 1000 a second for 10 seconds.
+    // 1000 requests per second for 10 seconds.
     let fast = run(10_000, 1, 1_000_000);
     assert!((100..=64 + 80).contains(&fast), "{fast}");
     assert!(spans.counts().over_rate > 500);

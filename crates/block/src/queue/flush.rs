@@ -1,4 +1,4 @@
-//! Flushes: one runs; those that arrive meanwhile are sent together.
+//! Flush batching: requests that arrive during a flush share the next one.
 
 use super::BlockQueue;
 use super::slots::IoStage;

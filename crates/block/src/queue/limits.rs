@@ -11,7 +11,7 @@ use rayos_base::token_bucket::TokenBucket;
 #[derive(Default)]
 pub struct IoThrottle {
     buckets: Sparse<Option<TokenBucket>>,
-    /// The number of throttled requests per tenant; later ones wait too.
+    /// The number of throttled requests per tenant. While it is non-zero, the tenant's new requests are throttled too.
     throttled: Sparse<usize>,
     due_at: Option<Instant>,
 }

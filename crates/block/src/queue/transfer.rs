@@ -111,7 +111,7 @@ impl BlockTransfer {
     pub(crate) fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
         match payload {
             DiskPayload::Many(mut segments) => {
-                // They were pushed in the order of the chain; reversed, `pop` keeps it.
+                // The segments were pushed in chain order; reverse them so that `pop` returns them in that order.
                 segments.0.reverse();
                 self.visit(slots, &mut |queued| {
                     queued.request.data = segments.0.pop().map(|(buffer, _)| buffer);

@@ -6,7 +6,7 @@ use crate::{IoOwner, IoTag};
 /// identifies the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct WriterSet {
-    /// A bit for each owner that is not the logs.
+    /// One bit for each owner other than the logs.
     owners: u64,
     /// A bit for each log.
     logs: [u64; 4],

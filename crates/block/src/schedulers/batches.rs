@@ -1,4 +1,4 @@
-//! Reads and writes in batches by position, with a list by expiry.
+//! Batches reads and writes in sector order, and tracks their deadlines.
 //!
 //! Shared by Deadline and MQ-Deadline, and modelled on the Linux schedulers of those names: reads go first, writes are
 //! passed over at most `WRITES_STARVED` times, and a batch starts with an expired request if there is one.
@@ -14,7 +14,7 @@ pub(super) const READ_EXPIRY: Duration = Duration::from_millis(500);
 pub(super) const WRITE_EXPIRY: Duration = Duration::from_secs(5);
 /// Requests dispatched in sector order before expiry is checked again.
 pub(super) const BATCH_REQUESTS: u32 = 16;
-/// Batches of reads while writes wait.
+/// Maximum number of read batches dispatched while writes are waiting.
 pub(super) const WRITES_STARVED: u32 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -304,7 +304,7 @@ mod tests {
         bfq.add(at(9), next(64));
         assert_eq!(bfq.next(at(9), DISK).map(|it| it.sector), Some(64));
         bfq.on_done(at(9), &done(&next(64)));
-        // The one after that does not.
+        // The reader's following request does not arrive in time.
         assert_eq!(bfq.next(at(10), DISK), None);
         let late = bfq.next_deadline().expect("it says how long");
         assert_eq!(bfq.next(late, DISK).map(|it| it.sector), Some(50_000));

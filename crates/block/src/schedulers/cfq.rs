@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn time_is_shared_by_weight_whatever_a_request_takes() {
-        // Requests of one take four times as long as those of the other.
+        // The second reader's requests take four times as long as the first reader's.
         let readers = [
             reader(1, IoPriority::best_effort(2), 8),
             reader(2, IoPriority::best_effort(6), 32),

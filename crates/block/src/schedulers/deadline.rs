@@ -1,4 +1,4 @@
-//! Deadline: by position, unless a request has expired.
+//! Deadline: dispatches in sector order unless a request has expired.
 //!
 //! A read expires 500 ms after its arrival and a write after 5 s, or at its own deadline if that is earlier. Batches of
 //! sixteen go in sector order; between batches, expired requests go first. Reads pass writes at most twice.

@@ -1,4 +1,4 @@
-//! Kyber: the depth of reads and writes follows their latency.
+//! Kyber: adapts the queue depths of reads and writes to their latency.
 //!
 //! Reads, writes and other requests have tokens, one per transfer in flight. Latencies are evaluated ten times a
 //! second, as in the Linux scheduler of that name: when the disk itself is slow for reads or writes, the kinds that are

@@ -122,7 +122,7 @@ mod tests {
             IoPriority::URGENT,
         ];
         for (slot, step) in steps.into_iter().enumerate() {
-            // The more urgent, the farther away.
+            // Place more urgent requests farther from the disk head.
             let sector = slot as u64 * 100;
             let request = of(step, slot as u16);
             scheduler.add(at(0), WaitingIo { sector, ..request });

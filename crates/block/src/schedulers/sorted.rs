@@ -1,4 +1,4 @@
-//! Slots in groups, each group in the order of a key.
+//! Request slots, grouped and sorted by key within each group.
 //!
 //! Limits: `IO_REQUESTS_MAX` slots over all groups, each at most once.
 
@@ -50,18 +50,18 @@ impl SortedSlots {
         self.at_or_above(group, 0)
     }
 
-    /// The lowest of the group's keys that are not below this one.
+    /// Finds the group's entry with the lowest key at or above `key`.
     pub(crate) fn at_or_above(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
         self.in_group(group, self.entries.get(self.position(group, key)))
     }
 
-    /// The highest of the group's keys that are below this one.
+    /// Finds the group's entry with the highest key below `key`.
     pub(crate) fn below(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
         let before = self.position(group, key).checked_sub(1)?;
         self.in_group(group, self.entries.get(before))
     }
 
-    /// The first group from this one on that is not empty.
+    /// The first non-empty group at or after `group`.
     pub(crate) fn group_from(&self, group: u16) -> Option<u16> {
         let entry = self.entries.get(self.position(group, 0))?;
         Some(entry.group)

@@ -1,4 +1,4 @@
-//! Keeps lower classes from starving where higher ones go first.
+//! Prevents strict priority scheduling from starving the lower classes.
 
 use super::sorted::SortedSlots;
 use super::{SlotIndex, WaitingIo};

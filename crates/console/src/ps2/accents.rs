@@ -1,6 +1,6 @@
 //! Combines a dead key with the letter after it.
 
-/// Accents as the dead keys print them, the letters that take them, and the results.
+/// Each entry holds a dead key's accent, the base letters it combines with, and the resulting accented letters.
 const ACCENTS: [(char, &str, &str); 4] = [
     ('^', "aeiouAEIOU", "âêîôûÂÊÎÔÛ"),
     ('´', "aeiouyAEIOUY", "áéíóúýÁÉÍÓÚÝ"),

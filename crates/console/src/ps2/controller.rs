@@ -77,7 +77,7 @@ pub enum Ps2Error {
 }
 
 impl Ps2Error {
-    /// The reason in `status`.
+    /// The reason that the `status` command shows.
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Missing => {

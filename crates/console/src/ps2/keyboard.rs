@@ -30,7 +30,7 @@ pub enum ScancodeSet {
     Two,
 }
 
-/// The longest is two characters after an escape.
+/// The bytes that one key press produces; at most an escape followed by two characters.
 pub type KeyBytes = fixed::Vec<u8, 12>;
 
 /// The effect of a key press.
@@ -58,7 +58,7 @@ struct Modifiers {
     right_control: bool,
     left_alt: bool,
     right_alt: bool,
-    /// Held down; its repeats must not toggle the lock.
+    /// Whether Caps Lock is held down, so that key repeats do not toggle the lock.
     caps_lock_key: bool,
     num_lock_key: bool,
     /// The Pause key sends a fake Control with a fake Num Lock.

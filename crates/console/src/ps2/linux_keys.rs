@@ -1,13 +1,13 @@
 //! Converts Linux key codes to scan codes of set 1.
 //!
-//! Both are the same up to F12; the others are in a table.
+//! Key codes equal scan codes up to F12; later keys are looked up in a table.
 
 use rayos_base::fixed::Vec;
 
 /// The scan codes of one event.
 pub(crate) type Scancodes = Vec<u8, 2>;
 
-/// The last key with the same number in both.
+/// The last key whose Linux key code equals its scan code.
 const LAST_SAME: u16 = 88;
 /// 84 is unused, 85 is a key of Japanese keyboards.
 const UNMAPPED_KEYS: [u16; 3] = [0, 84, 85];

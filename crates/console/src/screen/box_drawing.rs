@@ -37,7 +37,7 @@ enum Stroke {
     Double,
 }
 
-/// Draws the character; false if it has no rule.
+/// Draws the character; returns false if it is not a supported box-drawing or block character.
 pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
     if let Some(arms) = arms(character) {
         canvas.clear();
@@ -124,8 +124,8 @@ fn middle(canvas: &Canvas<'_>, thickness: usize) -> (usize, usize) {
     )
 }
 
-/// Two strokes per arm; each continues to the farther stroke of a crossing arm, or stops at
-/// the nearer one if that arm leaves on its side.
+/// Draws each arm as two parallel strokes. A stroke stops at the near edge of the junction if a perpendicular arm is on
+/// its side, and otherwise extends to the far edge.
 fn draw_double([left, right, up, down]: [bool; 4], thickness: usize, canvas: &mut Canvas<'_>) {
     let (width, height) = (canvas.width, canvas.height);
     let (x, y) = middle(canvas, 3 * thickness);

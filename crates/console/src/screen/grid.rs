@@ -176,7 +176,7 @@ mod tests {
         Cell::new(character, Style::PLAIN)
     }
 
-    /// A grid of two rows whose lines were numbered 0, 1, 2 ... as they came.
+    /// A two-row grid filled with lines numbered 0, 1, 2 and so on.
     fn numbered(lines: usize) -> Grid {
         let mut grid = Grid::new(1, 2, cell(BLANK));
         for line in 0..lines {

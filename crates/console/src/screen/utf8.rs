@@ -107,7 +107,7 @@ mod tests {
             let mut bytes = [0; 12];
             prng.fill(&mut bytes);
             for byte in &mut bytes {
-                // Mostly bytes that matter to UTF-8, so that long forms happen.
+                // Favour UTF-8 lead and continuation bytes, so that multi-byte sequences occur.
                 if prng.one_in(2) {
                     *byte |= 0x80;
                 }

@@ -41,7 +41,7 @@ fn pointer_loops_and_false_counts_are_malformed() {
     let question = message::query(7, &queried, DnsRecordType::A);
     let good = reply(&question, OK, &[], &[]);
     for tail in [
-        // A pointer to itself, to what follows, and out of the message.
+        // Compression pointers that point to themselves, forwards, and outside the message.
         &[0xc0, good.len() as u8][..],
         &[0xc0, good.len() as u8 + 2, 0xc0, good.len() as u8],
         &[0xff, 0xff],

@@ -81,7 +81,7 @@ fn a_server_that_refuses_is_followed_by_the_next() {
 fn aliases_are_followed_within_and_across_replies() {
     let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
-    // In the wrong order on purpose.
+    // The records are deliberately out of order.
     rig.answer_next(
         OK,
         &[
@@ -260,7 +260,7 @@ fn localhost_needs_no_server() {
 fn tls_never_falls_back_to_plain_dns() {
     let mut rig = Rig::default();
     rig.resolver.tls_mode = rayos_socket::stream::Protection::Tls("dns.test".into());
-    // Streams in memory have no TLS.
+    // The lookup fails because in-memory streams do not support TLS.
     let id = rig.resolve("example.com", DnsRecordType::A);
     assert!(rig.resolver.answer(id).is_some_and(Result::is_err));
     assert_eq!((rig.wire.sent.len(), rig.streams.in_use()), (0, 0));

@@ -26,7 +26,8 @@ pub(crate) const SEND_ENTRIES: usize = 1024;
 /// Bytes per descriptor that all cards support.
 pub(crate) const FRAGMENT_BYTES: usize = 4096;
 const SEGMENTS_BYTES_MAX: usize = 65_535;
-/// Descriptors of the largest frame, one for its offloads, and the gap before the ring's head.
+/// Ring entries needed to send the largest frame: its data descriptors, one offload descriptor, and the gap before the
+/// ring's head.
 const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(FRAGMENT_BYTES) + 2;
 /// Receive buffers published to the card at a time.
 const BATCH: usize = 32;

@@ -1,4 +1,4 @@
-//! The requests of a disk, between its queue and its controller's driver.
+//! Disk requests shared between the block queue and a controller driver.
 //!
 //! Requests are validated here and split into commands within the device's limits, issued in sequence. Invariant: a
 //! request and its buffers stay in their slot until the driver has completed its last command, or the device's DMA is

@@ -212,7 +212,7 @@ pub(crate) async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
     .await
 }
 
-/// Runs `work`, and before each of its polls collects the device's events for it.
+/// Runs `work`, collecting the device's events before each poll.
 pub(crate) async fn with_events(
     mut collect: impl FnMut() -> Result,
     work: impl Future<Output = Result>,

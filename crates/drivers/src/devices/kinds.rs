@@ -31,7 +31,7 @@ pub(crate) fn controller_for(function: &PciFunction) -> Option<&'static Controll
 }
 
 pub static KINDS: &[VirtioKind] = &kinds::<false>();
-/// With `agent=on`.
+/// The virtio device types used with `agent=on`.
 pub static KINDS_WITH_AGENT: &[VirtioKind] = &kinds::<true>();
 
 const fn kinds<const HAS_AGENT: bool>() -> [VirtioKind; 6] {

@@ -51,7 +51,7 @@ impl Devices {
         if kinds::controller_for(&function).is_some() {
             return match impact {
                 Some(_) => self.start(index, now),
-                // Every chipset has a SATA controller; an empty one is not worth time and memory.
+                // Every chipset has a SATA controller; skip it if nothing is attached, to save time and memory.
                 None => entry.set_state(DeviceState::Idle, now, format_args!("no disk attached")),
             };
         }

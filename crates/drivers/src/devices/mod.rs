@@ -81,7 +81,7 @@ pub struct Devices {
     drivers: Vec<DriverSlot>,
     slots: Vec<SlotEntry>,
     controllers: Vec<Controller>,
-    /// The disks and cards of controllers, by their numbers; virtio drivers have the others.
+    /// The disks and NICs of controllers, indexed by instance number. Numbers used by virtio drivers are `None`.
     disks: [Option<SharedDisk>; DISKS_MAX],
     cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
     /// Whether a controller's disk or card was added or removed.
@@ -377,7 +377,7 @@ impl Devices {
         };
         if let Some(slot) = slot {
             slot.driver.visit_queues(&mut |queue| {
-                // Only the first queues fit.
+                // Queues beyond the view's capacity are omitted.
                 let _ = view.queues.push(*queue);
             });
         }

@@ -115,7 +115,7 @@ fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: 
         false => (0, u32::MAX),
     };
     let mask = u64::from(high_mask) << 32 | u64::from(low_mask);
-    // A valid mask has ones above zeroes only.
+    // A valid mask is a run of ones followed by a run of zeroes.
     let size = mask.wrapping_neg();
     let is_implemented = low_mask != 0 || (is_64 && high_mask != 0);
     let bytes = if is_implemented && size.is_power_of_two() {

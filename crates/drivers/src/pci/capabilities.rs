@@ -73,7 +73,7 @@ impl Capabilities {
         self.0.iter()
     }
 
-    /// The first one of a kind.
+    /// The first capability of the given kind.
     pub fn find(&self, kind: u8) -> Option<&Capability> {
         self.iter().find(|capability| capability.kind == kind)
     }

@@ -7,7 +7,7 @@ use super::hot_plug::is_point_to_point;
 use rayos_base::fixed::Queue;
 
 const BUSES: u8 = 0x18;
-/// Buses waiting to be scanned.
+/// Maximum number of buses queued for scanning.
 const BRIDGES_MAX: usize = 64;
 
 /// The bus range behind a bridge.

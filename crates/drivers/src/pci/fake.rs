@@ -36,7 +36,7 @@ impl FakeFunction {
         bytes.map_or(u32::MAX, |bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// Makes it a bridge to the buses `first..=last`.
+    /// Makes the function a bridge to the buses `first..=last`.
     pub(crate) fn bridge(mut self, primary: u8, first: u8, last: u8) -> Self {
         self.bytes[0x0e] = 1;
         let buses = u32::from(primary) | u32::from(first) << 8 | u32::from(last) << 16;

@@ -24,7 +24,7 @@ pub enum Header {
     Other(u8),
 }
 
-/// Read once, when the function is found.
+/// The identity of a PCI function, read once when the function is discovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PciFunction {
     pub address: PciAddress,
@@ -87,7 +87,7 @@ impl PciFunction {
         }
     }
 
-    /// The virtio device ID, if it is one (virtio 1.2, 4.1.2).
+    /// The virtio device ID, if this is a virtio device (virtio 1.2, 4.1.2).
     pub(crate) const fn virtio_kind(&self) -> Option<u16> {
         match (self.vendor, self.device) {
             (VIRTIO, 0x1000..=0x103f) => Some(self.subsystem),
@@ -96,7 +96,7 @@ impl PciFunction {
         }
     }
 
-    /// The INTx line assigned by the firmware, if it uses one.
+    /// The INTx line assigned by the firmware, if the function uses INTx.
     pub(crate) fn interrupt_line(&self, config: &dyn ConfigSpace) -> Option<u8> {
         let word = config.read_u32(self.address, INTERRUPT);
         let (line, pin) = (word as u8, (word >> 8) as u8);

@@ -216,7 +216,7 @@ impl HotPlugSlot {
         Some(SlotEvent::Unresponsive)
     }
 
-    /// Powers the card off; it must not be in use. Then it can be removed.
+    /// Powers the card off so that it can be removed. The card must not be in use.
     pub(crate) fn release(&mut self, config: &dyn ConfigSpace) {
         self.state = State::Released;
         self.power_off(config);

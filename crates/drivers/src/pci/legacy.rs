@@ -9,13 +9,13 @@ const ADDRESS: u16 = 0xcf8;
 const DATA: u16 = 0xcfc;
 const ENABLED: u32 = 1 << 31;
 
-/// An access uses both ports, so only one at a time.
+/// Serialises accesses, because each uses both the address port and the data port.
 static PORTS: IrqLock<()> = IrqLock::new(());
 
 pub struct LegacyPorts;
 
 impl LegacyPorts {
-    /// Detects the mechanism: its address register keeps what is written.
+    /// Detects port-based access by checking that the address register reads back a written value.
     pub fn find() -> Option<Self> {
         let keeps = PORTS.with(|()| {
             port::write_u32(ADDRESS, ENABLED);

@@ -6,7 +6,7 @@ use super::config::{ConfigSpace, SharedRegisters};
 use super::function::PciFunction;
 use rayos_platform::memory::MemoryError;
 
-/// The address and data that a function writes to interrupt.
+/// The address and data that a function writes to raise an interrupt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MsiMessage {
     pub address: u64,

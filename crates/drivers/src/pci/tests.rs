@@ -44,7 +44,7 @@ fn functions_are_found_behind_bridges_and_beside_each_other() {
         .iter()
         .map(|f| std::format!("{}", f.address))
         .collect();
-    // Without function 0 there is no device, without a bridge no bus.
+    // Devices without function 0, and buses that no bridge leads to, are not enumerated.
     assert_eq!(
         addresses,
         ["00:00.0", "00:00.3", "00:02.0", "01:04.0", "02:1f.0"]
@@ -219,7 +219,7 @@ fn scanning_random_configuration_spaces_terminates() {
             prng.fill(&mut noise.bytes);
             noise.sizes = core::array::from_fn(|_| prng.next_u64() >> prng.below(64));
             if prng.one_in(2) {
-                // Likelier to be followed: a bridge or a device with capabilities.
+                // Force a valid header type, so that enumeration is more likely to follow bridges and capabilities.
                 noise.bytes[0x0e] &= 0x81;
                 noise.bytes[0x06] |= 0x10;
                 noise.bytes[0x18] = prng.below(3) as u8;

@@ -92,7 +92,7 @@ pub(crate) async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
     })
 }
 
-/// Empty if the device has none.
+/// Reads a string descriptor. Returns an empty string if the device has none.
 async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<String> {
     let mut bytes = [0; 255];
     if index != 0 {

@@ -1,6 +1,6 @@
 //! A USB device in its slot of the controller: contexts, pipes and transfers.
 //!
-//! A pipe has one transfer at a time. Sections are those of xHCI 1.2.
+//! Each pipe has at most one transfer in flight. Section numbers refer to xHCI 1.2.
 
 use super::descriptors::Endpoint;
 use super::port::UsbPort;
@@ -60,7 +60,7 @@ pub(crate) struct UsbDevice<'a> {
     pub port: &'a UsbPort<'a>,
     pub speed: Speed,
     pub memory: SharedMemory,
-    /// The first fatal error. A hub's ports stop before the hub returns it.
+    /// The first fatal error. A hub's driver returns this error only after its ports have stopped.
     pub failure: Cell<Option<Error>>,
     slot: u8,
     control: Pipe,

@@ -8,7 +8,7 @@ use crate::controller::{Error, Result, Task, invalid, try_join_all};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// A route has four bits for each of five hubs.
+/// A route string has four bits for the port number at each of five hub tiers.
 const PORTS_MAX: u8 = 15;
 const DEPTH_MAX: usize = 5;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
         .map(|port| Box::pin(port.run()) as Task<'_>)
         .collect();
     tasks.push(Box::pin(async {
-        // The ports must release their devices before the hub ends.
+        // Record the error instead of returning it, so that the ports can release their devices first.
         if let Err(error) = listen(hub, (&pipe, endpoint.packet_bytes), &ports).await {
             hub.fail(error);
         }

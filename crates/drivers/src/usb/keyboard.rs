@@ -1,6 +1,6 @@
 //! Keyboards, in the boot protocol (HID 1.11, appendix B).
 //!
-//! A report lists the keys that are down. Unlike a PS/2 keyboard, the device does not repeat them.
+//! A report lists the keys that are down. Unlike a PS/2 keyboard, the device does not auto-repeat.
 
 use super::descriptors::{Endpoint, Interface};
 use super::device::{BUFFER_AT, UsbDevice, UsbRequest};
@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(33);
 
-/// Linux key codes for the modifier bits of the first byte; `KEYS` has those for HID usages.
+/// Linux key codes for the modifier bits in a report's first byte. `KEYS` maps HID usages to key codes.
 const MODIFIERS: [u8; 8] = [29, 42, 56, 125, 97, 54, 100, 126];
 const KEYS: [u8; 102] = [
     0, 0, 0, 0, 30, 48, 46, 32, 18, 33, 34, 35, 23, 36, 37, 38, 50, 49, 24, 25, 16, 19, 31, 20, 22,
@@ -34,7 +34,8 @@ struct Keyboard<'a> {
 pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = device.open([endpoint]).await?;
-    // Select the boot protocol, and reports on change only. A keyboard with no other mode may stall these.
+    // Select the boot protocol and request reports only on change. A keyboard with no other mode may stall these
+    // requests.
     for request in [0x0b, 0x0a] {
         device
             .try_request(
@@ -58,7 +59,7 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
             Ok(())
         };
         let repeat = || {
-            // After a long tick, the key's release may be pending.
+            // Do not repeat while a report is pending: after a long tick, it may contain the key's release.
             if !device.is_complete(&pipe) {
                 keyboard.repeat();
             }

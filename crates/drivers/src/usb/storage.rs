@@ -1,6 +1,6 @@
 //! USB mass storage: SCSI over the bulk-only transport (BOT 1.0).
 //!
-//! A transport error causes a port reset, which more devices survive than the bulk-only reset.
+//! Transport errors are handled with a port reset, which works on more devices than the bulk-only reset.
 
 use super::descriptors::{Endpoint, Interface};
 use super::device::{BUFFER_AT, Pipe, UsbDevice};
@@ -58,7 +58,7 @@ pub(crate) async fn run(
             let geometry = Geometry {
                 serial: serial.clone(),
                 is_removable: true,
-                // The next request is ready when one ends.
+                // Two slots, so that the next request is already queued when the current one completes.
                 slots: 2,
                 command_bytes_max: COMMAND_BYTES_MAX,
                 // Each segment is a transfer, and only the last may end in a partial packet.

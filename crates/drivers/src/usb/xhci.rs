@@ -424,7 +424,7 @@ impl<'a> Xhci<'a> {
         self.host.locked(&self.command_lock, run).await
     }
 
-    /// On an error, has the controller reset and never returns.
+    /// If `result` is an error, requests a controller reset and never returns.
     pub(crate) async fn reset_on_error(&self, result: Result) {
         if let Err(error) = result {
             self.failure.set(Some(error));

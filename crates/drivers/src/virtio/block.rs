@@ -94,7 +94,7 @@ struct Slot {
 }
 
 impl BlockDriver {
-    /// `None` if all names are in use.
+    /// Returns `None` if all disk names are in use.
     pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             name: NAMES.get(instance)?,
@@ -128,7 +128,7 @@ impl BlockDriver {
                 Ok(())
             }
             Err(error) => {
-                // Returned later, when the device cannot access its memory any more.
+                // Keep the request until the device can no longer access its memory.
                 self.slots[index].request = Some(request);
                 Err(error)
             }
@@ -184,7 +184,7 @@ impl Session {
         let (kind, sector) = match request.operation {
             DiskOperation::Read => (TYPE_READ, request.sector),
             DiskOperation::Write => (TYPE_WRITE, request.sector),
-            // These have their range in a separate segment, or have no range.
+            // The header's sector is unused: these operations pass their range in a separate segment, or have none.
             DiskOperation::Flush => (TYPE_FLUSH, 0),
             DiskOperation::Discard => (TYPE_DISCARD, 0),
             DiskOperation::WriteZeroes => (TYPE_WRITE_ZEROES, 0),
@@ -292,7 +292,7 @@ impl Driver for BlockDriver {
         }
         config.fit(usize::from(queue.size()));
         negotiation::finish(transport.as_mut());
-        // After a reset it is still the same disk, which was in use until now.
+        // The disk counts as replaced only if the device was absent, not if it was merely reset.
         self.replaced_at = (self.starts > 0 && self.was_absent).then_some(now);
         self.starts = self.starts.wrapping_add(1);
         self.session = Some(Session {
@@ -338,7 +338,7 @@ impl Driver for BlockDriver {
 
     fn next_deadline(&self) -> Option<Instant> {
         if !self.done.is_empty() {
-            // Completed without the device, so no interrupt will come.
+            // A request completed without involving the device, so no interrupt will arrive.
             return Some(self.now);
         }
         if self.replaced_at.is_some() {

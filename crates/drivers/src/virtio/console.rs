@@ -45,7 +45,7 @@ pub(crate) struct ConsoleDriver {
     input: Box<fixed::Queue<u8, VIRTIO_CONSOLE_RECEIVE_BYTES>>,
     output: Box<fixed::Queue<u8, VIRTIO_CONSOLE_TRANSMIT_BYTES>>,
     view: ConsoleView,
-    /// The device may have more input than fitted.
+    /// The device may hold more input that did not fit into `input`.
     has_backlog: bool,
     now: Instant,
 }
@@ -54,7 +54,7 @@ struct Session {
     transport: Box<dyn Transport>,
     receive: Virtqueue,
     transmit: Virtqueue,
-    /// Only for the agent, whose queues replace those of port 0 once its port is found.
+    /// Used only for the guest agent. Once its port is found, that port's queues replace those of port 0.
     ports: Option<ConsolePorts>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.
@@ -147,7 +147,7 @@ impl Session {
     /// Adds a receive buffer to the queue.
     fn post_buffer(&mut self, index: usize) {
         let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
-        // There is an entry for each buffer.
+        // Cannot fail: the queue has an entry for each buffer.
         let _ = self.receive.add(&[], &[region], index as u32);
     }
 

@@ -116,14 +116,14 @@ impl GpuDriver {
         }
     }
 
-    /// Creates a picture of the display's preferred size, unless there is one.
+    /// Creates a picture for the display's preferred size, unless the current picture was made for that size.
     fn fit(&mut self, wanted: Size) {
         let Some(scanout) = &mut self.scanout else {
             return;
         };
         match &self.picture {
             Some(picture) if picture.wanted() == wanted => scanout.set_shown(),
-            // The device must detach it before its memory is reused.
+            // The device must detach the old picture before its memory is reused.
             Some(picture) => {
                 scanout.send_and_then(&[picture.unref()], ScanoutStep::Replace(wanted))
             }
@@ -278,7 +278,7 @@ impl Display for GpuDriver {
             // The queue is full only if it has no reader.
             let _ = self.keys.push(*event);
         }
-        // A key that was held at the switch must not stay down.
+        // Forward key releases even while the display is lent out, so that no key stays stuck down.
         if !self.is_lent || event.value == 0 {
             self.text.feed_key(event);
         }

@@ -74,7 +74,7 @@ pub(crate) struct InputView {
 }
 
 impl InputDriver {
-    /// `None` when no name is left.
+    /// Returns `None` if all device names are in use.
     pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             label: NAMES.get(instance)?,
@@ -135,7 +135,7 @@ impl Session {
 
     fn post_buffer(&mut self, index: usize) {
         let region = self.region(index * EVENT_BYTES, EVENT_BYTES);
-        // There is an entry for each buffer.
+        // Cannot fail: the queue has an entry for each buffer.
         let _ = self.queue.add(&[], &[region], index as u32);
     }
 
@@ -193,7 +193,7 @@ impl Session {
                 device_address: self.memory.device_address() + at as u64,
                 bytes: EVENT_BYTES as u32,
             };
-            // A queue that is too small for both sets only one LED.
+            // If the queue is too small for both events, only one LED is set.
             let _ = status.add(&[region], &[], index as u32);
         }
         status.flush(self.transport.as_mut());

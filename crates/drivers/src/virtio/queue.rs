@@ -41,7 +41,7 @@ pub struct UsedElement {
 /// The driver's own record of a descriptor.
 #[derive(Clone, Copy, Default)]
 struct Slot {
-    /// The next one in its chain or in the free list.
+    /// The next descriptor in the chain or in the free list.
     next: u16,
     /// The number of descriptors in the chain that starts here; 0 if none does.
     chain: u16,
@@ -360,7 +360,7 @@ impl Virtqueue {
         if self.wants_interrupts {
             self.wants_interrupts = false;
             match self.has_event_index {
-                // An index in the past is reached only after 65,536 completions.
+                // Set the event index to a past value, which recurs only after 65,536 completions.
                 true => {
                     let at = self.available + 4 + 2 * self.entries();
                     self.memory.write_u16(at, self.next_used.wrapping_sub(1));
@@ -370,8 +370,8 @@ impl Virtqueue {
         }
     }
 
-    /// Enables the interrupt for when `count` (at least one) completions are pending; true if they already are. Devices
-    /// without an event index interrupt for each.
+    /// Requests an interrupt once `count` (at least one) completions are pending; returns true if they already are.
+    /// Devices without an event index interrupt on every completion.
     pub fn enable_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
         if !self.has_event_index || count <= 1 {
             return self.enable_interrupt();

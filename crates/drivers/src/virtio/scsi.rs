@@ -73,7 +73,7 @@ async fn run(host: &Host) -> Result {
     // The queues for control and events must exist.
     (0..REQUEST_QUEUE).try_for_each(|index| start(index, 4).map(drop))?;
     let mut queue = start(REQUEST_QUEUE, VIRTIO_QUEUE_ENTRIES_MAX)?;
-    // QEMU counts the data of a write, too; the length is not used here.
+    // QEMU includes the data of a write in the used length, which this driver ignores.
     queue.tolerate_lengths();
     let (segments_max, sectors_max) = (transport.config_u32(4), transport.config_u32(8));
     if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX

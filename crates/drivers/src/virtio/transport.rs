@@ -90,7 +90,7 @@ impl From<ProtocolError> for StartError {
     }
 }
 
-/// Inconsistent reads of the configuration before it counts as a protocol error.
+/// Number of inconsistent configuration reads after which a protocol error is reported.
 const TORN_READS_MAX: usize = 8;
 
 /// Reads several fields of the configuration consistently (2.5.1).

@@ -32,7 +32,7 @@ pub enum Key {
     PageUp,
     PageDown,
     Escape,
-    /// A letter in lower case.
+    /// Ctrl with a letter, given in lower case.
     Control(char),
     /// Alt with a printable ASCII character, or with Backspace as `\x7f`.
     Alt(char),
@@ -48,7 +48,7 @@ pub enum Key {
 /// Counts of input that could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KeysView {
-    /// Each was replaced with one U+FFFD.
+    /// Invalid UTF-8 sequences, each of which was replaced with one U+FFFD.
     pub bad_utf8: u64,
     pub unknown_sequences: u64,
     pub overlong_sequences: u64,
@@ -313,7 +313,7 @@ impl KeyDecoder {
         key
     }
 
-    /// Ends an unknown sequence; a byte that cannot belong to one is reprocessed.
+    /// Ends an unknown sequence. A byte that is not valid in a sequence is reprocessed.
     fn abandon(&mut self, byte: u8) -> Disposition {
         self.state = State::Ground;
         self.view.unknown_sequences += 1;

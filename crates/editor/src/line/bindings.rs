@@ -213,7 +213,7 @@ impl LineEditor {
             self.is_overlong = false;
             self.view.refused_lines += 1;
             if line_error == LineError::Damaged {
-                // Up recalls the line so that it can be corrected.
+                // Add the line to the history, so that the user can recall and correct it.
                 self.history.add(self.buffer.text());
             }
             self.pasted.clear();

@@ -21,7 +21,7 @@ pub trait Complete {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Completion {
     Extended,
-    /// Several candidates, with no longer common prefix.
+    /// There are several candidates, and their common prefix adds nothing to the typed word.
     Ambiguous,
     Nothing,
     /// The candidates are pending; the key will be replayed.

@@ -93,7 +93,7 @@ pub struct EditorView {
 
 #[derive(Debug)]
 struct Paste {
-    /// A line ended within the paste; it is queued once more text follows.
+    /// A pasted line has ended, and will be queued if more text follows.
     has_line_end: bool,
     deadline: Instant,
 }

@@ -97,7 +97,7 @@ impl Pager {
         }
         let top = self.lines.number.saturating_sub(self.rows);
         match key {
-            // Pasted text goes to the prompt.
+            // A paste also quits the pager, so that the text goes to the prompt.
             Key::Char('q' | 'Q') | Key::Escape | Key::Control('c') | Key::PasteStart => {
                 return PagerOutcome::Quit;
             }

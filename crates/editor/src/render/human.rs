@@ -127,7 +127,7 @@ fn fmt_bytes(bytes: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     if bytes < 1024 {
         return write!(f, "{bytes} B");
     }
-    // 1023.96 KiB would be rounded to 1024.0 KiB: that is the next unit's 1.0.
+    // Use the next unit if rounding reaches 1024: 1023.96 KiB is shown as 1.0 MiB.
     let is_rounded_up = |power: u32| u128::from(bytes) * 20 >= 20479 << (10 * power);
     let mut power = bytes.ilog2() / 10;
     if is_rounded_up(power) && (power as usize) < NAMES.len() {

@@ -1,7 +1,7 @@
 //! Text output with aligned columns and human-readable units.
 //!
-//! Where the console's width is known, long values and lines are wrapped, and a table that is
-//! wider becomes records, a block of named values per row. Nothing is cut off.
+//! If the console's width is known, long values and lines are wrapped, and a table that is too wide is shown as
+//! records: one block of named values per row. Nothing is truncated.
 
 use super::ReportPart;
 use super::human::{Escaped, Heading, HumanValue};

@@ -9,7 +9,7 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};
 
-/// Sectors of a line.
+/// Sectors per cache line.
 pub(crate) const LINE_SECTORS: u64 = (FILE_LINE_BYTES / SECTOR_BYTES) as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

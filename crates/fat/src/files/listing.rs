@@ -6,7 +6,7 @@ use rayos_base::fixed::Text;
 /// Kind, size, date, time, and the name's length.
 const HEAD_BYTES: usize = 11;
 pub(crate) const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"];
-/// A name of 255 units as text.
+/// UTF-8 storage for a name of up to 255 UTF-16 code units.
 pub type NameText = Text<768>;
 
 /// One entry as it is shown.

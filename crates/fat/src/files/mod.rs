@@ -466,7 +466,8 @@ impl Files {
                     let (volume, is_streaming) =
                         (mounted.volume, operation.request.action == FileAction::Send);
                     self.fetch(now, &volume, sector, io);
-                    // Read ahead only when alone: it could evict lines that other operations wait for.
+                    // Read ahead only if this is the sole operation, to avoid evicting cache lines that other
+                    // operations are waiting for.
                     if is_streaming && self.operations.iter().flatten().count() == 1 {
                         for sector in self.cache.read_ahead(sector, volume.region.sectors) {
                             self.fetch(now, &volume, sector, io);

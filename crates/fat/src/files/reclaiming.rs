@@ -17,7 +17,7 @@ const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct ReclaimSchedule {
     is_due: bool,
-    /// No command has run yet, so none has to finish first.
+    /// No command has run yet, so reclaiming need not wait for any to finish.
     is_fresh: bool,
     /// Commands that write wait for reclaiming until this time.
     priority_until: Instant,

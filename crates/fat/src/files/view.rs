@@ -1,4 +1,4 @@
-//! The state of the files, for tables and tests.
+//! File system statistics, for reports and tests.
 
 use super::error::FatMountError;
 use super::{Files, State};

@@ -30,7 +30,7 @@ fn a_syn_flood_creates_no_flows() {
         assert!(passes(&mut firewall, at(1), &syn));
         let reply = with_remote(tcp(Out, port, 80, SYN | ACK), 10_000 + number);
         assert!(passes(&mut firewall, at(1), &reply));
-        // Nor do segments without a connection, which TCP answers with a reset.
+        // Stray segments, which TCP answers with a reset, create no flow either.
         let stray = with_remote(tcp(In, port, 80, ACK), 10_000 + number);
         assert!(passes(&mut firewall, at(1), &stray));
     }
@@ -50,7 +50,7 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
         connect_out(&mut firewall, at(1), 1_000 + number, 50_000);
     }
     assert_eq!(flows_of(&firewall, ATTACKER), FLOWS as usize - 400);
-    // These survive however many connections the attacker opens.
+    // These flows survive no matter how many connections the attacker opens.
     for port in 0..3 * FLOWS as u16 {
         connect_in(&mut firewall, at(2), ATTACKER, port);
     }

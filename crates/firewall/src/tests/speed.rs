@@ -1,4 +1,4 @@
-//! How many decisions need no search, and how long they take.
+//! Measures the fast path hit rate and the time per decision.
 
 use super::rig::*;
 use crate::flow::{ACK, SYN};

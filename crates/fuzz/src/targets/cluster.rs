@@ -57,7 +57,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
 ];
 
-/// Node 1 of three gets the messages; an empty one lets time pass. Accepted if it commits an entry.
+/// Delivers the messages to node 1 of a three-node cluster; an empty message advances time. Accepted if the node
+/// commits an entry.
 fn raft_node(input: &[u8]) -> Option<()> {
     let start = RaftStartup {
         node: NodeId(1),
@@ -75,7 +76,7 @@ fn raft_node(input: &[u8]) -> Option<()> {
     let founded = raft.status().commit;
     for message in messages(input) {
         let commit = raft.status().commit;
-        // The third byte starts the sender's identity.
+        // The sender's identity starts at the third byte.
         match message.get(2) {
             Some(from) => _ = raft.receive(now, NodeId(2 + from % 2), message),
             None => now = now + Duration::from_secs(1),
@@ -126,7 +127,7 @@ fn migration(input: &[u8]) -> Option<()> {
     }
 }
 
-/// A table of the messages that consist of `prefix` and `FIELD=VALUE`.
+/// Builds a table from the messages that consist of `prefix` followed by `FIELD=VALUE`.
 fn table(input: &[u8], prefix: &str) -> Hash {
     let mut table = Hash::default();
     for message in messages(input).filter_map(|it| it.strip_prefix(prefix.as_bytes())) {

@@ -42,7 +42,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 
 const SECTORS: u64 = 1 << 17;
 
-/// A sparse disk. A message is the number of a sector, in two bytes, and its content.
+/// A sparse disk. Each message is a two-byte sector number followed by the sector's contents.
 struct Disk(BTreeMap<u64, Sector>);
 
 impl Disk {
@@ -87,7 +87,7 @@ fn file_system(input: &[u8]) -> Option<()> {
         vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())],
         false,
     );
-    // Directories may contain themselves.
+    // Bounded, because directories may form a cycle.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
         let Some(item) = walk.next(disk, geometry).ok()? else {

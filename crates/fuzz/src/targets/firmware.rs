@@ -1,4 +1,4 @@
-//! What firmware and devices report.
+//! Fuzz targets for data supplied by firmware and devices.
 
 mod controllers;
 mod pci;
@@ -24,7 +24,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("boot-loader", boot_loader),
 ];
 
-/// Message N is at address N, starting with the root pointer at 1. The others are a table's signature and body.
+/// Message N is placed at address N, counting from 1. The first is the root pointer; each later message is a table's
+/// signature and body.
 fn acpi(input: &[u8]) -> Option<()> {
     let checksum = |bytes: &[u8]| bytes.iter().fold(0_u8, |sum, it| sum.wrapping_sub(*it));
     let mut messages = messages(input);
@@ -68,7 +69,7 @@ fn used_ring(input: &[u8]) -> Option<()> {
         device_address: 0,
         bytes: 16,
     }; 2];
-    // By token: the writable bytes of the requests in flight.
+    // The writable length of each request in flight, indexed by token.
     let mut offered = Vec::new();
     for message in messages(input).take(64) {
         while let token = offered.len()
@@ -90,7 +91,8 @@ fn used_ring(input: &[u8]) -> Option<()> {
     offered.contains(&None).then_some(())
 }
 
-/// The RAM disk of the UEFI stage, or PVH's memory: message N is at address N, starting with the start info at 0.
+/// Parses the input both as the UEFI stage's RAM disk and as PVH memory. For PVH, message N is at address N, and
+/// message 0 is the start info.
 fn boot_loader(input: &[u8]) -> Option<()> {
     let at = |address: u64| messages(input).nth(address as usize);
     let reader = pvh::PhysicalReader {

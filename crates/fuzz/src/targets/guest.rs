@@ -1,4 +1,4 @@
-//! What containers and virtual machines ask of the kernel.
+//! Fuzz targets for requests from containers and virtual machines.
 
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
@@ -27,7 +27,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("vm-gpu", vm_gpu),
 ];
 
-/// The first message is the program's memory. The others are the index of a function, and its arguments.
+/// The first message is the program's memory. Each later message is a function index followed by arguments.
 fn wasi(input: &[u8]) -> Option<()> {
     let mut world = WasiContext::new(WasiConfig {
         arguments: vec!["fuzz".into()],
@@ -55,7 +55,7 @@ fn wasi(input: &[u8]) -> Option<()> {
     accepted(outcome)
 }
 
-/// A message is the number of a register, in two bytes, and a value in little-endian order.
+/// Each message is a two-byte register number followed by a little-endian value.
 fn writes<'a>(messages: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = (u16, u64)> {
     let parts = messages.filter_map(<[u8]>::split_first_chunk).take(64);
     parts.map(|(register, value)| {
@@ -77,7 +77,7 @@ fn virtio(input: &[u8]) -> Option<()> {
         devices.work(&mut memory);
         black_box(devices.read(register.into()));
         has_sent |= !devices.card.sent.is_empty();
-        // The frames come back, so that the receive queue is used too.
+        // Loop sent frames back, to exercise the receive queue too.
         devices.card.received = std::mem::take(&mut devices.card.sent);
     }
     has_sent.then_some(())

@@ -24,7 +24,7 @@ const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 /// The user of HTTP/2 or HTTP/3, which sees each stream as HTTP/1.1.
 #[derive(Default)]
 pub struct Application {
-    /// With what is left to send.
+    /// The streams, each with the bytes that remain to be sent.
     streams: Vec<(StreamId, &'static [u8])>,
     pub has_received: bool,
 }
@@ -56,7 +56,8 @@ impl Application {
     }
 }
 
-/// A message is a frame without its length. Shorter ones are sent as they are, and let time pass.
+/// Each message is a frame without its length field. A message too short for a frame is sent unchanged and advances
+/// time.
 fn run(input: &[u8], is_server: bool) -> Option<()> {
     let (mut http2, mut tcp) = (Http2::new(8 << 20), MemoryStreams::default());
     let (mut application, mut now) = (Application::default(), Instant::ZERO);

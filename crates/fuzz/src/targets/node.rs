@@ -1,6 +1,7 @@
 //! A whole kernel: shell commands with their arguments, and frames for the virtual switch.
 //!
-//! A boot takes far longer than an input, so inputs share a node. A finding may depend on those before it.
+//! Booting takes far longer than running an input, so inputs share a node. A failure may therefore depend on earlier
+//! inputs.
 
 use super::net::fix_up;
 use crate::{Harness, messages, text};

@@ -17,7 +17,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 ];
 
 const QUOTA_BYTES: u64 = 4 << 20;
-/// Of all requests of an input, after repetitions are expanded.
+/// Maximum total size of an input's requests, after repetitions are expanded.
 const EXPANDED_BYTES_MAX: usize = 2 << 20;
 
 /// A leader with two clients, and a follower that applies the same log.

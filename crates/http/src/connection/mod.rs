@@ -35,7 +35,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client without progress for this long is evicted if others are waiting.
 const SLOW_TIME: Duration = Duration::from_secs(2);
-/// As `SLOW_TIME`, for a client that holds more connections than the waiting ones.
+/// Like `SLOW_TIME`, for a client that holds more connections than the waiting clients do.
 const GREEDY_TIME: Duration = Duration::from_millis(250);
 /// Input is drained for this long before closing, so that the client does not lose the response.
 const LINGER_TIME: Duration = Duration::from_secs(2);

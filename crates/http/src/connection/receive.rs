@@ -309,8 +309,8 @@ fn read(
     HeadOutcome::Request(end, service.request(now, &request))
 }
 
-/// The part of a path that records and traces show to other clients: at most three segments, as in `/api/v1/kv`, and
-/// nothing after an escape, which may be a separator.
+/// The path prefix that other clients may see in records and traces: at most three segments, as in `/api/v1/kv`. It
+/// ends at the first percent escape, which could encode a separator.
 fn without_arguments(path: &str) -> &str {
     let path = path.split('%').next().unwrap_or_default();
     path.match_indices('/')

@@ -87,7 +87,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// `CONNECTION_BYTES` have been charged to the account.
+    /// The caller must already have charged `CONNECTION_BYTES` to the account.
     pub(crate) fn new(
         now: Instant,
         serial: u32,
@@ -373,7 +373,7 @@ impl Connection {
         let Some(transport) = self.transport.take() else {
             return;
         };
-        // With unread bytes TCP would send a reset instead of the last frames.
+        // Drain the input first: closing with unread bytes makes TCP send a reset instead of the last frames.
         while let count @ 1.. = below.readable(transport).len() {
             below.consume(transport, count);
         }

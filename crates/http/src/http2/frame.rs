@@ -42,7 +42,7 @@ pub(crate) enum Http2Reason {
     /// The layer above aborted its response.
     Broken,
     TooManyStreams,
-    /// Before any of the request was processed.
+    /// Memory ran out before any of the request was processed.
     NoMemoryToStart,
     NoMemory,
     Malformed,

@@ -1,7 +1,7 @@
 //! Header compression (RFC 7541).
 //!
-//! The encoder uses only the static table. So it has no state, and the size of one client's headers says nothing about
-//! those of another on the same connection (7.1).
+//! The encoder uses only the static table. It is therefore stateless, and the compressed size of one client's headers
+//! reveals nothing about another client's headers on the same connection (7.1).
 
 use super::frame::{Http2Reason, require};
 use super::{HTTP2_HEADER_BYTES_MAX, huffman};
@@ -83,7 +83,7 @@ static STATIC_TABLE: [(&str, &str); 61] = [
 /// The fields of a header block.
 pub(crate) struct HeaderFields {
     pub bytes: Vec<u8>,
-    /// Where each name starts, where its value starts, and where that ends.
+    /// Offsets of each field: start of the name, start of the value, and end of the value.
     pub bounds: Vec<[usize; 3]>,
 }
 

@@ -22,9 +22,9 @@ const LENGTHS: [u8; 256] = [
 ];
 
 struct Code {
-    /// In the order of their codes. The end-of-string code, which no string may contain, would come next.
+    /// The symbols, sorted by code. The end-of-string code, which no string may contain, would come next.
     symbols: [u8; 256],
-    /// For each length: the first value that is no code of that length or less.
+    /// For each bit length, the exclusive upper bound of the codes of that length or less.
     ends: [u32; LONGEST + 1],
     /// For each length: how many codes have that length or less.
     counts: [u32; LONGEST + 1],
@@ -57,7 +57,7 @@ static CODE: Code = {
 
 pub(crate) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
     out.reserve(bytes.len() * 8 / SHORTEST);
-    // The lowest `count` bits are not decoded yet, and no code shorter than `length` starts them.
+    // The lowest `count` bits are not decoded yet, and the next code has at least `length` bits.
     let (mut bits, mut count, mut length) = (0u64, 0, SHORTEST);
     for byte in bytes {
         bits = bits << 8 | u64::from(*byte);
@@ -74,6 +74,6 @@ pub(crate) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
             length = SHORTEST;
         }
     }
-    // The padding is less than a byte of ones.
+    // Valid padding is at most seven bits, all ones.
     (count < 8 && bits == (1 << count) - 1).then_some(())
 }

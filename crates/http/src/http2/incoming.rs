@@ -74,8 +74,8 @@ impl IncomingMessage {
             + self.trailers.as_ref().map_or(0, Vec::capacity)
     }
 
-    /// Unused part of an ended message's window. 0 for a message with a length, which may not have reserved a whole
-    /// window.
+    /// The unused part of the window after the message has ended. Returns 0 if the message announced its length,
+    /// because it may not have reserved a whole window.
     pub(crate) fn unused_window(&self, window_size: usize) -> usize {
         match self.missing {
             Some(_) => 0,

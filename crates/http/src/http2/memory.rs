@@ -16,11 +16,11 @@ pub(crate) enum PeerAccount {
 
 #[derive(Clone, Copy)]
 pub(crate) enum ReservePurpose {
-    /// A larger window: only while three quarters of all memory are free.
+    /// Growing a window: allowed only while three quarters of all memory are free.
     GrowWindow,
-    /// A new connection or stream: a peer gets half of what the others leave.
+    /// A new connection or stream: a peer may hold half of the memory that other peers are not using.
     Start,
-    /// Work that has started: a peer gets three quarters of what the others leave.
+    /// Work in progress: a peer may hold three quarters of the memory that other peers are not using.
     Continue,
 }
 

@@ -13,7 +13,7 @@ use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;
 const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 
-// A block exceeds its text by at most a few bytes per field, so it never needs CONTINUATION.
+// An encoded header block is at most a few bytes per field larger than its text, so it never needs CONTINUATION.
 const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
 
 /// Appends a field to an HPACK or QPACK block.
@@ -143,7 +143,7 @@ fn encode_request(
     if let Some(host) = headers.find(|it| it.name.eq_ignore_ascii_case("host")) {
         encode(":authority", host.value.trim_ascii(), block);
     }
-    // gRPC servers refuse requests without it.
+    // gRPC servers refuse requests without `te: trailers`.
     encode("te", b"trailers", block);
     encode_headers(request.headers, encode, block);
     let body = OutgoingMessage::of_body(request.request_body().ok()?);

@@ -1,6 +1,6 @@
 //! Handles received frames, and limits the work that a peer can cause.
 //!
-//! An `Err` of an `on_` function ends the connection; one of a `take_` function ends only the stream.
+//! An error from an `on_` function closes the connection; an error from a `take_` function ends only the stream.
 
 use super::connection::{Connection, Role, STREAM_BYTES, WINDOW_INITIAL};
 use super::frame::{
@@ -21,11 +21,11 @@ const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
 const CONTINUATIONS_MAX: usize = 16;
 const SETTINGS_MAX: usize = 32;
-/// Only acknowledgements and resets can pile up this far, for a peer that does not read them.
+/// Limit on unsent output. Only acknowledgements and resets that the peer does not read can reach it.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
-/// Streams that a client cancels (CVE-2023-44487) or makes us reset (CVE-2025-8671).
+/// Rate limit for streams that a client cancels (CVE-2023-44487) or makes us reset (CVE-2025-8671).
 const RESETS: TokenBucket = TokenBucket::new(20, 2 * HTTP2_STREAMS_MAX as u64);
-/// Frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
+/// Rate limit for frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
 const CONTROL_FRAMES: TokenBucket = TokenBucket::new(100, 1000);
 /// A peer may answer a frame of ours with two window updates and a ping.
 const CONTROL_FRAMES_EARNED: u64 = 3;
@@ -203,7 +203,7 @@ impl Connection {
         )
     }
 
-    /// The key of an open stream, `None` for a closed one, and an error for one that has not started.
+    /// Returns the stream's key if it is open, `None` if it is closed, or an error if it has not been opened yet.
     fn find(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
         require(
             number % 2 == 1 && number <= self.last_number,
@@ -212,7 +212,8 @@ impl Connection {
         Ok(self.open.get(&number).copied())
     }
 
-    /// As `find`; but content on a closed stream is an error unless it may have crossed our reset.
+    /// Like `find`, but content on a closed stream is an error unless the peer may have sent it before receiving our
+    /// reset.
     fn find_for_content(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
         let key = self.find(number)?;
         let may_be_late = number <= self.last_reset || self.is_draining;
@@ -347,7 +348,7 @@ impl Connection {
         block: &[u8],
         shared: &mut Shared,
     ) -> Result<(), Http2Reason> {
-        // Even a block that is ignored changes the table.
+        // Decode even an ignored block, because it updates the HPACK dynamic table.
         let fields = self.receiver.decoder.decode(block)?;
         self.receiver.work += fields.size();
         let taken = match self.role {
@@ -357,7 +358,7 @@ impl Connection {
                 key.map(|key| shared.requests.push_back((port, self.id(key))))
             }
             _ => {
-                // Interim responses and blocks on closed streams could go on forever.
+                // Rate-limit interim responses and header blocks on closed streams, which a peer could send endlessly.
                 self.count_control_frame(shared)?;
                 let key = self.find_for_content(number)?;
                 key.map_or(Ok(()), |key| {

@@ -10,7 +10,8 @@ use rayos_socket::stream::{StreamState, Streams};
 
 /// Frames are collected up to this size, or until the end of the step.
 const FLUSH_BYTES: usize = 4096;
-/// Accepted beyond the transport's write space, because it signals writability only after a short write.
+/// Bytes accepted beyond the transport's write space, because the transport signals writability only after a short
+/// write.
 const OVERFLOW_BYTES: usize = 1024;
 /// Bytes that all streams share in one round.
 const ROUND_BYTES: usize = 256 * 1024;

@@ -276,7 +276,7 @@ impl Streams for Http2Streams<'_> {
     ) -> Result<StreamId, ConnectError> {
         const BYTES: usize = STREAM_BYTES + WINDOW_INITIAL;
         let account = PeerAccount::Server(ClientKey::of(remote.address), remote.port);
-        // An unresponsive server must leave memory for others, however many clients use it.
+        // Streams to an unresponsive server must not exhaust the memory, however many clients use that server.
         if self.streams_to(remote) * BYTES > 3 * self.http2.shared.memory.free() {
             self.http2.shared.counters.out_of_memory += 1;
             return Err(ConnectError::Full);

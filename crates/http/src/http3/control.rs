@@ -104,7 +104,7 @@ impl ControlStreams {
         self.frame_bytes = 0;
         let rest = &mut &payload[..];
         match (kind, core::mem::replace(&mut self.has_settings, true)) {
-            // We stay within what every peer accepts, so settings are only validated.
+            // The peer's settings are validated but not applied, because we stay within limits that every peer accepts.
             (frame::SETTINGS, false) => {
                 while !rest.is_empty() {
                     let (name, _) = read_varint(rest)
@@ -116,7 +116,7 @@ impl ControlStreams {
             }
             (_, false) => Err(frame::NO_SETTINGS),
             (frame::MAX_PUSH_ID, _) if is_client => Err(frame::UNEXPECTED),
-            // We push nothing, and a server resets a request that it will not answer.
+            // These frames need no action: we never push, and a server resets any request that it will not answer.
             (frame::GOAWAY | frame::MAX_PUSH_ID | frame::CANCEL_PUSH, _) => {
                 frame::BAD_FRAME.unless(read_varint(rest).is_some() && rest.is_empty())
             }

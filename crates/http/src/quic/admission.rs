@@ -15,7 +15,7 @@ use rayos_tls::quic::{Level, Secret};
 /// Maximum number of stateless replies queued in one tick.
 const REPLIES_MAX: usize = 32;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
-/// A reset is shorter than its cause, so two servers cannot reset each other for ever.
+/// A stateless reset is shorter than the packet that triggered it, so two servers cannot reset each other forever.
 const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 impl Quic {
@@ -89,7 +89,7 @@ impl Quic {
         ConnectionId::new(header.source)?;
         let original_id = self.shared.validate_token(path, header);
         let id = self.shared.new_id();
-        // Forged addresses may take only a small part of the memory.
+        // Unvalidated addresses may be spoofed, so they get only a small share of the memory.
         if original_id.is_none()
             && (self.unvalidated.len() >= QUIC_UNVALIDATED_MAX || self.shared.is_short_of_memory())
         {

@@ -61,7 +61,8 @@ pub struct QuicConnection {
     /// The peer's latest validated address; no other may be trusted.
     pub validated_remote: Endpoint,
     pub streams: StreamTable,
-    /// Number of requests that the layer above holds. They keep the connection alive, and allocated after it closes.
+    /// Number of requests held by the layer above. They keep the connection alive, and prevent it from being freed
+    /// after it closes.
     pub users: usize,
     pub used_at: Instant,
     pub(super) local_id: ConnectionId,
@@ -74,10 +75,10 @@ pub struct QuicConnection {
     pub(super) retired_below: u64,
     pub(super) peer: TransportParameters,
     pub(super) spaces: [PacketSpace; 3],
-    /// `None` while on a worker, and after the handshake.
+    /// `None` while a worker is running the handshake, and after the handshake completes.
     handshake: Option<Box<Handshake>>,
     pending_keys: Option<KeyPair>,
-    /// Packets that came before their keys.
+    /// Packets that arrived before their decryption keys were available.
     pub(super) early_packets: Vec<Vec<u8>>,
     pub(super) is_confirmed: bool,
     /// Bytes that may be sent to an address that is not validated yet (RFC 9000, 8).

@@ -332,7 +332,7 @@ impl Quic {
         }
     }
 
-    /// Sends pending datagrams. One that `send` drops counts as ordinary loss.
+    /// Sends pending datagrams. A datagram that `send` drops is treated as ordinary packet loss.
     pub fn transmit(&mut self, send: &mut dyn FnMut(QuicPath, &[u8])) {
         for (path, reply) in core::mem::take(&mut self.replies) {
             self.shared.counters.datagrams_sent += 1;

@@ -12,7 +12,7 @@ use rayos_tls::quic::Level;
 /// Timer granularity, in nanoseconds like the other times in `Congestion`.
 const GRANULARITY: u64 = 1_000_000;
 const INITIAL_RTT: u64 = 333_000_000;
-/// A packet is lost once one this many numbers later is acknowledged.
+/// A packet is declared lost once a packet whose number is at least this much higher is acknowledged.
 const PACKET_THRESHOLD: u64 = 3;
 /// Packets that may be sent without pacing.
 const BURST: u64 = 10;
@@ -27,7 +27,7 @@ pub(crate) struct Congestion {
     latest_rtt: u64,
     smoothed_rtt: u64,
     rtt_variation: u64,
-    /// Start of the recovery period. Losing an older packet is no new congestion event.
+    /// Start of the recovery period. The loss of a packet sent earlier does not count as a new congestion event.
     recovery_since: Option<Instant>,
     round_since: Instant,
     /// When the pacer allows the next packet.
@@ -212,7 +212,7 @@ impl QuicConnection {
         is_congested
     }
 
-    /// A server that has not validated our address can only send if we do (6.2.2.1).
+    /// Whether a client must probe to unblock a server that has not validated its address yet (6.2.2.1).
     fn must_probe(&self) -> bool {
         let handshake = &self.spaces[Level::Handshake as usize];
         self.is_client && !self.is_confirmed && handshake.largest_acknowledged.is_none()

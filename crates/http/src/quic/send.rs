@@ -11,7 +11,8 @@ use rayos_tls::quic::Level;
 
 /// Upper bound on a control frame, and on the header of a CRYPTO frame.
 const CONTROL_BYTES_MAX: usize = 25;
-/// Charged memory needed per packet in flight. Limits a peer that forces tiny packets.
+/// A connection may have one packet in flight per this many bytes of charged memory. This limits a peer that forces
+/// tiny packets.
 const BYTES_PER_PACKET: usize = 512;
 
 /// The content of a packet.
@@ -103,7 +104,7 @@ impl QuicConnection {
     fn may_add(&self, level: Level, now: Instant) -> bool {
         let space = &self.spaces[level as usize];
         let has_memory = space.sent.len() * BYTES_PER_PACKET < self.charged + self.streams.charged;
-        // The packets to an old address must not hold up the challenge for the new one.
+        // Packets in flight to the old address must not delay the path challenge to the new address.
         let has_window = self.in_flight < self.congestion.window() || self.challenge.is_some();
         space.probes > 0 || has_memory && has_window && self.congestion.next_at <= now
     }

@@ -45,7 +45,7 @@ pub(crate) struct SentPacket {
 
 #[derive(Default)]
 pub(crate) struct PacketSpace {
-    /// `None` before the handshake has made them, and after they were discarded.
+    /// `None` until the handshake has derived the keys, and after they are discarded.
     pub keys: Option<KeyPair>,
     pub update: Option<KeyUpdate>,
     pub crypto_in: QuicReceiveBuffer,
@@ -53,7 +53,7 @@ pub(crate) struct PacketSpace {
     pub next_number: u64,
     pub sent: BTreeMap<u64, SentPacket>,
     pub largest_acknowledged: Option<u64>,
-    /// When the oldest packet that was overtaken counts as lost.
+    /// When the oldest packet in flight that precedes an acknowledged packet will be declared lost.
     pub loss_at: Option<Instant>,
     /// Probe packets that may be sent regardless of the congestion window.
     pub probes: u8,
@@ -67,7 +67,7 @@ pub(crate) struct PacketSpace {
 /// Both directions change their keys together (RFC 9001, 6).
 pub(crate) struct KeyUpdate {
     pub phase: bool,
-    /// The peer's keys before and after the current one.
+    /// The peer's keys for the previous and the next key phase.
     previous: Option<PacketKey>,
     next: PacketKey,
     /// The first packet numbers under the current keys.

@@ -281,7 +281,7 @@ fn a_later_minor_version_is_answered_as_1_1_and_another_major_one_is_refused() {
         ("HTTPS/1.1", 400),
         ("HTTP/x.y", 400),
     ] {
-        // None of them names a host.
+        // None of these requests has a `Host` header.
         let request = format!("GET / {version}\r\n\r\n");
         assert_eq!(rig.status(request.as_bytes()), status, "{version}");
     }

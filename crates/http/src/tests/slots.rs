@@ -59,7 +59,7 @@ fn client_with_the_most_slots_is_evicted_first() {
     assert!(is_served(&mut rig, other));
     assert_eq!(count_closed(&rig, &greedy), 1);
     assert_eq!(rig.server.view().counters.made_room, 1);
-    // Incomplete requests are evicted even for their own address; complete ones are not.
+    // A new request evicts an incomplete request even from the same address, but not a complete request.
     rig.service.respond_after = usize::MAX;
     hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, LONG);
     assert_eq!(count_closed(&rig, &greedy), HTTP_CONNECTIONS_MAX);
@@ -76,7 +76,7 @@ fn busy_server_polls_stalled_clients_once_per_round() {
     let round = rig.now + Duration::from_millis(20);
     rig.now = rig.now + Duration::from_millis(5);
     rig.step();
-    // Others are served at once, even by evicting a deferred connection.
+    // Other clients are served at once, even if a deferred connection must be evicted.
     let other = hold(&mut rig, 2, 1, GET)[0];
     assert!(is_served(&mut rig, other));
     assert_eq!(count_closed(&rig, &stalled), 1);
@@ -87,7 +87,7 @@ fn busy_server_polls_stalled_clients_once_per_round() {
     assert_eq!(rig.server.next_deadline(rig.now), Some(round));
     rig.now = round;
     assert!(is_served(&mut rig, resumed));
-    // An idle server sleeps until the others time out.
+    // An idle server sleeps until the remaining connections time out.
     assert!(rig.server.next_deadline(round) > Some(round + Duration::from_secs(8)));
 }
 
@@ -96,7 +96,7 @@ fn slow_readers_do_not_keep_all_workers() {
     let mut rig = Rig::new();
     rig.streams.window = 500;
     let slow = hold(&mut rig, 1, 20, LONG);
-    // A client without a worker gets one soon; one that holds them all waits longer.
+    // A client with no worker gets one quickly, ahead of the client that holds all the workers.
     let other = hold(&mut rig, 2, 1, b"GET /job/9 HTTP/1.1\r\nHost: x\r\n\r\n")[0];
     assert_eq!(rig.read(other), "");
     rig.now = rig.now + Duration::from_millis(250);

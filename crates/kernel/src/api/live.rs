@@ -21,7 +21,7 @@ limits! {
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events sent per client and step; the initial backlog has hundreds.
 const EVENTS_PER_STEP: usize = 24;
-/// A row with a number of 18 digits for each series.
+/// Large enough for a row with an 18-digit value for each series.
 const EVENT_BYTES: usize = 64 + 19 * HISTORY_SERIES_MAX;
 const _: () = assert!(EVENT_BYTES > 128 + LABEL_BYTES);
 

@@ -413,7 +413,7 @@ impl HttpService for Api {
         };
         let head = match worker.end() {
             Some(end) => Some(head(end, self.would_token_help(worker.caller().subject))),
-            // An error response would be complete by now.
+            // Assume success: an error response would already be complete instead of streaming.
             None if worker.is_streaming() => {
                 Some(head(WorkerOutcome::Verdict(Verdict::Succeeded), false))
             }

@@ -66,7 +66,7 @@ impl WebTerminals {
         }
     }
 
-    /// The client left before `open`.
+    /// Frees the slot of a client that disconnected before `open` was called.
     pub fn release(&mut self, job: HttpJobId) {
         self.slots[job - FIRST_TERMINAL] = None;
     }

@@ -80,7 +80,7 @@ impl Api {
             Ok(caller) => caller,
             Err(reply) => return reply,
         };
-        // One at a time, so that a file cannot go to the wrong request.
+        // Serve one request at a time, so that a file cannot be sent to the wrong client.
         if self
             .workers
             .iter()

@@ -30,7 +30,7 @@ const DAMAGED: &str = "damaged; the events after the damage are missing";
 const TOO_LONG: &str = "longer than FIRMWARE_LOG_BYTES_MAX; the last events are missing";
 const NO_FINAL_EVENTS: &str = "cannot read the firmware's table of final events";
 
-/// For an area that cannot be read.
+/// The result for a log area that cannot be read.
 pub fn inaccessible() -> FirmwareLog {
     FirmwareLog {
         warning: Some("not in the firmware's memory"),
@@ -68,7 +68,7 @@ pub fn with_final_events<'a>(
     let capacity = FIRMWARE_LOG_BYTES_MAX - known.bytes.len();
     let (length, too_long) = match last.len() <= capacity {
         true => (last.len(), None),
-        // Drop all final events: a part of them proves no more than none.
+        // Drop all final events, because an incomplete list cannot be verified.
         false => (0, Some(TOO_LONG)),
     };
     FirmwareLog {

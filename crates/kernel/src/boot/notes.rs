@@ -20,7 +20,7 @@ pub(super) fn log(level: Level, text: core::fmt::Arguments<'_>) {
 }
 
 pub(super) fn note_missing(missing: &mut Missing, what: &'static str, reason: &'static str) {
-    // The banner and `status` show it; a warning would print it twice.
+    // Log at info level: the banner and `status` already list what is missing, so a warning would print it twice.
     log(Level::Info, format_args!("{what} is missing: {reason}"));
     if missing.push((what, reason)).is_err() {
         log(

@@ -250,7 +250,7 @@ fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
                 local_apic: LOCAL_APIC,
                 ..Acpi::default()
             };
-            // One controller fits the list.
+            // Cannot fail: the list has room for one I/O APIC.
             let _ = acpi.io_apics.push(IoApic {
                 address: IO_APIC,
                 first_line: 0,

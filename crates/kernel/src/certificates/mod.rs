@@ -58,7 +58,8 @@ pub struct Certificates {
     bundle: Option<Arc<CertificateBundle>>,
     stage: Stage,
     check_at: Instant,
-    /// Commands waiting for the next load (`waiting`: for the current one); at most one per session.
+    /// Commands waiting for the next load, at most one per session. Those waiting for the current load are in
+    /// `waiting`.
     queued: Vec<Sender<LoadResult>>,
     waiting: Vec<Sender<LoadResult>>,
     is_node_port_open: bool,
@@ -121,7 +122,7 @@ impl Certificates {
         }
         let is_due = self.current(cx).is_none();
         if is_due {
-            // After a week without handshakes, the old certificate has expired.
+            // Stop using the old certificate, which will have expired if there was no handshake for a week.
             cx.get_mut::<Network>().tls.config = None;
         }
         is_due

@@ -8,7 +8,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
-/// The transport drops a message after a second; this covers the request and the reply.
+/// Twice the transport's one-second message lifetime, to cover both the request and the reply.
 pub const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST: u8 = 0;
@@ -57,7 +57,7 @@ impl EchoService {
         self.waiting.push(echo).map_err(|_| ClusterSendError::Full)
     }
 
-    /// Replies to echo requests, and completes this node's own.
+    /// Replies to incoming echo requests, and matches incoming replies to pending requests.
     pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
         while let Some((from, message)) = transport.take(ClusterChannel::Echo) {
             let Some(([kind, number @ ..], _)) = message.split_first_chunk::<ECHO_BYTES_MIN>()

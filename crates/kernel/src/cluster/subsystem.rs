@@ -31,7 +31,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };
 
-/// The transport starts before the entropy device, the TPM and the disk have contributed.
+/// Reseeding is needed because the transport starts before the entropy device, the TPM and the disk have contributed
+/// entropy.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Messages to and from other nodes.

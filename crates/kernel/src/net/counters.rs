@@ -5,7 +5,7 @@ use rayos_base::measurement::{Counted, Value};
 
 macro_rules! reasons {
     ($( $(#[doc = $text:literal])* $name:ident = $word:literal; )+) => {
-        /// Why a frame or a packet went no further.
+        /// Why a frame or packet was dropped.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum DropReason { $( $(#[doc = $text])* $name, )+ }
 

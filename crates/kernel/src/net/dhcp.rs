@@ -66,7 +66,7 @@ impl Rx<'_> {
                 self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
-            // The client stores both, and they are read on demand.
+            // Nothing to do: the client stores this information, and it is read on demand.
             DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
         }
     }
@@ -133,7 +133,7 @@ impl Rx<'_> {
                 interface,
                 source: RouteSource::Dhcp,
             });
-            // A full table counts the failure, which `limits` shows.
+            // If the table is full, it records the failure, which `limits` shows.
             let _: Result<(), Full> = added;
         }
     }
@@ -154,7 +154,7 @@ impl Rx<'_> {
         entry.ipv4.clear();
         let pushed = entry.ipv4.push(prefix);
         invariant!(pushed.is_ok(), "an empty list of addresses refuses one");
-        // A full table counts the failure.
+        // If the routing table is full, it records the failure.
         let _ = stack.routes.add(RouteEntry {
             prefix,
             gateway: None,

@@ -66,7 +66,7 @@ mod tests {
         for next in [protocol::UDP, protocol::TCP] {
             assert_eq!(ports(&frame(next, &udp)), [Some(0x1234), Some(80)]);
         }
-        // ICMP and ARP have none.
+        // ICMP and ARP have no ports.
         assert_eq!(ports(&frame(protocol::ICMPV6, &udp)), [None; 2]);
         let mut arp = frame(protocol::UDP, &udp);
         arp[12..14].copy_from_slice(&[8, 6]);

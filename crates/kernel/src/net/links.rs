@@ -111,7 +111,7 @@ impl Network {
         let seed = self.stack.prng.next_u64();
         self.dhcp.add(index, &name, tenant, identity, seed)?;
         self.stack.firewall.set_dhcp_client(index, true);
-        // Without a link it has nothing to send yet.
+        // The link is not up yet, so starting the client sends nothing.
         let start = rayos_dhcp::DhcpInput::Start {
             previous_address: None,
         };

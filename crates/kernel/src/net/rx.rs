@@ -318,7 +318,7 @@ impl Rx<'_> {
 
     fn on_reassembled(&mut self, ingress: &Ingress, buffer: PacketBuffer) {
         let disposition = match IpHeader::parse(buffer.bytes()) {
-            // Some headers are visible only now.
+            // Parse again, because some headers are visible only after reassembly.
             Ok(header) if header.fragment.is_none() => {
                 // The device cannot verify the checksum of a fragmented packet.
                 let ingress = Ingress {

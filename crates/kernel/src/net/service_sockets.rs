@@ -50,7 +50,7 @@ impl Network {
         self.open_in_firewall(port)
     }
 
-    /// Listens for TLS connections; the port closes with the service that gets them.
+    /// Listens for TLS connections. The port closes when the service that handles these connections closes.
     pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
         let opened = self.tls.listen(&mut self.tcp, port, kind);
         opened.map_err(|_| NOT_OPENED)?;
@@ -179,8 +179,8 @@ impl Network {
         work(&mut streams, &mut KernelUdp(&tx));
     }
 
-    /// Lends the connections that exist or wait at these ports; none can be opened. Unlike `with_sockets`, it leaves the
-    /// device handlers to the caller.
+    /// Gives `work` access to established and pending connections on these ports; it cannot open new connections.
+    /// Unlike `with_sockets`, this does not borrow the device handlers.
     pub fn with_open_streams(
         &mut self,
         now: Instant,

@@ -12,8 +12,8 @@ use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
 use rayos_socket::address::Prefix;
 
-/// TCP buffers get this fraction of the memory beyond `RESERVED_BYTES`: a quarter of the heap, or less on a small
-/// machine.
+/// TCP buffers get the memory beyond `RESERVED_BYTES` divided by this. That is a quarter of the heap, or less on a
+/// small machine.
 const BUFFER_MEMORY_DIVISOR: u64 = 32;
 const RESERVED_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES_MIN: u64 = 512 << 10;
@@ -71,7 +71,7 @@ impl Subsystem for Network {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.tls.spare_bytes = cx.spare_bytes();
-        // Above TCP, a client can be accepted after any step of its handshake.
+        // With TLS and QUIC, any handshake step may make a connection ready to be accepted.
         if self.tcp.take_accept_ready()
             || self.tls.next_deadline().is_some()
             || self.quic.http3.quic.next_deadline().is_some()

@@ -109,7 +109,8 @@ impl Rx<'_> {
                         Ok(())
                     }
                 };
-                // Over quota or not yet permitted: nothing was sent, so silence would prove nothing.
+                // The packet was not sent (over quota or not yet permitted), so retry instead of treating it as
+                // unanswered.
                 if sent == Err(SendError::Busy)
                     && let Some(iface) = self.tx.stack.interfaces.get_mut(index)
                 {
@@ -140,7 +141,7 @@ impl Rx<'_> {
                 interface: index,
                 source: RouteSource::Router,
             });
-            // A full table counts what it refuses, and shows it in `limits`.
+            // If the table is full, it counts the rejection, which `limits` reports.
             let _: Result<(), Full> = added;
         }
     }

@@ -7,15 +7,15 @@ use rayos_tcp::segment::SendError;
 pub enum Unreachable {
     /// We have no route, or no address to send from.
     NoRoute,
-    /// Our own firewall blocks it.
+    /// The local firewall blocks the packet.
     Blocked,
     /// A router has no route.
     Network,
     /// Address resolution failed on the destination's link.
     Host,
-    /// Nothing listens there.
+    /// Nothing is listening on the destination port.
     Port,
-    /// A firewall on the way blocks it.
+    /// A firewall along the path blocks the packet.
     Filtered,
     /// The hop limit expired: the path is too long or has a loop.
     TimeExceeded,

@@ -70,7 +70,7 @@ impl<'a> NetworkView<'a> {
         self.0.stack.icmp_errors_withheld
     }
 
-    /// The sum of all interfaces but the loopback.
+    /// The counters summed over all interfaces except the loopback.
     pub fn external_totals(self) -> InterfaceCounters {
         let mut sum = InterfaceCounters::default();
         for (index, interface) in self.interfaces() {

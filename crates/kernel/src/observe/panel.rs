@@ -95,7 +95,7 @@ impl PanelWriter {
     }
 }
 
-/// A moment as hours, minutes and seconds.
+/// Formats an instant as hours, minutes and seconds.
 struct Clock(Instant);
 
 impl fmt::Display for Clock {

@@ -1,6 +1,6 @@
 //! Reports when a full table rejects or drops something.
 //!
-//! Each table gets a line in the log: the first at once, then at most one a minute.
+//! Rejections are logged per table: immediately the first time, then at most once a minute.
 //!
 //! Every bounded table counts its rejections (`Usage::refused`). The counts are polled once a second while the machine
 //! is awake, which adds no cost to the packet path.

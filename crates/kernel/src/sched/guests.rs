@@ -54,7 +54,7 @@ pub(super) fn alarm(slot: usize, now: Instant) -> Option<Instant> {
     (alarm > now).then_some(alarm)
 }
 
-/// Interrupts are off.
+/// Must be called with interrupts disabled.
 fn set_alarm(at: Instant) {
     let thread = &THREADS[CURRENT[core_local::index()].load(Relaxed)];
     if thread.alarm.swap(at.as_nanos(), Relaxed) != at.as_nanos() {
@@ -87,7 +87,7 @@ impl VirtualProcessor for Guest {
         if self.processor.state.wants_interrupt_window && self.processor.is_shadowed() {
             until = until.min(clock::now() + SHADOW_TIMEOUT);
         }
-        // An alarm that went off before the entry would never stop the guest.
+        // Disable interrupts, because an alarm handled before VM entry would never stop the guest.
         without_interrupts(|| {
             set_alarm(until);
             match clock::now() < until {

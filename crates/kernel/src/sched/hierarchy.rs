@@ -1,4 +1,4 @@
-//! The policy of a core: real-time tasks, and ordinary threads beside them.
+//! Per-core scheduling policy for real-time tasks and ordinary threads.
 //!
 //! A core without tasks has no schedule, and only passes the calls on to `FixedPriority`.
 

@@ -29,7 +29,7 @@ pub fn last_shared_core() -> usize {
     cores.filter(|core| !is_isolated(*core)).last().unwrap_or(0)
 }
 
-/// Hands the ready ordinary threads of the running core to another. Interrupts are off.
+/// Moves the current core's ready ordinary threads to another core. Must be called with interrupts disabled.
 #[cold]
 pub fn evict(core: usize) {
     let next = || {

@@ -37,13 +37,13 @@ pub trait SchedulingPolicy {
     fn ready(&self) -> usize;
 }
 
-/// The highest priority runs first; equal threads take turns.
+/// The highest priority runs first; threads of equal priority run round-robin.
 pub struct FixedPriority {
     /// Sorted; the next thread to run is last.
     threads: Vec<Runnable, THREADS_MAX>,
 }
 
-/// The time slice among equal threads.
+/// The time slice for threads of equal priority.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
 impl FixedPriority {
@@ -78,7 +78,7 @@ impl SchedulingPolicy for FixedPriority {
         if self.highest() < Some(thread.priority) {
             return self.threads.push(thread).is_ok();
         }
-        // Before its equals in the list, so it runs after them.
+        // Insert before threads of equal priority; the list is popped from the end, so this thread runs after them.
         let index = self
             .threads
             .partition_point(|other| other.priority < thread.priority);

@@ -1,6 +1,6 @@
 //! Pollers: threads that never sleep, each on a core of its own.
 //!
-//! Jobs stay away from such a core, unless no other is left for them.
+//! Jobs are not scheduled on a poller's core unless no other core is available.
 
 use super::spawn::{SpawnOptions, spawn};
 use super::threads::{PRIORITY_LOW, yield_now};

@@ -24,7 +24,7 @@ use rayos_realtime::{RealTimeCores, TaskId};
 use x86_64::instructions::interrupts::without_interrupts;
 
 pub(super) const NO_THREAD: &str = "cannot start a thread; see limits and mem";
-/// From the creation of a task to its first period, so that its thread is ready by then.
+/// Delay between a task's creation and its first period, which gives its thread time to become ready.
 const START_AFTER: Nanos = 1_000_000;
 
 /// Generation of the synthetic load; its threads exit when it changes.
@@ -159,7 +159,7 @@ fn is_thread_of(id: TaskId, slot: usize) -> bool {
 
 /// Changes a core's policy. A schedule exists during the change, and is dropped afterwards if unused.
 fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
-    // The heap is not used under the lock.
+    // Allocate in advance, to avoid using the heap while holding the lock.
     let mut spare = Some(Box::<Schedule>::default());
     let _unused = CORES[core].queue.with(|queue| {
         let policy = &mut queue.policy;
@@ -205,7 +205,7 @@ fn run_periodic(_: usize) {
     }
 }
 
-/// A message says how long to compute.
+/// Runs a service task. Each message specifies the CPU time to consume.
 fn run_service(_: usize) {
     while let Some(message) = with_schedule(|schedule, index, _| schedule.receive(index)) {
         message.into_iter().for_each(compute);

@@ -63,7 +63,7 @@ pub fn start(test: SelfTest) -> Result<(), SelfTestError> {
     FAILED.store(0, Relaxed);
     FIRST_FAILURE.store(NO_FAILURE, Relaxed);
     SWITCHES_BEFORE.store(switches(), Relaxed);
-    // The starter counts too: the first threads may end before the last one is started.
+    // Count the spawning thread too, because the first test threads may exit before the last one starts.
     LEFT.store(1, Release);
     let result = match test {
         SelfTest::Exceptions => start_exceptions(),

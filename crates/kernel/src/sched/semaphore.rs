@@ -13,7 +13,7 @@ use rayos_base::limits::THREADS_MAX;
 use rayos_base::sync::IrqLock;
 
 pub struct Semaphore {
-    /// Below 0, it counts the threads that wait or are about to.
+    /// Available permits. A negative value counts the threads that are waiting or about to wait.
     count: AtomicIsize,
     waiting: IrqLock<Waiting>,
 }

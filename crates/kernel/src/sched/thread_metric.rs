@@ -120,7 +120,8 @@ fn report(test: &Test) -> Result<u64, &'static str> {
     IS_RUNNING.store(false, Relaxed);
     (0..count).for_each(resume);
     threads.iter().flatten().for_each(|_| ENDED.acquire());
-    // The suite allows a difference of 1. Here a thread also loses its turn when the machine stalls for a time slice.
+    // The suite allows round counts to differ by 1. Allow more, because a thread also loses its turn when the machine
+    // stalls for a time slice.
     let is_even = rounds[..count]
         .iter()
         .all(|it| it.abs_diff(rounds[0]) <= 1 + took.as_millis() / 10);

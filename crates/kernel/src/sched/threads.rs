@@ -395,8 +395,8 @@ fn choose(queue: &mut RunQueue, core: usize, (from, idle): (usize, usize), now: 
     if queue.policy.schedule.is_some() || queue.defers_devices {
         let is_awake = is_running || THREADS[from].state() == ThreadState::Ready;
         queue.policy.decide(runnable(from), is_awake, now);
-        // Device handlers only wake the control loop, which has to wait anyway; deferring them saves the task their
-        // cost.
+        // Defer device interrupts while a task outranks the control loop. Their handlers only wake that loop, so they
+        // would delay the task for no benefit.
         if queue.defers_devices != queue.policy.is_urgent() {
             queue.defers_devices = !queue.defers_devices;
             apic::defer_devices(queue.defers_devices);

@@ -38,7 +38,7 @@ fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
         .map(|right| right.number)
         .collect::<alloc::vec::Vec<_>>()
     {
-        // It fails only for a right that has just expired.
+        // Revocation fails only if the right has just expired.
         let _ = grants.revoke(now, subject, number);
     }
     let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);

@@ -33,11 +33,11 @@ pub struct Security {
     pub compliance: Compliance,
     pub measured: Box<MeasuredBoot>,
     gate: GateCounts,
-    /// Policy epoch and subject count that device operations are currently checked against.
+    /// The policy epoch and subject count for which the device capability masks were last computed.
     enforced: Option<(u64, usize)>,
     /// The tenants that workloads have leased.
     leased: BTreeSet<Tenant>,
-    /// Compiled programs that are in the event log, which bounds their number.
+    /// Digests of the compiled programs already measured. The event log's capacity bounds this set.
     programs: BTreeSet<Digest>,
     /// Pending digest of the kernel's code.
     code: Option<Receiver<SizedDigest>>,

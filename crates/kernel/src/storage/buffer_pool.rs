@@ -1,7 +1,6 @@
 //! A pool of released DMA buffers, for reuse by storage components.
 //!
-//! The kernel never frees such memory, so a disk that is plugged in again and again must
-//! not take more each time.
+//! The kernel never frees DMA memory, so buffers must be reused when a disk is repeatedly plugged in.
 //!
 //! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are leaked and counted.
 

@@ -32,7 +32,7 @@ pub enum SystemDisk {
     },
 }
 
-/// The logs that subsystems ask for, and a random number for new ones.
+/// The log areas that subsystems declare, and a random identity for newly created logs.
 type WantedLogs<'a> = (&'a [&'static LogArea], u64);
 
 /// A disk came into use, or went out of use.
@@ -131,7 +131,7 @@ impl SystemDisk {
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::InUse { logs, .. } => logs.next_deadline(),
-            // Memory may become free; other errors stay.
+            // Only an out-of-memory error is retried; other errors are permanent.
             Self::Failed { retry, error, .. } if *error == LogError::NoMemory => {
                 retry.next_deadline()
             }

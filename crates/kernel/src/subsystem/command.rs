@@ -113,7 +113,7 @@ pub const ADMINISTER_FROM_FILE: Access = Access {
 };
 
 impl Access {
-    /// Access with side effects, which include making a device do any work.
+    /// Access with side effects. Making a device do any work counts as a side effect.
     const fn change(capability: Capability) -> Self {
         Self {
             needs: CapabilitySet::of(capability),

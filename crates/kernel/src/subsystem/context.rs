@@ -176,7 +176,8 @@ impl KernelContext {
     /// Refreshes the device state in `snapshot`.
     pub fn refresh_snapshot(&mut self) {
         self.snapshot.refresh(&mut *self.machine);
-        // The device starts after the generator, and `status` should list it before the next key is made.
+        // The virtio entropy device starts after the RNG. Reseed now, so that `status` lists the source without waiting
+        // for the next key generation.
         if !self.rng.sources().contains(&SeedSource::Virtio)
             && let Some(seed) = self.machine.entropy(SeedSource::Virtio)
         {
@@ -425,7 +426,7 @@ impl KernelContext {
     }
 }
 
-/// Only a machine with neither RDRAND nor timing jitter has to wait, for its entropy device.
+/// Waits for the entropy device, which is necessary only on a machine with neither RDRAND nor timing jitter.
 fn wait_for_entropy(machine: &mut dyn Machine) -> SystemRng {
     let mut attempts = 0;
     while attempts < SEED_ATTEMPTS {

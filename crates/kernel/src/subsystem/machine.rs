@@ -39,7 +39,7 @@ pub trait Machine: Any {
     fn now(&self) -> Instant;
     /// A handle to the same clock, for use on another core.
     fn clock_handle(&self) -> Clock;
-    /// Raw input for the generator, if the source has some ready. Everything else uses `KernelContext::seed`.
+    /// Raw entropy for seeding the RNG, if the source has any available. All other code uses `KernelContext::seed`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
     /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the virtual display, 3 the virtio
     /// console. `None` if it is unplugged.
@@ -60,7 +60,7 @@ pub trait Machine: Any {
     fn take_buffer(&mut self, _bytes: usize) -> Option<Buffer> {
         None
     }
-    /// The display with a panel.
+    /// The display that shows the status panel, if any.
     fn display(&mut self) -> Option<&mut dyn Display> {
         None
     }
@@ -76,7 +76,7 @@ pub trait Machine: Any {
     fn interrupts(&self, view: &mut InterruptsView);
     fn memory(&self, view: &mut MemoryView);
 
-    /// Unlike `memory`, cheap enough for every tick.
+    /// Free heap bytes. Unlike `memory`, this is cheap enough to call in every tick.
     fn heap_free_bytes(&self) -> u64;
 
     /// Reserves free heap for the store, which cannot reject writes that its cluster has committed. `heap_free_bytes`
@@ -117,7 +117,7 @@ pub trait Machine: Any {
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// Takes the next finished job.
     fn take_finished_job(&mut self) -> Option<FinishedJob>;
-    /// Calls `poll` in a loop until it ends, on the core `rank` below the highest one.
+    /// Calls `poll` in a loop until it finishes. `rank` selects the core, counting down from the highest.
     fn start_poller(&mut self, _rank: usize, _poll: PollFn) -> Result<(), &'static str> {
         Err("cores do not poll in the simulator")
     }

@@ -1,7 +1,7 @@
 //! The S3 interface: buckets, objects and multipart uploads over HTTP/1.1.
 //!
-//! The web server keeps requests in memory and knows a fixed set of headers; this streams gigabytes and checks
-//! signatures over any headers, so it reads its connections itself.
+//! This module reads its connections itself, because it streams gigabytes and verifies signatures over arbitrary
+//! headers. The web server buffers requests in memory and knows only a fixed set of headers.
 
 mod buckets;
 mod exchange;

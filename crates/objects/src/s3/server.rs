@@ -108,7 +108,7 @@ impl S3Server {
         self.connections.len()
     }
 
-    /// Admits the signed connections whose key has fewer than `quota`, oldest first.
+    /// Admits authenticated connections, oldest first, up to `quota` per access key.
     fn admit(&self, node: &ObjectNode, quota: usize) {
         let sockets = || self.connections.iter().map(|it| &it.socket);
         let is_waiting = |it: &S3Socket| it.access_key.is_some() && !it.is_admitted;

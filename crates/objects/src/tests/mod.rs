@@ -45,7 +45,7 @@ fn random_runs_are_linearizable_and_heal_for_any_seed() {
 #[test]
 fn planted_bugs_are_found() {
     use Bug::*;
-    // Each with a seed that is known to find it.
+    // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
         (AnswersBeforeDurable, 0),
         (CountsUnconfirmedWrites, 0),

@@ -27,7 +27,7 @@ impl Guid {
         Self::random(bytes)
     }
 
-    /// A random one (RFC 9562, version 4) from 16 random bytes.
+    /// Builds a version 4 GUID (RFC 9562) from 16 random bytes.
     pub(crate) const fn random(mut bytes: [u8; 16]) -> Self {
         bytes[7] = bytes[7] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;

@@ -129,7 +129,7 @@ fn parse_entry(bytes: &[u8], header: &GptHeader) -> Result<Option<GptPartition>,
     for letter in char::decode_utf16(units.take_while(|unit| *unit != 0)) {
         let letter = letter.unwrap_or(char::REPLACEMENT_CHARACTER);
         let shown = if letter.is_control() { '?' } else { letter };
-        // 36 units are at most 108 bytes; what does not fit is cut.
+        // 36 UTF-16 units take up to 108 bytes in UTF-8; the excess is truncated.
         name.push_truncated(shown.encode_utf8(&mut [0; 4]));
     }
     Ok(Some(GptPartition {

@@ -20,12 +20,12 @@ pub enum Bug {
     FlushesAreIgnored,
     VotesCountTwice,
     ReadsSkipQuorum,
-    /// For messages that no honest member would send.
+    /// Disables signature checks, to test messages that no honest member would send.
     NothingIsChecked,
 }
 
 impl Bug {
-    /// Each with a seed that is known to find it.
+    /// All planted bugs, each with a seed known to expose it.
     pub const ALL: [(Self, u64); 12] = [
         (Self::QuorumOfTwoThirds, 0),
         (Self::RequestsAreNotChecked, 0),

@@ -288,7 +288,7 @@ impl World {
             disk.checkpoint(needed);
         }
         if bug == Some(Bug::FlushesAreIgnored) {
-            // The flush is only claimed; the next power cut exposes that.
+            // The flush is acknowledged but not performed, which the next power cut exposes.
             node.flushing = None;
         }
         let last = node.disk.last_lsn();

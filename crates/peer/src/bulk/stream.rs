@@ -10,7 +10,7 @@ use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 
 const HEADER_BYTES: usize = 1 + 4 * 8;
-/// A message is one datagram: the few buffers for longer ones are left to the replicated log.
+/// Payload per message. Each message fits in one datagram, leaving the few long-message buffers to the replicated log.
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
 /// Maximum number of buffered out-of-order messages.

@@ -235,7 +235,7 @@ fn the_key_is_sent_only_for_a_consumed_token() {
     );
     node.on_token_checked(now, first.0, Some(true));
     node.on_token_checked(now, second.0, Some(false));
-    // The answer to the first one was lost.
+    // Drop the response to the first joiner.
     node.transmit(now, &mut |_, _| true);
     now = now + SECOND;
     assert!(try_join(node, &mut joiners[0], now) == Some(JoinOutcome::Admitted([7; 32])));

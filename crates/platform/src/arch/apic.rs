@@ -161,8 +161,8 @@ pub fn timer_name() -> &'static str {
 
 /// Sets the running core's timer to fire at `deadline` or earlier.
 ///
-/// A timer that fires earlier is left alone, because setting it costs more than a spurious
-/// interrupt. After each interrupt the timer is armed again for the next deadline.
+/// A timer already armed for an earlier time is left alone, because reprogramming costs more than a spurious interrupt.
+/// After each interrupt the timer is rearmed for the next deadline.
 pub fn arm_timer(now: Instant, deadline: Option<Instant>) {
     let Some(deadline) = deadline else {
         return;
@@ -181,7 +181,7 @@ pub fn arm_timer(now: Instant, deadline: Option<Instant>) {
         Some(TimerKind::OneShot { hz }) => {
             let nanos = deadline.since(clock::now()).as_nanos();
             let ticks = u128::from(nanos) * u128::from(*hz) / 1_000_000_000;
-            // A deadline beyond the range of the counter is armed again when it fires.
+            // If the deadline exceeds the counter's range, the timer fires early and is rearmed.
             write(TIMER_INITIAL, (ticks.clamp(1, u128::from(u32::MAX))) as u32);
         }
         None => {}
@@ -190,7 +190,7 @@ pub fn arm_timer(now: Instant, deadline: Option<Instant>) {
 
 /// Whether a timer set to `armed` is still going to fire, and no later than `deadline`.
 ///
-/// An expired one does not count: its interrupt may have been handled already.
+/// An expired timer does not count: its interrupt may have been handled already.
 const fn is_early_enough(armed: u64, now: Instant, deadline: Instant) -> bool {
     now.as_nanos() < armed && armed <= deadline.as_nanos()
 }

@@ -1,8 +1,8 @@
 //! Fibers: compiled programs on their own stacks, preempted by interrupts.
 //!
-//! The code has no checks for the end of its slice. An interrupt that finds the slice over switches back to the thread, and
-//! the fiber later returns from that interrupt, on any core. If the program is in the kernel at that moment, such as for
-//! `memory.copy`, a breakpoint stops it as soon as it is back.
+//! Compiled code contains no preemption checks. When its slice is over, an interrupt switches back to the thread, and
+//! the fiber later returns from that interrupt, on any core. If the program is in the kernel at that moment, such as
+//! for `memory.copy`, a breakpoint preempts it as soon as it returns to its own code.
 //!
 //! Invariant: a fiber is preempted only in its program's own functions, where it holds no lock and can be ended by a trap.
 

@@ -1,9 +1,8 @@
 //! PVH entry: from 32-bit protected mode to Rust in the higher half.
 //!
-//! QEMU (`-kernel`) and other PVH loaders find `pvh_start` through the ELF note
-//! and enter it with paging off and the address of the start info in `ebx`.
-//! Until the kernel builds its own tables, the first 4 GiB of physical memory are
-//! seen at 0, at `DIRECT_BASE` and, the first of them, at `KERNEL_BASE`.
+//! QEMU (`-kernel`) and other PVH loaders find `pvh_start` through the ELF note and enter it with paging off and the
+//! address of the start info in `ebx`. Until the kernel builds its own tables, the first 4 GiB of physical memory are
+//! mapped at 0 and at `DIRECT_BASE`, and the first GiB also at `KERNEL_BASE`.
 
 use core::arch::global_asm;
 

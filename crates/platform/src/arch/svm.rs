@@ -160,7 +160,7 @@ impl SvmVcpu {
         self.pages.bytes_mut()[IOPM..VCPU_BYTES].fill(0xff);
         for (first, count) in PASSTHROUGH_MSRS {
             for register in first..first + count {
-                // Two bits each; those from C000_0000 on have a map of their own.
+                // Two permission bits per MSR; MSRs from C000_0000 on have a separate bitmap.
                 let index = (register & 0x1fff) as usize;
                 let map = MSRPM + if register >= 0xc000_0000 { 0x800 } else { 0 };
                 self.pages.bytes_mut()[map + index / 4] &= !(0b11 << (index % 4 * 2));

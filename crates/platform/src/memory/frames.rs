@@ -112,7 +112,8 @@ impl FrameAllocator {
             .heap_share
             .saturating_sub(self.allocated[FramePurpose::Heap as usize]);
         match purpose {
-            // The heap needs tables to grow, and compressing a page frees more than it takes.
+            // These may use the heap's reserve: the heap needs page tables to grow, and compression frees more memory
+            // than it uses.
             FramePurpose::Heap | FramePurpose::PageTables | FramePurpose::Compressed => self.free,
             _ => self.free.saturating_sub(heap_reserve.max(self.heap_margin)),
         }
@@ -184,8 +185,8 @@ impl FrameAllocator {
         local.or_else(|| self.highest_free(None).inspect(|_| self.remote += 1))
     }
 
-    /// Allocates a higher frame on the same node, to migrate a movable one. The caller frees one of the two, so any
-    /// free frame may be used.
+    /// Allocates a higher frame on the same node as a migration target. This may dip into the reserves, because the
+    /// caller then frees either the old or the new frame.
     pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
         let highest = self.highest_free(self.topology.node_of_address(address));
         let frame = highest.filter(|it| *it >= address && self.free > 0)?;

@@ -47,7 +47,7 @@ pub struct GuestMemory {
     tables: SharedMemory,
     doorbells: Vec<Arc<Doorbell>>,
     present: usize,
-    /// At least `present`.
+    /// Number of reserved frames; never less than `present`.
     reserved: usize,
 }
 

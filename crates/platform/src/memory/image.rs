@@ -18,8 +18,8 @@ unsafe extern "C" {
     static __symbols_end: u8;
 }
 
-/// The beginning of the space for the symbols, which xtask fills in after linking. The linker
-/// script adds the rest, as the kernel's size demands.
+/// Header of the symbol table, which xtask fills in after linking. The linker script reserves the rest of the table
+/// according to the kernel's size.
 #[used]
 #[unsafe(link_section = ".rayos_symbols")]
 static HEADER: [u8; HEADER_BYTES] = symbols::unfilled();

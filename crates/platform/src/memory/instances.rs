@@ -61,7 +61,7 @@ impl Lease {
         };
         let mut lease = Self(area, spares);
         lease.resize(bytes)?;
-        // Another core may have changed these addresses since this one's slice began.
+        // Another core may have remapped these addresses since the current time slice began.
         sync_tlb();
         if is_cleared {
             lease.clear(area.mapped.min(bytes));

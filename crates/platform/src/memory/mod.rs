@@ -1,4 +1,4 @@
-//! Memory. The other of the two folders with unsafe code.
+//! Memory management; one of the two modules that may contain unsafe code.
 //!
 //! Everything is in `MEMORY`, behind one lock: the frame allocator, the kernel's address
 //! space, and its areas (heap, stacks, devices). Every allocated frame is charged to a

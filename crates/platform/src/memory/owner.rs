@@ -148,13 +148,13 @@ pub fn free_bytes() -> u64 {
     with(|memory| memory.frames.free_bytes()).unwrap_or(0)
 }
 
-/// The root page table, for starting cores.
+/// The root page table, used to start the secondary cores.
 pub fn root() -> u64 {
     with(|memory| memory.space.root()).unwrap_or(0)
 }
 
-/// A page below 1 MiB for starting cores, identity-mapped until it is dropped, because they
-/// start with paging off.
+/// A page below 1 MiB from which secondary cores boot. They start with paging off, so the page is identity-mapped until
+/// dropped.
 pub struct TrampolinePage {
     physical: u64,
 }

@@ -179,7 +179,7 @@ pub(super) fn maybe_reclaim(bytes: u64) -> bool {
     // The caller waits, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
     let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
-    // The first lap is partial.
+    // The first pass starts at the clock hand, so it covers only some of the pages.
     while laps < 4 && free_bytes() < bytes && interrupts::are_enabled() {
         let swept = sweep(
             SweepMode::Compress {
@@ -248,7 +248,8 @@ fn frame_for(address: u64, is_write: bool) -> Option<u64> {
             return Some(frame);
         }
     }
-    // Data that the call reads may end up in a file, so it must be correct; such pages can be compressed again.
+    // Reads must still see correct data, because the current call may write it to a file. Pages restored for a read can
+    // be compressed again.
     (!is_write)
         .then(|| maybe_reclaim(PAGE_BYTES))
         .and_then(|_| take())

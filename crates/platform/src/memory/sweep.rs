@@ -46,7 +46,7 @@ impl SweepMode {
     }
 }
 
-/// The entry after a sweep has seen it, and whether its page is to be compressed.
+/// Returns the page table entry with its age updated, and whether the page should be compressed.
 pub(super) fn aged(entry: u64, cold_age: u64) -> (u64, bool) {
     let (entry, age) = match entry & ACCESSED {
         0 => (entry, AGE_MAX.min((entry >> AGE_SHIFT & AGE_MAX) + 1)),

@@ -80,7 +80,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     let bitmap = usable
         .map(|range| {
             let start = range.start.max(LOW_MEMORY_END).next_multiple_of(PAGE_BYTES);
-            // After the image, if the image is in this range.
+            // If this range overlaps the kernel image, use only the part after the image.
             let is_shared = image.0 < range.end && range.start < image.1;
             (
                 if is_shared { start.max(image.1) } else { start },
@@ -117,8 +117,8 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     Ok(frames)
 }
 
-/// The physical range of the image if it is contiguous, or an empty one: a boot loader that
-/// scatters the image keeps it in memory that is not allocated.
+/// The physical range of the kernel image, or an empty range if it is not contiguous. A boot loader that scatters the
+/// image places it in memory that the kernel does not allocate from.
 fn image_frames() -> (u64, u64) {
     let [first, _, last] = image::segments();
     match (translate(first.start), translate(last.end - PAGE_BYTES)) {
@@ -175,7 +175,7 @@ pub fn reclaim_loader() {
                 .frames
                 .add(range.start.max(LOW_MEMORY_END), range.end);
         }
-        // The image itself may be there.
+        // The kernel image may lie in boot loader memory, so mark its frames as allocated.
         for segment in image::segments() {
             for page in (segment.start..segment.end).step_by(PAGE_BYTES as usize) {
                 if let Some(page) = translate(page) {

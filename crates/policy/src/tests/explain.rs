@@ -96,7 +96,7 @@ fn isolated_objects_admit_only_their_owner_and_trusted_contexts() {
         let is_of_levels = decision.reason == DecisionReason::Isolated;
         assert_eq!(is_of_levels, !expected, "{who}");
     }
-    // A high level is not enough.
+    // Even a context at the isolated level cannot read another owner's isolated object.
     let id = create(
         &mut policy,
         new_context("high", SensitivityLevel::Isolated, 7, u64::MAX),

@@ -67,7 +67,7 @@ pub fn explain(
     Ok(())
 }
 
-/// The services' shares after their canaries have taken theirs.
+/// Each service's share of the traffic after diversion to canaries.
 fn with_canaries<'a>(registry: &'a MeshRegistry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
     let mut shares = Vec::new();
     for (name, weight) in to {

@@ -103,7 +103,7 @@ impl<'a> MeshRequest<'a> {
             }
         }
         Ok(Some(Self {
-            // After CONNECT, the instance would take other clients' requests for data of a tunnel.
+            // After CONNECT, the instance would treat other clients' requests as tunnel data.
             method: Some(method)
                 .filter(|it| *it != "CONNECT")
                 .ok_or(MALFORMED)?,

@@ -30,7 +30,7 @@ pub struct ProxiedRequest {
     pub key: u64,
     pub since: Instant,
     pub tried: Vec<BackendId>,
-    /// For a mirror, until the body is complete.
+    /// Copy of the request for the mirror service, held until the body is complete.
     pub copy: Option<RequestCopy>,
 }
 

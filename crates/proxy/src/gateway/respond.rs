@@ -32,7 +32,7 @@ impl Session {
             _ => {}
         }
         let has_failed = matches!(response.status, 502..=504);
-        // With no other instance to try, its error is more informative than ours.
+        // If there is no other instance to try, forward this instance's error: it is more informative than ours.
         let has_others = || {
             let tried = [&pending.tried[..], &[upstream.backend]].concat();
             let service = cx

@@ -131,7 +131,7 @@ impl Session {
                 GatewayStage::Connecting(..) | GatewayStage::Requesting(_)
             );
             let is_gone = streams.state(self.client) == StreamState::Closed && !is_upgraded;
-            // A service outlives its requests. If it did not, nothing else would end this one.
+            // A service should outlive its requests. If it is missing anyway, abort, or the request would never end.
             if is_gone || is_requesting && self.service(cx.registry).is_none() {
                 return self.abort(cx, streams);
             }

@@ -26,7 +26,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Each with a seed that is known to find it.
+    /// All planted bugs, each with a seed known to expose it.
     pub const ALL: [(Self, u64); 12] = [
         (Self::VotesAreNotStored, 3),
         (Self::FlushesAreIgnored, 0),

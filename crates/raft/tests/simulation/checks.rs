@@ -51,7 +51,7 @@ impl Checks {
         self.chains.get(&position).copied()
     }
 
-    /// State machine safety: all nodes apply the same at each index.
+    /// State machine safety: all nodes apply the same entry at each index.
     pub fn on_applied(&mut self, own: Term, at: Position, chain: u64) -> Result<(), String> {
         let (term, index) = at;
         if index == self.committed.len() as u64 + 1 {
@@ -63,7 +63,7 @@ impl Checks {
         }
     }
 
-    /// A snapshot is the state that its entries lead to.
+    /// Checks that a snapshot equals the state produced by applying the entries it covers.
     pub fn on_snapshot(&self, index: u64, chain: u64) -> Result<(), String> {
         match self.committed.get(index as usize - 1) {
             Some(((_, expected), _)) if *expected == chain => Ok(()),

@@ -10,7 +10,7 @@ use rayos_raft::{MemberRole, Membership, MembershipChange, NodeId, Raft, RaftRol
 enum Fault {
     CrashAny,
     CrashLeader,
-    /// As soon as one is elected.
+    /// Crashes the next leader as soon as it is elected.
     CrashNextLeader,
     CrashAll,
     CutInTwo,
@@ -233,7 +233,7 @@ fn change_members(world: &mut World) {
     if let Ok(after) = raft.members().change(&changes)
         && voters(&after) >= voters(raft.members()).min(3)
     {
-        // Refused while another one is under way, or a learner is behind.
+        // Refused while another membership change is in progress or a learner is lagging.
         let _ = raft.change_membership(&changes);
     }
 }

@@ -16,7 +16,7 @@ pub struct Node {
     pub member: Member,
     pub raft: Option<Raft>,
     pub log: LogModel,
-    /// Its log waits for `flush`.
+    /// Log writes become durable only on an explicit `flush`.
     pub is_slow: bool,
     pub now: Instant,
     /// Descriptions of the entries on disk.

@@ -68,7 +68,7 @@ pub struct Node {
     pub fuse: u64,
     pub identity: u64,
     state: State,
-    /// The state one entry ago, for a bug.
+    /// The state before the last applied entry, used by `Bug::SnapshotLacksAnEntry`.
     stale: State,
     writes: BTreeMap<Index, (Term, Request)>,
     reads: Vec<(ReadTicket, Request, u32)>,
@@ -150,7 +150,8 @@ impl Node {
         }
         raft.step(self.clock.local(at), self.disk.token());
         self.observe(&raft, cx)?;
-        // Messages that depend on durable state must be held back in either order.
+        // Sometimes send before persisting: messages that depend on durable state must be held back regardless of the
+        // call order.
         if cx.prng.one_in(4) {
             self.send(&mut raft, cx);
         }
@@ -322,7 +323,7 @@ impl Node {
         }
     }
 
-    /// Takes a request of a client.
+    /// Handles a client request.
     pub fn request(
         &mut self,
         at: u64,
@@ -419,7 +420,7 @@ impl State {
         Some(answer)
     }
 
-    /// Sometimes long, so that it takes several messages.
+    /// Serialises the state. The result is sometimes large enough to span several messages.
     fn emit(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.extend(self.index.to_le_bytes());

@@ -286,7 +286,7 @@ impl World {
         self.schedule(pause, Event::Call { client });
     }
 
-    /// The client asks any node who leads.
+    /// The client asks an arbitrary node for the current leader.
     fn find_leader(&mut self, client: usize) {
         let any = self.cx.prng.below(self.nodes.len() as u64) as usize;
         let leader = self.nodes[any].raft.as_ref();

@@ -67,7 +67,8 @@ pub struct BlockingSpec {
 
 /// How a command's cost grows with the number of elements in its keys.
 ///
-/// This estimate decides where pipelines are cut, also in existing logs. It is not a bound; `Budget` is.
+/// This estimate determines where pipelines are split, including when existing logs are replayed. The actual limit on
+/// work is enforced by `Budget`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Work {
     /// Nearly independent of the value's size; the reply is charged separately.

@@ -14,12 +14,12 @@ use crate::resp::{RespRequest, RespWriter};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 
-/// More than a connection can hold before it authenticates: one inline command, and short replies.
+/// Upper bound on the memory of an unauthenticated connection: one inline command and short replies.
 pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const NO_MEMORY: RedisError =
     RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
-/// Longer than a merely slow network would stall a client.
+/// Long enough that a client on a slow network is not mistaken for a stalled client.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RedisSession {

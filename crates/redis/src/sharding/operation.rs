@@ -51,12 +51,12 @@ pub enum ShardOperation {
         work: ShardWork,
         bytes_max: usize,
     },
-    /// A read that also returns the version of its key. A dirty one ignores locks.
+    /// A read that also returns the version of its key. Ignores locks if `is_dirty` is set.
     Inspect {
         work: ShardWork,
         is_dirty: bool,
     },
-    /// Checks the watched keys, locks all keys and keeps the work. A second one replaces the work.
+    /// Checks the watched keys, locks all keys and stores the work. A repeated `Prepare` replaces the stored work.
     Prepare {
         id: TransactionId,
         primary: ShardId,

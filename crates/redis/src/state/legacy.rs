@@ -56,7 +56,7 @@ impl StoreState {
                     token.insert(b"unused", [].into());
                     (token, item.expires)
                 }
-                // The kernel did not write this, so it stays with the clients.
+                // The kernel did not write this value, so it stays in database 0 as client data.
                 value => {
                     self.databases[0].put(&name, value, item.expires);
                     continue;

@@ -252,7 +252,7 @@ impl StoreState {
         self.databases[..SYSTEM].get(usize::from(number))
     }
 
-    /// The number of the key's last change, 0 if there is no such key.
+    /// The key's version, i.e. the sequence number of its last change; 0 if the key does not exist.
     pub fn version(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
         let keys = self.database(database);
         let item = keys.and_then(|keys| keys.get(key, now_ms.max(self.clock)));

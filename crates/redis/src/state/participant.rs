@@ -34,7 +34,7 @@ impl ParticipantState {
     }
 
     pub(super) fn blocks(&self, entry: &StoreEntry<'_>) -> bool {
-        // Old logs have the kernel's keys in no block, and those did not wait for `FLUSHALL`.
+        // In old logs, the kernel's keys (which belong to no block) were not locked by a prepared `FLUSHALL`.
         let is_locked = |key| {
             self.locks.contains(key)
                 || self.is_all_locked

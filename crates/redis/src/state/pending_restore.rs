@@ -81,7 +81,7 @@ impl StoreState {
     ) -> Result<Keyspace, RestoreError> {
         self.pending_restore_at(name, bytes)?;
         let pending = self.pending_restore.take().unwrap_or_default();
-        // The last write takes a full store a little over its quota, and its backup has to fit again.
+        // A full store can slightly exceed its quota, so allow a margin for restoring its backup.
         let margin = if version < 3 { 0 } else { quota / 8 };
         let mut restore = SnapshotLoader::replacing(self, quota.saturating_add(margin));
         for chunk in pending.chunks {
@@ -91,7 +91,7 @@ impl StoreState {
         if self.is_migrated {
             restored.migrate();
         } else if restored.is_migrated {
-            // The version that wrote this entry refuses such a backup.
+            // The older version that wrote this entry rejected migrated backups, so replay must reject them too.
             return Err(RestoreError::Version(snapshot::VERSION));
         }
         let [databases @ .., tables] = restored.databases;

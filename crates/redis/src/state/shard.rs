@@ -218,7 +218,8 @@ impl StoreState {
         parts.retain(|it| clock - it.1 < PART_TIMEOUT_MS);
         let others: usize = parts.iter().map(|it| it.2.0.len()).sum();
         if whole.0.len() != offset || others as u64 > quota / 8 {
-            // The clock stands still after it has jumped ahead, so each rejection also ages abandoned parts.
+            // After a forward jump, the store's clock stalls. Each rejection therefore ages the buffered parts, so that
+            // abandoned ones still expire.
             parts
                 .iter_mut()
                 .for_each(|it| it.1 = it.1.saturating_sub(10));
@@ -240,7 +241,8 @@ impl StoreState {
         const GROWTH: u64 = 32;
         let entry = StoreEntry::parse(&work.entry.0)?;
         let (database, is_transaction) = (entry.database, entry.is_transaction);
-        // `check` reserves no space for other commands, and `RENAME` must not grow the data without limit.
+        // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
+        // could grow the data without limit.
         let may_grow =
             |args: Arguments<'_>| commands::find(args.at(0)).is_some_and(|it| it.may_grow);
         if is_transaction
@@ -274,7 +276,7 @@ impl StoreState {
         Ok(match operation {
             ShardOperation::Read { work, bytes_max } => {
                 let entry = StoreEntry::parse(&work.entry.0)?;
-                // A busy shard always has some lock, so a read of all keys does not wait for them.
+                // A busy shard always has some key locked, so reads of the whole keyspace do not wait for locks.
                 match self
                     .rejection(&entry, work.epoch)
                     .filter(|it| *it != ShardResponse::Busy || !entry.is_global())

@@ -118,7 +118,7 @@ impl KeyspaceSnapshot {
         }
     }
 
-    /// Keeps a table that is being cleared; returns it if the snapshot has an older one.
+    /// Retains a table that is being cleared. Returns it instead if the snapshot already retains an earlier table.
     pub(crate) fn preserve_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
         if self.cleared.is_some() {
             return Some(items);

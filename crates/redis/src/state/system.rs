@@ -86,7 +86,7 @@ pub enum SystemRequest {
         /// Bytes that the store may take beyond its quota.
         reserve: u64,
     },
-    /// Replaces the clients' data and all tables but one by a backup that was uploaded.
+    /// Replaces the clients' data and all tables other than `except` with an uploaded backup.
     Restore {
         name: i64,
         bytes: usize,

@@ -9,7 +9,7 @@ use crate::entry::EntryError;
 use crate::sharding::{ExportCursor, ShardResponse, SlotTransfer, TransferChunk};
 use alloc::vec::Vec;
 
-/// Limits that usually fit a chunk into one entry, and keep collecting it quick.
+/// Chunk limits, chosen so that a chunk usually fits in one entry and is quick to collect.
 const CHUNK_BYTES: usize = 40 * 1024;
 const CHUNK_VISITS: usize = 8192;
 

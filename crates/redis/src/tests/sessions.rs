@@ -218,7 +218,7 @@ fn a_closing_client_passes_its_wake_up_to_the_next() {
     let (first, second) = (rig.connect(), rig.connect());
     rig.ask(first, "BRPOP queue 0");
     rig.ask(second, "BRPOP queue 0");
-    // The first one is woken, but its connection ends before it can try again.
+    // The first client is woken, but disconnects before it can retry.
     rig.clients.wake(0, b"queue", 1);
     let session = rig.sessions.get_mut(&first).unwrap();
     rig.clients.deliver(&mut |_, event| session.on_event(event));

@@ -1,4 +1,4 @@
-//! The attacks, and the honest use that resembles them. Rates, pauses and sizes come from the seed.
+//! Attacks and similar benign workloads, with seeded rates, pauses and sizes.
 
 use super::stage::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
 use crate::segment::Faults;
@@ -9,7 +9,7 @@ use std::ops::Range;
 
 pub struct Case {
     pub name: &'static str,
-    /// The signs that count as a detection; empty for honest use.
+    /// The signs that count as a detection; empty for benign cases.
     pub signs: &'static [Sign],
     /// Why the case may be misclassified.
     pub weakness: &'static str,

@@ -1,7 +1,7 @@
-//! Attacks whole kernels, uses them honestly, and scores what the threat monitor says.
+//! Scores the threat monitor on attacks and benign workloads.
 //!
-//! Every run has a fresh kernel with `threat=respond`. An attack counts as detected if the first event has its sign and
-//! comes after it has begun; any event in an honest run is a false positive.
+//! Every run uses a fresh kernel with `threat=respond`. An attack counts as detected if the first event has an expected
+//! sign and occurs after the attack began. Any event in a benign run is a false positive.
 
 mod cases;
 pub mod stage;
@@ -54,7 +54,7 @@ impl Case {
     }
 }
 
-/// The tables of the drill: 1 scored run of each case, or 2 training runs and 10 scored ones.
+/// Builds the drill's result tables from 1 scored run per case or, if `long`, 2 training runs and 10 scored runs.
 pub fn report(long: bool) -> String {
     let (training, scored) = if long { (2, 10) } else { (0, 1) };
     score(

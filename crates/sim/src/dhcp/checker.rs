@@ -164,7 +164,8 @@ impl Checker {
         }
     }
 
-    /// One transaction number from DISCOVER to REQUEST, and waits of 4, 8, 16, 32, 64 s +-1.
+    /// Checks that the transaction ID stays the same from DISCOVER to REQUEST, and that retransmissions back off by 4,
+    /// 8, 16, 32 and 64 s (+-1 s).
     fn on_search(&mut self, now: Instant, repr: &DhcpMessage) {
         let (kind, transaction) = (repr.kind, repr.transaction);
         let mut times = 1;

@@ -172,7 +172,7 @@ fn overload_fields(message: &mut Vec<u8>) {
             chunk.copy_from_slice(&overload);
         }
     }
-    // 64 and 128 bytes leave one and two over.
+    // The 3-byte options leave one byte of `sname` (64 bytes) and two of `file` (128 bytes) unfilled.
     message[107] = code::END;
     message[234..236].fill(code::END);
     message.splice(HEADER_BYTES..HEADER_BYTES, overload);

@@ -1,4 +1,4 @@
-//! The sectors of a simulated disk, with those that are only in its cache.
+//! Contents of a simulated disk, including its volatile write cache.
 
 use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
 use rayos_base::prng::Prng;
@@ -79,7 +79,7 @@ impl Store {
         }
     }
 
-    /// Each write that was not flushed is kept, lost or torn, and they go in any order.
+    /// Each unflushed write is kept, lost or torn; surviving writes are applied in random order.
     pub fn cut_power(&mut self, prng: &mut Prng, tears_writes: bool) {
         let mut cached = std::mem::take(&mut self.cached);
         let touched: Vec<_> = cached

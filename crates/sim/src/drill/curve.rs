@@ -58,7 +58,7 @@ impl Form {
 pub struct Curve {
     pub form: Form,
     base: f64,
-    /// A failing curve fails here.
+    /// The level at which a failing curve causes the failure.
     top: f64,
     /// Duration of the rise, in seconds.
     span: f64,
@@ -67,7 +67,8 @@ pub struct Curve {
 }
 
 impl Curve {
-    /// A resource that is `hard` fails when it is full. The others start near 0 and die anywhere from 60 % on.
+    /// Draws a random curve. With `is_hard`, the resource fails when full; otherwise the level starts near 0 and fails
+    /// at a random level of 60% or more.
     pub fn draw(form: Form, is_hard: bool, prng: &mut Prng) -> Self {
         let mut between =
             |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
@@ -79,7 +80,7 @@ impl Curve {
             form,
             base,
             top: if form.is_failing() { failing } else { benign },
-            // From 2 to 30 minutes, short ones as often as long ones.
+            // Log-uniform between 2 and 30 minutes.
             span: 120.0 * 15_f64.powf(between(0.0, 1.0)),
             period: between(40.0, 160.0),
         }

@@ -1,4 +1,4 @@
-//! How well failures are predicted, and the training of the models on other seeds.
+//! Scores failure prediction, and trains the models on separate seeds.
 
 use super::curve::Form;
 use super::fit::fit;
@@ -23,7 +23,7 @@ pub const GRADUAL: [DrillFault; 7] = [
 pub const ROUND: u64 = 30;
 /// Disjoint from the drill's runs, which begin at 0.
 const TRAINING_RUNS: Range<u64> = 30_000..30_000 + ROUND;
-/// Valid lead times: a warning with less is late, and one with more is false.
+/// Valid lead times. A shorter lead counts as a late warning, a longer one as a false alarm.
 const LEAD_SECONDS: Range<u64> = 30..600;
 /// The models predict whether a failure follows within this time.
 const HORIZON_SECONDS: u64 = 180;

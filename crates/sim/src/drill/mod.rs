@@ -1,4 +1,4 @@
-//! `cargo xtask drill` and `train`: failures and benign runs in whole kernels, and what foresight makes of them.
+//! `cargo xtask drill` and `train`: failure prediction in simulated kernels.
 
 pub mod curve;
 pub mod detection;
@@ -11,7 +11,7 @@ mod traffic;
 
 use rayos_base::report::{Report, Value};
 
-/// The long form has three times the runs.
+/// With `is_long`, performs three times as many runs.
 pub fn failures(is_long: bool) -> Result<Report, String> {
     let runs = detection::ROUND * if is_long { 3 } else { 1 };
     let mut report = Report::new();
@@ -20,7 +20,7 @@ pub fn failures(is_long: bool) -> Result<Report, String> {
     Ok(report)
 }
 
-/// The long form has a week instead of a day.
+/// With `is_long`, simulates a week instead of a day.
 pub fn crashes(is_long: bool) -> Result<Report, String> {
     let mut report = Report::new();
     recovery::measure_long_run(&mut report, if is_long { 7 } else { 1 })?;

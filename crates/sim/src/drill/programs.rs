@@ -6,7 +6,7 @@ use std::fmt::Write;
 /// In pages of 64 KiB: drill containers get `--memory 8M`.
 pub const PAGES_MAX: u64 = 128;
 
-/// Grows its memory to each of these sizes in turn, with a pause before each. It traps when it gets no more.
+/// A program that grows its memory to each size in turn, pausing before each step. It traps if growing fails.
 pub fn growing(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8>, String> {
     let (mut table, mut end) = (String::new(), 256);
     for size in pages {

@@ -7,7 +7,7 @@ use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 
-/// Each with its name, and whether a strategy can help.
+/// Each case's name, its fault, and whether a recovery strategy can help.
 pub const CASES: [(&str, DrillFault, bool); 7] = [
     ("container leaks", DrillFault::ContainerLeak, true),
     ("unused images pile up", DrillFault::Images, true),

@@ -93,7 +93,7 @@ struct Rig {
     file_bytes: u64,
 }
 
-/// A node that measures nothing but what foresight needs, with a formatted disk if that is wanted.
+/// Creates a node that collects only the metrics that foresight needs, optionally with a formatted disk.
 pub fn node(seed: u64, settings: &str, segment: Option<&Segment>, is_formatted: bool) -> World {
     let plain = DiskSettings {
         requests_max: 64,

@@ -1,4 +1,4 @@
-//! The kernel's forecaster and its anomalies on a recorded series.
+//! Runs the kernel's forecasting and anomaly detection on a recorded series.
 
 use rayos_base::report::{Report, Value};
 use rayos_kernel::foresight::predict::SCALES;

@@ -1,4 +1,4 @@
-//! Ordinary work, without which a bad disk or link would show no sign.
+//! Background I/O that makes disk and link faults observable.
 
 use crate::World;
 use crate::peer::Peer;

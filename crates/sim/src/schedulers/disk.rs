@@ -1,4 +1,4 @@
-//! A simulated disk: it has no data, only answer times.
+//! A simulated disk that models latency but stores no data.
 
 use crate::disk::{Access, Model, ModelKind};
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView};

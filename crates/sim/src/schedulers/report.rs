@@ -64,7 +64,7 @@ pub fn fill(outcomes: &[Outcome], report: &mut Report) {
     }
 }
 
-/// As many values as the longest row has.
+/// Builds a result row, sized for the table with the most columns.
 fn row(outcome: &Outcome) -> [Value<'static>; SHARED.len()] {
     let per_s = |count: u64| match outcome.took.as_nanos() {
         0 => Value::Unknown,

@@ -64,7 +64,7 @@ const USUAL: Stream = Stream {
     is_timed: true,
 };
 
-/// One of the programs that go through files in small steps.
+/// A stream of small sequential requests.
 const fn small_steps(tenant: usize, writes: u64) -> Stream {
     Stream {
         tenant,
@@ -226,7 +226,7 @@ impl Workload {
             (ModelKind::Hdd, _) => 4_000,
             // Several rounds of CFQ's slices.
             (ModelKind::Ssd, Self::Shares) => 64_000,
-            // Some seconds, in which Kyber finds its depths.
+            // A few seconds, long enough for Kyber to tune its queue depths.
             (ModelKind::Ssd, Self::Background) => 100_000,
             (ModelKind::Ssd, _) => 8_000,
         }

@@ -26,7 +26,7 @@ pub struct Transaction {
     pub end: End,
 }
 
-/// With Adya's names.
+/// Isolation anomalies, in Adya's terminology.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Anomaly {
     Invented,
@@ -48,7 +48,7 @@ pub enum Anomaly {
     Stale,
 }
 
-/// From, to, and the first kind of cycle for which the edge counts.
+/// Source, target, and the first `Anomaly` whose cycle check includes this edge.
 type Edge = (usize, usize, Anomaly);
 
 fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
@@ -57,7 +57,7 @@ fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
 
 pub fn check(history: &[Transaction]) -> Result<(), Anomaly> {
     let mut edges = dependencies(history)?;
-    // One node for each moment keeps the number of edges linear.
+    // Adding a graph node per start or commit time keeps the number of real-time edges linear.
     let mut moments = Vec::new();
     for (index, transaction) in history.iter().enumerate() {
         moments.push((transaction.called, false, index));

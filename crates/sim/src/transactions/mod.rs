@@ -1,4 +1,4 @@
-//! Clients that use transactions, and the checks of what they saw.
+//! Transactional clients, and checkers for the histories they observe.
 //!
 //! They know only the Redis protocol, and run against simulated and real nodes.
 

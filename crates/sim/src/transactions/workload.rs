@@ -35,7 +35,7 @@ struct Seen {
     violations: Vec<String>,
 }
 
-/// Odd keys are lists of Redis, even ones strings with commas.
+/// Odd keys are Redis lists; even keys are comma-separated strings.
 fn command(step: &Step) -> String {
     match step {
         Step::Append(key, value) if key % 2 == 1 => format!("RPUSH {key}:list {value}\n"),

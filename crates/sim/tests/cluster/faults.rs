@@ -182,7 +182,7 @@ fn ttls_run_in_a_store_whose_clock_is_an_hour_ahead() {
         redis(&mut world, 0, "SET session 1 EX 100");
         power_cycle(&mut world, &vec![0; nodes]);
         assert_lock_lasts(&mut world, nodes, |_| {});
-        // Idle time is not forgotten at a restart.
+        // Idle time before a restart still counts towards expiry.
         wait(&mut world, 30);
         power_cycle(&mut world, &vec![0; nodes]);
         assert_ttl(&mut world, 0, "session", 58..=69);
@@ -221,7 +221,7 @@ fn poison(world: &mut World, key: &str) {
     wait(world, 15);
 }
 
-/// Skips the entry at which node 0 has stopped, on the one node that takes the command.
+/// Runs `raft skip` for the entry at which node 0 stopped. Only one node accepts the command.
 fn skip(world: &mut World, nodes: usize) {
     let stopped = database(world, 0).stopped_replicas().next();
     let Some((shard, ApplyError::EntryCrashed(index))) = stopped else {

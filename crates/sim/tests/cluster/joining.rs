@@ -118,7 +118,7 @@ fn a_failed_join_reports_its_reason() {
     let id = tokens.lines().last().expect("one token");
     world.answer_of(1, "kv backup all.kv");
     world.answer_of(1, &format!("raft revoke {id}"));
-    // Neither a client nor a restore revives it.
+    // Neither a client nor a restore can make the revoked token valid again.
     world.answer_of(1, "raft restore all.kv force");
     world.answer_of(1, &format!("kv set rayos:join:{id} good"));
     let answer = error_of(&mut world, 2, line.trim());

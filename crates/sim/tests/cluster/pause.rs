@@ -1,4 +1,4 @@
-//! A pause of the host is not a failure of a node, and does not hide one.
+//! Tests that a host pause neither counts as a node failure nor hides one.
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;

@@ -1,4 +1,4 @@
-//! The S3 server beside forged, slow and greedy clients.
+//! Tests the S3 server with forged requests and slow or greedy clients.
 
 use crate::api::lab::{Lab, Stream};
 use rayos_base::digest::{Hex, sha256};

@@ -107,7 +107,7 @@ fn a_rejection_appears_in_the_log_and_in_status() {
     );
 }
 
-/// The capacity is in the last table of `status` and has refused something in `limits`.
+/// Asserts that `status` lists `name` as near its limit, and that `limits` shows refusals for it.
 fn assert_near(world: &mut World, name: &str) {
     let status = run(world, b"status");
     let near = status.text.split("near their limit:").nth(1).unwrap();

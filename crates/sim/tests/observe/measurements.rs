@@ -6,7 +6,7 @@ use rayos_sim::{DiskSettings, Settings, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
-/// Alerts, the dashboard and people's own rules rely on these names.
+/// Alerts, the dashboard and user-defined rules rely on these names.
 const RELIED_ON: &str = "
     uptime cpu_busy cpu_idle memory_total_bytes memory_free_bytes heap_used_bytes heap_total_bytes
     ticks ticks_slow interface_received_bytes interface_sent_bytes interface_received_frames

@@ -97,7 +97,7 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     expect(&mut stage, "threat events", "syn-flood node");
     assert!(stage.events().count() < 16 && stage.events().all(|it| !it.response.is_action()));
     assert!(is_served(&mut stage, 60));
-    // It is monitored now: half as many guesses are enough.
+    // The client is now monitored, so half as many guesses get it blocked.
     guess(&mut stage, 60, 5);
     assert!(!is_served(&mut stage, 60));
 }

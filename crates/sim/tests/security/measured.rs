@@ -1,4 +1,4 @@
-//! Measured boot in whole kernels, with a TPM that works, fails, stalls, and with none.
+//! Tests measured boot with a working, failing, stalling or absent TPM.
 
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::time::Duration;
@@ -171,7 +171,7 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
     );
 }
 
-/// Whenever it fails, the kernel runs, takes commands, and does not call itself attested.
+/// Whichever TPM command fails, the kernel keeps running, accepts commands, and does not report itself as attested.
 #[test]
 fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     let mut healthy = Rig::with_tpm();
@@ -343,7 +343,7 @@ fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     rig.0.run_for(Duration::from_secs(2));
     rig.0.serial(0).take_arrived();
     let page = "net fetch http://10.77.0.2/";
-    // The connection is tried again and again, or refused.
+    // The connection attempt either keeps retrying or is refused.
     let early = rig.maybe_ask(page, Duration::from_secs(3));
     assert!(early.is_none_or(|answer| !answer.has_succeeded));
     rig.0.run_for(Duration::from_secs(100));

@@ -1,4 +1,4 @@
-//! Two tenants share a port: one far over its quota does not slow the other.
+//! Tests that a tenant over its quota does not slow another on its port.
 
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::{
@@ -32,7 +32,7 @@ const TICK: Duration = Duration::from_micros(500);
 const FRAME_BYTES: usize = 2_048;
 const FRAMES: usize = 256;
 
-/// A gigabit port whose frames leave at the speed of the wire.
+/// A gigabit port that transmits at line rate.
 struct Port {
     free: Vec<Buffer>,
     sending: VecDeque<Frame>,
@@ -347,7 +347,7 @@ fn sending_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
             let counts = world.handlers.counts(FLOODING, DeviceClass::Network);
             assert!(view.denied > view.done, "{view:?}");
             assert_eq!(counts.denied, view.denied);
-            // With headers, and a burst at the beginning.
+            // The count includes headers; the margin allows for the initial burst.
             assert!(counts.bytes <= QUOTA * SECONDS + QUOTA / 4, "{counts:?}");
             assert!(view.bytes >= QUOTA * SECONDS * 9 / 10, "{view:?}");
         }

@@ -81,7 +81,7 @@ fn lines(count: usize) -> String {
 #[test]
 fn lines_that_arrive_faster_than_they_run_are_not_lost() {
     let mut rig = Rig::new(vec![]);
-    // A slow line: answers pile up, and what is typed has to wait.
+    // On a slow serial line, output backs up and input has to wait.
     rig.world.serial(0).set_speed(100_000);
     rig.type_in(&lines(600));
     rig.run(Duration::from_secs(60));

@@ -1,4 +1,4 @@
-//! Files and scripts in whole kernels, with a person at the screen.
+//! Tests files and scripts in whole kernels with an interactive console.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;

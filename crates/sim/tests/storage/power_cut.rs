@@ -130,7 +130,7 @@ fn lines(document: &Value) -> impl Iterator<Item = String> {
         .map(|line| line.as_str().expect("a line").to_string())
 }
 
-/// Boots another kernel on what a cut now would leave.
+/// Boots a second kernel on the disk state that a power cut now would leave.
 fn check_cut(rig: &mut Rig, seed: u64, state: &State, running: &StorageOperation) {
     let disk = rig.world.machine(0).disks[0].after_cut(seed);
     let mut later = Rig::new(Some(disk));

@@ -14,7 +14,7 @@ const KEYS: u64 = 6;
 struct Rig(World);
 
 impl Rig {
-    /// Two disks, the second a member of the pool of the first.
+    /// Creates a machine with a pool mirrored across two disks.
     fn new(seed: u64) -> Self {
         let mut rig = Self(World::single(Settings {
             command_line: "shell=framed".to_string(),

@@ -1,4 +1,4 @@
-//! The claims of the book about schedulers.
+//! Verifies what the documentation claims about schedulers.
 
 use rayos_base::time::Duration;
 use rayos_block::schedulers::IoPolicy;

@@ -1,4 +1,4 @@
-//! The core tests of WebAssembly, through the interpreter of containers.
+//! Runs the WebAssembly core test suite on the container interpreter.
 
 use rayos_kernel::workloads::containers::program::interpreter;
 use std::collections::HashMap;

@@ -1,10 +1,10 @@
-//! Modules that are built to make the interpreter allocate, on a heap that counts.
+//! Measures the interpreter's heap use on modules crafted to inflate it.
 
 use crate::workloads::wasi::wasi_context;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_sim::Heap;
 
-/// Inside the entry, `open` and then `close` are repeated.
+/// Builds a module whose entry function has `count` copies of `open`, then `count` copies of `close`.
 fn module(open: &str, close: &str, count: usize) -> Vec<u8> {
     let (wide, open, close) = (
         "i64 ".repeat(100),

@@ -1,4 +1,4 @@
-//! HTTP handlers, seen from their connections.
+//! Tests HTTP handlers through their connections.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};

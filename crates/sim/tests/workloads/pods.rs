@@ -160,7 +160,7 @@ fn an_update_that_fails_brings_the_old_service_back() {
     let mut node = Node::new("", None);
     let site = |keys: &str| format!(" site:\n  ports: [8081]\n  {keys}");
     node.apply(&site("image: web"), "started site");
-    // Only the old container keeps its program from now on.
+    // Replace the image, so that only the old container still has the original program.
     node.0
         .put_file(0, "a.wasm", &programs::compile("trap").unwrap())
         .unwrap();
@@ -201,7 +201,7 @@ fn a_service_starts_after_those_that_it_depends_on() {
 fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
     let mut node = Node::new("", None);
     node.0.ask(0, "schedule run sleep --secret missing");
-    // 1, 2, 4, 8, 16, 32 and 60 seconds.
+    // The restart delays are 1, 2, 4, 8, 16, 32 and 60 seconds.
     node.0.run_for(Duration::from_secs(150));
     node.expect("containers inspect sleep-1", "restarts 7 ");
 }
@@ -218,7 +218,7 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
     let before = node.tpm().commands();
     node.cut_power();
     let per_boot = node.tpm().commands() - before;
-    // The last commands of a boot load the keys.
+    // The last TPM commands of a boot load the keys.
     for command in [1, per_boot - 3] {
         node.tpm().settings_mut().stalls_from = Some(node.tpm().commands() + command);
         node.cut_power();

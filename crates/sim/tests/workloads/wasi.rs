@@ -1,4 +1,4 @@
-//! Programs through the engine of containers: the public test suite of WASI preview 1, and damaged ones.
+//! Runs the WASI preview 1 test suite and corrupted programs in containers.
 //!
 //! `RAYOS_WASI_SUITE` names a folder with the suite's compiled tests.
 
@@ -39,7 +39,7 @@ fn damaged_programs_harm_nobody() {
     assert!(started > ROUNDS / 20, "only {started} have run");
 }
 
-/// Otherwise it would monopolise a core and could not be stopped.
+/// Otherwise the program would monopolise a core and could not be stopped.
 #[test]
 fn a_program_that_only_makes_host_calls_yields_its_core() {
     let program = Program::new(&programs::compile("random").unwrap()).unwrap();

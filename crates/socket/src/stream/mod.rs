@@ -37,7 +37,7 @@ pub enum Protection {
     None,
     /// TLS; the server must have a certificate for this name or address.
     Tls(Box<str>),
-    /// Mutual TLS to the node at that address, which hands the connection to its own port.
+    /// Mutual TLS to the node at that address, which passes the connection to the requested local port.
     Cluster,
 }
 
@@ -99,8 +99,8 @@ pub trait Streams {
         Err(ConnectError::Unreachable)
     }
 
-    /// Counts the buffers of a connection to a server towards the client that it serves. Otherwise one client's stalled
-    /// transfers would use up the server's share, which all its clients need.
+    /// Charges the buffers of an upstream connection to the client that it serves. Otherwise one client's stalled
+    /// transfers would exhaust the upstream server's share of memory, which all its clients need.
     fn charge_to(&mut self, id: StreamId, client: IpAddr);
 
     /// Disables Nagle's algorithm, like `TCP_NODELAY`.

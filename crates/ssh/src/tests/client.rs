@@ -178,7 +178,7 @@ impl Client {
         Ok(())
     }
 
-    /// A login request that presents the key of one seed, signed with the key of the other.
+    /// Builds a login request that presents the key from the seed `presented` and is signed with the key from `signer`.
     pub fn login(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
         let message = Writer::new(number::USERAUTH_REQUEST)
             .string("me")

@@ -22,7 +22,7 @@ pub(crate) struct LinkConditions {
     pub delay: Duration,
     /// Maximum random extra delay, which reorders segments.
     pub jitter: Duration,
-    /// Per thousand segments.
+    /// Loss rate per thousand segments.
     pub lost: u64,
     pub duplicated: u64,
     /// Sends per thousand that fail with `Busy`.

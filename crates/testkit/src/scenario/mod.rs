@@ -46,7 +46,7 @@ pub trait Target {
 pub struct Outcome {
     /// A description of each failure; empty on success.
     pub failures: Vec<String>,
-    /// The file as it would have to be for the run to succeed, placeholders kept.
+    /// The scenario file updated to match the actual output, with placeholders preserved.
     pub rewritten: String,
 }
 

@@ -50,7 +50,8 @@ impl Provider {
         }
     }
 
-    /// Only for fuzzing: restarts the random bytes, also those of `self`, and keeps the one suite that `choose` returns.
+    /// For fuzzing only: returns a provider limited to the suite that `choose` picks. Also resets the random generator,
+    /// which is shared with `self`.
     #[cfg(not(target_os = "none"))]
     pub fn for_fuzzing(
         &self,

@@ -140,7 +140,7 @@ impl Signer for PrivateKey {
             Self::P256(_) => SignatureScheme::ECDSA_NISTP256_SHA256,
             Self::P384(_) => SignatureScheme::ECDSA_NISTP384_SHA384,
             Self::Ed25519(_) => SignatureScheme::ED25519,
-            // Every peer must support it (RFC 8446, 9.1).
+            // Every peer must support this scheme (RFC 8446, 9.1).
             Self::Rsa(..) => SignatureScheme::RSA_PSS_SHA256,
         }
     }

@@ -6,14 +6,13 @@ use super::packet::{HANDLES_MAX, TpmCommand};
 use super::pcr::PcrSelection;
 use rayos_base::digest::DIGEST_BYTES;
 
-/// TPM_GENERATED_VALUE: a restricted key only signs external data that does not start with
-/// it.
+/// TPM_GENERATED_VALUE: a restricted key refuses to sign external data that starts with this value.
 const GENERATED: u32 = 0xff54_4347;
-/// Bytes of a nonce (`TPM2B_DATA` of a TPM that knows SHA-512).
+/// Maximum nonce size (`TPM2B_DATA` on a TPM that supports SHA-512).
 pub const NONCE_BYTES_MAX: usize = 64;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256;
 pub(crate) const SIGNATURE_BYTES_MAX: usize = 128;
-/// Half of a signature on the curve P-256.
+/// Maximum size of either component (r or s) of a P-256 signature.
 const SIGNATURE_PART_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 
 const SEEDS: u64 = 10_000;
 const TIMEOUT: Duration = Duration::from_millis(10_000);
-/// From a wrong value in every second read to one in several hundred.
+/// Corruption rates, as one register read in n.
 const RATES: [u64; 6] = [2, 3, 8, 30, 100, 400];
 
 fn fuzz(mut one: impl FnMut(u64, u64, Instant, &[u8]) -> (Duration, bool)) {

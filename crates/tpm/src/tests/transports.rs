@@ -188,7 +188,7 @@ fn device_removal_is_detected_in_every_phase() {
         let ((tis_model, mut tis), (crb_model, mut crb)) = (tis(), crb());
         tis_model.set_defect(tis_model::Defect::Vanishes(after));
         crb_model.set_defect(crb_model::Defect::Vanishes(after));
-        // Two commands are more than 200 accesses.
+        // Two commands take more than 200 register accesses, so the device is gone by the third.
         for is_last in [false, false, true] {
             for response in [
                 run(&mut tis, &tis_model, START, &command(40)).result,

@@ -1,4 +1,4 @@
-//! Values by key, and power cuts while they change.
+//! Tests key-value operations, including power cuts during updates.
 
 use super::super::*;
 use super::rig::Rig;
@@ -103,7 +103,7 @@ fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     );
     assert!(rig.keys().is_empty());
     rig.run_until_idle();
-    // Directory blocks and their map remain: at most one of the 960 per key.
+    // Only directory blocks (at most one per key) and their map pages remain allocated.
     assert!(rig.volumes.counts.used() - before < 12);
 }
 

@@ -1,4 +1,4 @@
-//! Scrub and repair; members that come and go.
+//! Tests scrubbing, repair, and members that leave and rejoin.
 
 use super::super::*;
 use super::audit::audit;

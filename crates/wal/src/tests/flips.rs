@@ -9,7 +9,7 @@ use std::vec::Vec;
 const SECTORS: u64 = 16 + 8 * BATCH;
 /// Records that must survive. Some earlier ones may remain too.
 const RETAINED: core::ops::RangeInclusive<u64> = 36..=60;
-/// Bytes from one flipped bit to the next: no field of a header is left out.
+/// Distance in bytes between flipped bits; small enough to hit every header field.
 const STRIDE: usize = 4;
 
 /// The image of a log that has wrapped, been truncated and been reopened. Its last records are acknowledged but not

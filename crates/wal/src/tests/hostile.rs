@@ -133,7 +133,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
         }] += 1;
         check_usable(seed, bench, is_alike);
     }
-    // All three are reached, or the mutations are too weak.
+    // The open, damaged and failed states must all occur; otherwise the mutations are too weak.
     assert!(states[..3].iter().all(|count| *count > 50), "{states:?}");
 }
 

@@ -16,7 +16,7 @@ use xtask::qemu::devices::{Device, Role};
 const AIOQUIC: &str = "aioquic==1.9.3";
 const WITHIN: Duration = Duration::from_secs(180);
 const CHACHA20: &str = "--ciphers=NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+CHACHA20-POLY1305";
-/// Names, ngtcp2's options, and the node's counter that must rise.
+/// Test cases: the name, ngtcp2's options, and the node's counter that must increase.
 const CASES: [(&str, &str, &str); 8] = [
     (
         "transfer",

@@ -1,7 +1,7 @@
 //! Linux hosts behind two nodes: a bridge, VXLAN, NAT, a VLAN trunk, a spanning tree.
 //!
-//! Node `a` has the taps `a0` to `a3`. The first leads to the laboratory, the last to the host behind the node, and
-//! the other two to node `b`.
+//! Node `a` has the taps `a0` to `a3`: `a0` connects to the lab, `a1` and `a2` to node `b`, and `a3` to the host behind
+//! the node.
 
 use std::time::{Duration, Instant};
 

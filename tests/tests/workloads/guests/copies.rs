@@ -176,7 +176,7 @@ fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()>
     node.expect_log("web", "address")?;
     node.ask("compress level best")?;
     let mut clients = Vec::new();
-    // On fast and slow hosts, some of these delays end within the compression.
+    // Vary the delay, so that some frames arrive during compression on both fast and slow hosts.
     for delay_ms in [10, 20, 40, 80, 160, 320] {
         std::thread::scope(|scope| {
             let compressing = scope.spawn(|| node.ask("compress run").map(drop));

@@ -53,11 +53,11 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     assert_eq!(client.get()?, count + 1);
     nodes[second].expect_nothing_left()?;
 
-    // The client sends no ARP request from here on, so the bridge finds a replacement only if that announces itself.
+    // The client sends no more ARP requests, so the bridge finds a replacement VM only if the VM announces itself.
     lab.namespace().ip(&format!(
         "neigh replace 10.78.0.9 lladdr 02:00:00:00:00:09 nud permanent dev {BRIDGE}"
     ))?;
-    // The others declare a paused node dead, so it must not run the VM when it resumes.
+    // The cluster declares a paused node dead, so that node must not run the VM when it resumes.
     let third = hosting_node(&mut nodes[0])?;
     nodes[third].monitor()?.pause(Deadline::after(WITHIN))?;
     let (begun, last) = (Instant::now(), 3 - second - third);

@@ -89,7 +89,8 @@ fn a_compiled_program_that_fails_harms_nobody() {
     run().unwrap();
 }
 
-/// Programs that never wait. Some are hardly ever in their own code, and two count in a vector register.
+/// Programs that never block. Some spend nearly all their time in host code, and two keep a counter in a vector
+/// register.
 #[rustfmt::skip]
 const ENDLESS: [(&str, &str); 6] = [
     ("tree", TREE),

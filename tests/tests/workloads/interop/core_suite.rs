@@ -1,7 +1,7 @@
 //! The core tests of WebAssembly, through the compiled engine of a real machine.
 //!
-//! Each module gets an entry that checks its assertions, and runs as an HTTP handler. A trap ends an instance, so each
-//! assertion of a trap has a request of its own, which names its line.
+//! Each module gets an entry point that checks its assertions, and runs as an HTTP handler. A trap terminates the
+//! instance, so each trap assertion runs in a separate request, selected by line number.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -95,7 +95,7 @@ fn shift_field(field: &mut ModuleField<'_>) {
     }
 }
 
-/// Generated names would clash with those of the frame.
+/// Removes a generated name, which would clash with the names in `FRAME`.
 fn forget_name(field: &mut ModuleField<'_>) {
     match field {
         ModuleField::Func(it) => it.id = None,

@@ -6,7 +6,7 @@ use crate::attest::bank::{hex, parse_hex};
 /// Output of `tpm2_quote` for PCRs 0 to 15, all zero.
 const MESSAGE: &str = "ff54434780180022000b9e5cb59fec335c450957594bfab2ed7ce4ad6184493989679a2e4c284f452146001000112233445566778899aabbccddeeff00000000000024c9b6fd1667a0f782ca017dfffca38ec8eb1b00000001000b03ffff000020076a27c79e5ace2a3d47f9dd2e83e4ff6ea8872b3c2218f66c92b89b55f36560";
 const NONCE: &str = "00112233445566778899aabbccddeeff";
-/// By `tpm2_createprimary` and `tpm2_readpublic`.
+/// Generated with `tpm2_createprimary` and `tpm2_readpublic`.
 const PUBLIC: &str = "00580023000b00050072000000100018000b00030010002092e033390c4dc71237d239657e7c77433a2914a40c81537b1ee360deb36180a30020d45630da35c0e99f813e7e401790e0cb2b9dd5f7a03163fde7f3386e5bb2df9e";
 const PEM: &str = "-----BEGIN PUBLIC KEY-----
 MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEkuAzOQxNxxI30jllfnx3QzopFKQM
@@ -66,7 +66,7 @@ fn a_key_becomes_the_same_text_as_by_the_tools() {
 #[test]
 fn a_key_that_would_sign_anything_is_named() {
     let mut public = bytes(PUBLIC);
-    // The byte of the attributes with "restricted" and "sign".
+    // Clear the key's "restricted" attribute.
     public[7] &= !1;
     assert_eq!(
         Key::parse(&public).unwrap().missing_attributes(),

@@ -61,7 +61,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     });
     let mut comparisons = Vec::new();
     let mut add = |conditions: &str, measure: Measure, unit, promise, others: &[&Rc<System>]| {
-        // RayOS is measured once in a run, and shown beside each peer.
+        // RayOS is measured once per run, and that result is compared with each peer.
         let latest = Rc::new(Cell::new(None));
         let others = others.iter().map(|peer| (*peer, RatioTarget::Nothing));
         for (peer, promise) in [(&wasmtime, promise)].into_iter().chain(others) {

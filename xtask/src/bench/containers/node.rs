@@ -168,7 +168,7 @@ impl Node {
     pub fn coremark(&mut self, runtime: Runtime) -> anyhow::Result<f64> {
         let command = match runtime {
             Runtime::RayOs => {
-                // `exec` waits for the output, but needs a container to run beside.
+                // `exec` waits for the output, but requires an existing container.
                 self.execute("containers run coremark -- 0 0 0x66 1")?;
                 "containers exec coremark --"
             }

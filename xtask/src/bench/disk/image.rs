@@ -11,7 +11,7 @@ const MEBIBYTE: usize = 1 << 20;
 pub struct Image(PathBuf);
 
 impl Image {
-    /// The first and the last mebibyte stay zero, so that RayOS takes the disk for blank.
+    /// Creates the image. The first and last mebibyte stay zero, so that RayOS treats the disk as blank.
     pub fn make(directory: &Path, name: &str, mebibytes: usize) -> anyhow::Result<Image> {
         let path = directory.join(name);
         write(directory, &path, mebibytes)

@@ -102,7 +102,7 @@ fn rate_of(document: &Value, name: &str, depth: u64) -> Option<f64> {
     row[rate].as_f64()
 }
 
-/// In fio's terse format, version 3: the rates of reads and of writes, one of which is zero.
+/// Parses fio's terse format, version 3, which has a read rate and a write rate; one of them is zero.
 fn rate_in_terse(output: &str) -> Option<f64> {
     const READS: usize = 7;
     const WRITES: usize = 48;

@@ -26,7 +26,7 @@ const DISABLED_OFFLOADS: [&str; 5] = [
     "guest_ufo",
 ];
 
-/// Every frame leaves by the other card, unread: no XDP program forwards with less work.
+/// Redirects every frame to the other card without parsing it, which is the cheapest possible XDP forwarding.
 const XDP_PROGRAM: &str = r#"
 .section xdp,"ax",@progbits
 .globl cross

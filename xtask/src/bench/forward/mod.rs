@@ -1,4 +1,4 @@
-//! `bench forward`: frames from one card to another, RayOS beside Linux and the limit.
+//! `bench forward`: compares frame forwarding in RayOS and Linux.
 
 mod forwarder;
 mod traffic;
@@ -26,7 +26,7 @@ const LATENCY_LOAD: Load = Load {
     frame_bytes: 64,
     flows: 100,
 };
-/// Twice what a port of 20 Mbit/s sends.
+/// Twice the frame rate that a 20 Mbit/s port can carry.
 const FLOOD_PER_SECOND: f64 = 3300.0;
 const PROBES_PER_SECOND: f64 = 2000.0;
 
@@ -78,7 +78,7 @@ impl Testbed {
 
     fn target(&self) -> anyhow::Result<f64> {
         let linux = self.rate(self.best_linux()?)?;
-        // The limit is at least the rate that Linux reached.
+        // If Linux is faster than `ForwardingMode::Limit`, use its rate as the upper bound.
         Ok(f64::min(
             2.0 * linux,
             0.8 * self.rate(ForwardingMode::Limit)?.max(linux),

@@ -106,7 +106,7 @@ impl<'a> Traffic<'a> {
             sent = allowed;
         }
         let rate = (self.counted(ARRIVED)? - before) as f64 / started.elapsed().as_secs_f64();
-        // Nothing may be left for the next load.
+        // Let in-flight frames drain before the next load.
         thread::sleep(LOST_AFTER);
         Ok(rate)
     }

@@ -18,7 +18,7 @@ use crate::workspace::{self, Scratch};
 use crate::{examples, process};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The store's quota depends on it.
+/// The disk size determines the store's quota.
 const STORE_DISK_MIB: usize = 1024;
 const PORT: u16 = 20_000;
 const SETTINGS: &str = "heap-debug=trace store=open";

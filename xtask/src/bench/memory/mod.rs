@@ -109,7 +109,8 @@ fn boot_linux() -> anyhow::Result<Guest> {
     )
 }
 
-/// Runs the line for its system once for each program, whose number replaces `#`.
+/// Runs the `rayos` or `linux` command, depending on the guest, once per program. `#` is replaced by the program's
+/// number.
 fn run_each(guest: &mut Guest, rayos: &str, linux: &str) -> anyhow::Result<Vec<String>> {
     let execute = |number: String| match guest.is_rayos() {
         true => Ok(guest
@@ -141,7 +142,7 @@ fn start(guest: &mut Guest) -> anyhow::Result<()> {
     guest.pause()
 }
 
-/// The last count in the output of such a program.
+/// Parses the latest count of checked pages from a test program's output.
 pub fn pages_checked(output: &str) -> anyhow::Result<u64> {
     ensure!(!output.contains(" page "), "a program has failed: {output}");
     let rest = output.rsplit_once("checked ").map_or("0", |(_, rest)| rest);
@@ -169,7 +170,8 @@ fn rate(guest: &mut Guest) -> anyhow::Result<f64> {
     Ok(pages.iter().sum::<u64>() as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// zram stores incompressible pages as they are, and RayOS leaves them mapped; they count for neither.
+/// Memory cost of compressed pages. Excludes incompressible pages, which zram stores uncompressed and RayOS leaves
+/// mapped.
 fn cost(guest: &mut Guest) -> anyhow::Result<f64> {
     if !guest.is_rayos() {
         let line = "awk '{ print ($3 - 4096 * $8) / ($1 - 4096 * $8) * 1048576 }' /sys/block/zram0/mm_stat";

@@ -60,7 +60,7 @@ impl Guest {
         })
     }
 
-    /// `page_bytes` is how long nginx's page is.
+    /// Boots Linux with nginx serving a page of `page_bytes` bytes.
     pub fn boot_linux(linux: &linux::Guest, page_bytes: usize) -> anyhow::Result<Guest> {
         let namespace = network()?;
         let shape = shape(&namespace).setting(&format!(

@@ -75,7 +75,7 @@ pub fn with_servers(
         for program in programs {
             linux::copy_with_libraries(root, Path::new(program))?;
         }
-        // Names of users are looked up before the configuration's own is used.
+        // The servers look up user names, which requires `/etc/passwd` and `/etc/group`.
         fs::create_dir_all(root.join("etc"))?;
         fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
         fs::write(root.join("etc/group"), "root:x:0:\n")?;

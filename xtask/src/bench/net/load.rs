@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 
 pub const TRANSFER_BYTES: usize = 48 << 20;
 pub const ROUND_TRIPS: usize = 2000;
-/// Round trips before the measured ones: the first ones find neighbours and fill caches.
+/// Unmeasured round trips that resolve neighbours and warm the caches.
 pub const WARM_UP: usize = 100;
 
 /// Small, to measure the cost per packet rather than per byte.
@@ -43,7 +43,7 @@ fn connect(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Bytes a second into the guest, until it has read the last one.
+/// Throughput to the guest in bytes per second, timed until the guest has read all data.
 pub fn send_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
     let mut stream = connect(address, services::DISCARD)?;
     let buffer = vec![b'h'; BUFFER_BYTES];
@@ -100,7 +100,7 @@ pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
     let before = guest.discarded_datagrams()?;
     let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
     let arrived = guest.discarded_datagrams()?.saturating_sub(before);
-    // The limit counts all frames, and the host sends a few of its own.
+    // Allow a 1 % excess: the `boot_limit` guest counts all frames, including the host's background traffic.
     ensure!(
         arrived <= sent + sent / 100,
         "{arrived} of {sent} datagrams arrived, which cannot be"
@@ -115,7 +115,7 @@ fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
     let started = Instant::now();
     let mut sent = 0_u64;
     while started.elapsed() < FLOOD_FOR {
-        // A full queue on this side is not the guest's loss.
+        // Datagrams rejected by a full host queue do not count as sent.
         sent += u64::from(socket.send(&[b'h'; DATAGRAM_BYTES]).is_ok());
     }
     Ok((sent, started.elapsed()))
@@ -199,7 +199,7 @@ pub fn measure_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
 pub fn measure_handshakes(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let (began, mut done) = (Instant::now(), 0);
     let count = HANDSHAKES_AT_ONCE.to_string();
-    // Clients that connect a second time resume their session, so each round has new ones.
+    // Reconnecting clients would resume their TLS sessions, so each round uses new clients.
     while began.elapsed().as_secs() < HTTP_SECONDS {
         let mut h2load = namespace.command("h2load")?;
         h2load.args(["--h1", "-c", &count, "-n", &count, url]);

@@ -24,7 +24,7 @@ struct Task {
 const FASTER: RatioTarget = RatioTarget::AtLeast(2.0);
 const SOONER: RatioTarget = RatioTarget::AtMost(1.0);
 
-/// The only load that needs no replies, and so the only one that the limit guest supports.
+/// The only load that needs no replies, and so the only one that the `boot_limit` guest supports.
 const FLOOD: Task = Task {
     conditions: "UDP into the guest, flooded",
     unit: Unit::PerSecond("packets"),
@@ -101,7 +101,7 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: u
         ours: contender(&ours, task),
         peer: contender(&peer, task),
         unit: task.unit,
-        // Emulating a real card takes most of the time, and the same for both.
+        // With an emulated hardware card, emulation dominates the cost for both systems.
         promise: match (card, task.promise) {
             (None, promise) => promise,
             (_, RatioTarget::AtLeast(_)) => RatioTarget::AtLeast(1.0),

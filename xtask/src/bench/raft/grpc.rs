@@ -72,7 +72,7 @@ impl Client {
                 DATA if frame.stream == number => is_answered = true,
                 _ => {}
             }
-            // An error has headers only.
+            // A gRPC error response has no DATA frame.
             if frame.stream == number && frame.flags & END_STREAM != 0 {
                 ensure!(is_answered, "etcd refused a write");
                 return Ok(());
@@ -132,7 +132,7 @@ fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
     [field(1, key), field(2, value)].concat()
 }
 
-/// In protocol buffers, lengths have seven bits a byte; two bytes are enough here.
+/// Encodes a protobuf field. Its length is a varint, for which two bytes are enough here.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let length = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8];
     [&[number << 3 | 2], &length[..], bytes].concat()

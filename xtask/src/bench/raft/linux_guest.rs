@@ -38,7 +38,7 @@ echo "the server ended with $?"
 /bin/busybox sleep 1000000
 "#;
 
-/// `name` is that of the archive; `command` is a line of the guest's shell.
+/// `name` is the archive's name; `command` is a shell command to run in the guest.
 pub fn prepare(name: &str, program: &Path, command: &str) -> anyhow::Result<linux::Guest> {
     prepare_with(name, program, command, &|_| Ok(()))
 }

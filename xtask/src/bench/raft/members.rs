@@ -151,7 +151,7 @@ pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Pla
     Ok(plan_with(nodes, settings, directory, images))
 }
 
-/// The same with sparse files, for many machines.
+/// Like `plan`, but with sparse disk images, for large clusters.
 pub fn sparse_plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     for node in 1..=nodes {
@@ -195,7 +195,7 @@ impl Members {
             _disks: disks,
         };
         members.wait()?;
-        // Whether writes succeed is found out when they are measured.
+        // Warm up and ignore errors; the measured runs detect failing writes.
         let span = match members.guests {
             Guests::RayOs(_) => WRITES_FOR,
             Guests::Linux(_) => WARM_UP_FOR,

@@ -47,7 +47,7 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
     let output = process::output(&mut command, Deadline::after(Duration::from_secs(60)))?;
     ensure!(output.success, "initdb fails: {}", output.stderr);
     std::fs::write(data.join("pg_hba.conf"), "host all all all trust\n")?;
-    // It names the time zone of this host, which the guest does not have.
+    // Clear the generated configuration: it names the host's time zone, which the guest lacks.
     std::fs::write(data.join("postgresql.conf"), "")?;
     let shared = Path::new("/usr/share").join(home.strip_prefix("/usr/lib")?);
     linux_guest::prepare_with(

@@ -61,7 +61,7 @@ impl Client {
 
     /// Returns when the store has acknowledged the write.
     fn put(&mut self, key: &str) -> anyhow::Result<()> {
-        // The slots of keys that differ by a prefix alone are not independent.
+        // Reverse the second key, because keys that differ only by a prefix hash to correlated slots.
         let pair = || [key.to_string(), key.chars().rev().collect()];
         let stream = match self {
             Client::RedisPairs(stream) => return set_pair(stream, &pair()),
@@ -143,7 +143,7 @@ pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Resul
             Err(error) if deadline.is_over() => {
                 return Err(error.context(format!("{address} stores nothing")));
             }
-            // Nothing announces that a server is ready.
+            // Servers do not signal readiness, so poll.
             Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }

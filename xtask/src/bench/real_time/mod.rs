@@ -26,7 +26,7 @@ use crate::workspace::{self, Scratch};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const READS_PER_S: u64 = 1000;
 const TEST_MS: u32 = 50;
-/// As `rt bench` names them, in the order of `guest.c`.
+/// Test names as used by `rt bench`, in the order of `guest.c`.
 const TESTS: [&str; 8] = [
     "basic",
     "cooperative",
@@ -168,7 +168,7 @@ impl RealTimeGuest {
         })))
     }
 
-    /// Returns the maximum, and keeps the average.
+    /// Returns the maximum latency, and stores the average in `self.average`.
     fn latency(&mut self, seconds: u32) -> Result<f64> {
         let stream = self
             .namespace

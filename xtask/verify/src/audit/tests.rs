@@ -131,7 +131,7 @@ fn lines_that_are_missing_doubled_or_moved_are_named() {
     let trail = trail(&mut Prng::new(3), 40);
     let text = page(&trail, 0, usize::MAX);
     let lines: Vec<&str> = text.lines().collect();
-    // The line of entry n is the one at n + 1.
+    // Entry n is at line index n + 1.
     for number in 0..40 {
         let mut dropped = lines.clone();
         dropped.remove(number + 1);

@@ -201,7 +201,7 @@ fn a_delegation_is_charged_against_its_source() {
     assert_eq!(check(&mut grants, 1, 1), Err(CapabilityDenial::Concurrency));
     grants.release(permit.ticket.unwrap());
     let permit = grants.check(at(1), &request(1)).unwrap();
-    // The ticket of a removed right does not release anything of its successor.
+    // Releasing the ticket of a removed right does not affect the right that reuses its slot.
     grants.revoke(at(1), BY, root).unwrap();
     let again = grants.grant(at(1), BY, &first).unwrap();
     let held = grants.check(at(1), &request(1)).unwrap();

@@ -1,4 +1,4 @@
-//! When a flush may succeed.
+//! Tests of the conditions under which a flush may succeed.
 
 use super::*;
 
@@ -104,7 +104,7 @@ fn a_restart_between_two_requests_is_noticed_too() {
     disk.starts += 1;
     let pending = flush(IoOwner::File);
     assert_eq!(result_of(&mut queue, &mut disk, pending), GONE);
-    // Without a cache there was nothing to lose.
+    // A disk without a write cache loses no writes when it restarts.
     disk.has_write_cache = false;
     let write = write_of(IoOwner::File, 2);
     assert_eq!(result_of(&mut queue, &mut disk, write), Ok(()));

@@ -21,7 +21,7 @@ struct FakeDisk {
     waiting: VecDeque<DiskRequest>,
     done: VecDeque<DiskCompletion>,
     requests_max: usize,
-    /// Every request that touches one of these fails.
+    /// Bad sectors: any request that touches one fails.
     bad: Vec<u64>,
     /// Completes every request with `Gone`.
     is_reset: bool,
@@ -270,7 +270,7 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
         read.tenant = tenant;
         read
     };
-    // Half a mebibyte each: two at once, then one each half second.
+    // Each read is 512 KiB: two fit in the burst, and then one is admitted every 500 ms.
     for number in 0..4 {
         queue.submit(at(0), read(number, tenant)).unwrap();
     }

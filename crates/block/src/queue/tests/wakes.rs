@@ -106,7 +106,7 @@ fn throttling_does_not_make_a_request_overdue() {
         read.tenant = tenant;
         queue.submit(at(0), read).unwrap();
     }
-    // The first two are in the burst; half a mebibyte more is there after four seconds.
+    // The first two reads fit in the burst; the third must wait four seconds for another 512 KiB of tokens.
     assert_eq!(queue.view().throttled, 1);
     queue.step(at(0), Some(&mut disk));
     disk.complete(0);
@@ -193,7 +193,7 @@ fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
             1 => DiskOperation::Write,
             _ => DiskOperation::Discard,
         };
-        // Some lie beyond the end, and are refused.
+        // Some requests are beyond the end of the disk and are rejected.
         let one = request(operation, number, SECTORS - 30 + number, 1);
         queue.submit(at(hours), one).unwrap();
     }
@@ -208,7 +208,7 @@ fn merged_writes_count_once_against_the_depth() {
         let (mut queue, mut disk) = (BlockQueue::new(policy.scheduler()), FakeDisk::new());
         queue.set_depth(8);
         for number in 0..64 {
-            // Four runs of sixteen each.
+            // Four runs of sixteen adjacent writes.
             let sector = number / 16 * 512 + number % 16;
             let write = request(DiskOperation::Write, number, sector, 1);
             queue.submit(at(0), write).unwrap();

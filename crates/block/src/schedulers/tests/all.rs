@@ -1,4 +1,4 @@
-//! Tests that all twelve schedulers pass.
+//! Tests common to all twelve schedulers.
 
 use super::*;
 use crate::schedulers::IoPolicy;
@@ -37,7 +37,7 @@ impl Simulation {
             DiskOperation::WriteZeroes,
         ];
         let slack = Duration::from_millis(prng.below(1_000));
-        // Some lie beyond the end, where a disk that shrank might leave them.
+        // Some requests are beyond the end of the disk, as can happen after a disk shrinks.
         let sector = prng.below(DISK.sectors + 64);
         WaitingIo {
             slot: SlotIndex(slot),

@@ -115,7 +115,8 @@ fn bfq_keeps_a_heavy_flow_within_its_share() {
     let mut readers = vec![reader(1, IoPriority::best_effort(0), 8)];
     readers.extend((2..6).map(|tenant| reader(tenant, IoPriority::best_effort(7), 8)));
     let takes = Duration::from_micros(200);
-    // A budget is 64 requests. Weight 8 against four flows of weight 1 gives at most two turns to one.
+    // A budget is 64 requests. The flow of weight 8 gets at most two turns for each turn taken by any of the four flows
+    // of weight 1.
     let longest = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
     assert!(longest[0] <= 3 * 64, "{longest:?}");
 }

@@ -13,7 +13,7 @@ enum Fault {
     NoBus,
     /// The input buffer never empties.
     Deaf,
-    /// It never answers.
+    /// The controller never responds.
     Mute,
     /// There is always a byte to read.
     Babbling,

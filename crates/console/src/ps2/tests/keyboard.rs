@@ -48,8 +48,7 @@ const ROWS: [&[u8]; 4] = [
     ],
 ];
 
-/// All rows, each key pressed and released, a blank after each row; a blank
-/// after each key that is dead.
+/// Types every key of every row and returns the text. A space is typed after each row and after each dead key.
 fn rows(keymap: Keymap, before: &[u8], after: &[u8], dead: &[u8]) -> String {
     let mut codes = before.to_vec();
     for row in ROWS {
@@ -151,7 +150,7 @@ fn control_and_alt_make_what_a_terminal_sends() {
     assert_eq!(us(&[0xe0, ALT, 0x30]), "\x1bb");
     // Control applies to the key's letter, not its position.
     assert_eq!(typed_1(Keymap::Fr, &[CONTROL, 0x10, 0x1e]), "\x01\x11");
-    // Control with an accent key is not an accent.
+    // A dead key pressed with Control does not start an accent.
     assert_eq!(typed_1(Keymap::De, &[CONTROL, 0x29]), "\x1e");
 }
 
@@ -178,7 +177,7 @@ fn keys_that_move_send_escape_sequences() {
 fn shift_and_page_scroll_the_screen() {
     let codes = [LEFT_SHIFT, 0xe0, 0x49, 0xe0, 0xc9, 0xe0, 0x51];
     assert_eq!(typed_1(Keymap::Us, &codes), "<back><forward>");
-    // With Num Lock on, the keyboard lifts Shift itself around the key.
+    // With Num Lock on, the keyboard sends a fake Shift release before the key and a fake press after it.
     let codes = [LEFT_SHIFT, 0xe0, 0xaa, 0xe0, 0x49, 0xe0, 0xc9, 0xe0, 0x2a];
     assert_eq!(typed_1(Keymap::Us, &codes), "<back>");
 }
@@ -195,7 +194,7 @@ fn the_keypad_follows_num_lock() {
         us(&[NUM_LOCK, NUM_LOCK | UP, 0x47, 0x4c, 0x53]),
         "\x1b[H\x1b[3~"
     );
-    // Held down, the lock repeats and does not switch back.
+    // Key repeats of a held Num Lock do not toggle it again.
     assert_eq!(us(&[NUM_LOCK, NUM_LOCK, 0x48]), "\x1b[A");
     assert_eq!(us(&[LEFT_SHIFT, 0x4b]), "\x1b[D");
 }

@@ -60,7 +60,7 @@ fn text(console: &TestConsole) -> String {
     String::from(text.trim_end())
 }
 
-/// Red, green and blue of a pixel of a display in `Bgr` or `Rgb`, or grey thrice.
+/// The red, green and blue values of a pixel. For formats other than `Bgr` and `Rgb`, all three are the grey value.
 fn pixel(console: &TestConsole, x: usize, y: usize) -> [u8; 3] {
     let framebuffer = console.painter.framebuffer();
     let display = framebuffer.geometry();

@@ -108,7 +108,7 @@ fn styles_are_those_of_every_terminal() {
     assert_eq!(style_of(b"\x1b[1;31m\x1b[0m"), plain);
     assert_eq!(style_of(b"\x1b[1;31m\x1b[m"), plain);
     assert_eq!(style_of(b"\x1b[1;4;7;31;41m\x1b[22;24;27;39;49m"), plain);
-    // Colours beyond the sixteen are read whole, so what follows keeps its meaning.
+    // Colours outside the 16-colour palette are parsed completely, so that later parameters are not misread.
     assert_eq!(style_of(b"\x1b[38;5;9;48;5;200m"), (9, 0, false, false));
     assert_eq!(style_of(b"\x1b[38;2;1;4;7;1m"), (7, 0, true, false));
 }

@@ -210,7 +210,7 @@ impl Model for VirtioScsi {
 }
 
 #[derive(Default)]
-/// The field is true for an igb.
+/// A model of an Intel gigabit NIC; the field is true for the igb variant.
 pub(crate) struct E1000(pub bool);
 
 impl Model for E1000 {

@@ -27,7 +27,7 @@ const DISCARD_ALIGNMENT_AT: usize = 44;
 const ZERO_SECTORS_AT: usize = 48;
 const CAPACITY_BYTES: usize = 8;
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
-/// A capacity that does not fit 63 bits of bytes is invalid.
+/// The capacity in bytes must fit in 63 bits.
 const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR_BYTES as u64;
 
 #[derive(Clone, Copy, Default)]

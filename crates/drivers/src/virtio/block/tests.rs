@@ -411,8 +411,8 @@ fn a_removed_disk_can_be_reattached() {
     assert_eq!(driver.info().starts, 2);
 }
 
-/// Otherwise requests for the old disk would go to the new one, and the new one's contents
-/// would not be checked.
+/// If a replacement were mistaken for a reset, the old disk's requests would go to the new disk, whose contents would
+/// not be checked.
 #[test]
 fn a_replaced_disk_is_distinguished_from_a_reset_one() {
     let (_, mut driver) = rig(0);

@@ -67,7 +67,8 @@ impl ConsolePorts {
         self.flush(transport);
     }
 
-    /// Handles control messages. Returns the queues of the agent's port once, to be swapped with those of port 0.
+    /// Handles control messages. When the agent's port is first found, returns its queues for the caller to swap with
+    /// those of port 0.
     pub(crate) fn poll(
         &mut self,
         transport: &mut dyn Transport,
@@ -118,7 +119,7 @@ impl ConsolePorts {
 
     fn post_buffer(&mut self, index: usize) {
         let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
-        // There is an entry for each buffer.
+        // Cannot fail: the queue has an entry for each buffer.
         let _ = self.control[0].add(&[], &[region], index as u32);
     }
 

@@ -150,7 +150,7 @@ impl Scanout {
             };
             let response = region(RESPONSE_AT, command.response_bytes());
             let readable = region(0, length);
-            // There are two entries for each slot.
+            // The queue has two entries for each slot, so the command fits.
             if self
                 .queue
                 .add(&[readable], &[response], index as u32)

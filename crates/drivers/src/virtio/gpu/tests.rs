@@ -1,4 +1,4 @@
-//! The GPU driver shows the picture, and a faulty device does no harm.
+//! Tests of the GPU driver, with correct and faulty devices.
 
 use super::*;
 use crate::virtio::fake::FakeDevice;

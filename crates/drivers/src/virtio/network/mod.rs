@@ -289,7 +289,7 @@ impl NetworkPort for NetworkCard {
         if frame.is_some() {
             return frame;
         }
-        // Buffers that were sent meanwhile may be enough.
+        // Reclaiming the buffers of sent frames may free a suitable buffer.
         let session = Self::running(&mut self.session)?;
         match session.sender.reclaim(&mut self.frames) {
             Ok(()) => {

@@ -135,7 +135,7 @@ impl ExtraQueuePairs {
                 queue.flush(device);
             }
         }
-        // A pair that its core has locked is checked in a later tick.
+        // If a pair is locked by its core, check it in a later tick.
         let mut used = self.all.iter().take(self.steered);
         let error = used.find_map(|it| it.try_with(|it| it.session.as_ref()?.error)?);
         error.map_or(Ok(()), Err)

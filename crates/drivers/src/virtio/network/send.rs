@@ -41,7 +41,7 @@ impl VirtioTxQueue {
             size_max,
             settings.has_event_index(),
         )?;
-        // Buffers are reclaimed when they are needed, so no interrupts.
+        // Sent buffers are reclaimed on demand, so interrupts are not needed.
         queue.disable_interrupts();
         Ok(Self {
             buffers: InFlightBuffers::new(usize::from(queue.size())),
@@ -64,7 +64,7 @@ impl VirtioTxQueue {
                 .all(|it| !it.is_empty() && device_address_of(it).is_some())
     }
 
-    /// Queues an own or borrowed frame; returns it if the queue is full.
+    /// Queues an owned or borrowed frame. Returns the frame if the queue is full.
     #[inline]
     pub(crate) fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
         let flags = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
@@ -159,8 +159,8 @@ impl VirtioTxQueue {
         self.is_awaited = is_awaited;
     }
 
-    /// If the stack waits, enables an interrupt for when half of the pending frames are sent;
-    /// true if they are already.
+    /// If the stack is waiting for a buffer, requests an interrupt once half of the pending frames are sent. Returns
+    /// true if that has already happened.
     pub(crate) fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if !self.is_awaited || self.queue.in_flight() == 0 {
             return Ok(false);

@@ -92,7 +92,7 @@ fn torn_utf8(prng: &mut Prng, out: &mut Vec<u8>) {
     }
 }
 
-/// A line up to a third of a megabyte; half of the pastes are marked, and some never end.
+/// Generates a paste of up to a third of a megabyte. Half of the pastes are bracketed, and some are never terminated.
 fn pastes(prng: &mut Prng, out: &mut Vec<u8>) {
     let is_marked = prng.one_in(2);
     let has_lines = prng.one_in(2);

@@ -61,7 +61,7 @@ enum Phase {
     MakingDirectory(u32),
     /// Moving to the given directory and name.
     Moving(u32, Box<LongName>, FatLookupResult),
-    /// Clearing the new entry's mark, before freeing the clusters of the replaced file.
+    /// Clearing the new entry's `MOVING` mark, before freeing the clusters of the replaced file.
     EndingMove(SlotLocation, u32),
     Counting(FreeClusterCounter),
     /// `None` until the first step.
@@ -85,7 +85,7 @@ pub(crate) struct FileOperation {
     pub size: u64,
     /// Whether the caller has consumed any output.
     pub has_shown: bool,
-    /// Whether that output is stale because reading restarted.
+    /// Whether the output already consumed is stale because reading restarted.
     is_output_stale: bool,
     /// The running hash for `FileAction::Sum`.
     pub hasher: Hasher,

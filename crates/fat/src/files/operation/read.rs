@@ -59,8 +59,8 @@ impl FileOperation {
         }
     }
 
-    /// Starts reading, or resumes if only other files have changed. Between two steps the file cannot have been
-    /// replaced twice and have its old clusters again.
+    /// Starts reading, or resumes if only other files have changed. A replacement is always detected: to get its old
+    /// clusters back, the file would have to be replaced twice between two steps, which cannot happen.
     pub(super) fn begin_reading(&mut self, item: &FatEntry) -> Phase {
         let paused = self.paused.take();
         if let Some(reading) = paused.filter(|reading| reading.is_reading(item)) {

@@ -78,7 +78,7 @@ fn a_cyclic_directory_is_reported_instead_of_listed_for_ever() {
 
 #[test]
 fn freeing_a_cluster_with_a_split_entry_does_not_raise_the_free_count() {
-    // Its entry begins with the last byte of the table's first sector.
+    // A cluster whose FAT12 entry starts in the last byte of the table's first sector.
     const SPLIT: u16 = 341;
     let mut bench = Bench::new(FatType::Fat12);
     bench.put("FOREIGN", "").unwrap();

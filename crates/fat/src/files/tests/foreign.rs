@@ -1,4 +1,4 @@
-//! Entries as other systems write them, in several sectors and with any name.
+//! Tests of other systems' entries: arbitrary names that may span sectors.
 
 use super::bench::{Bench, FIRST};
 use super::errors::remount;
@@ -7,7 +7,7 @@ use std::vec::Vec;
 const SLOT: usize = 32;
 const UNITS_AT: [usize; 13] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
 
-/// The name's parts, the last first, and the entry itself.
+/// Encodes the long name slots in reverse order, followed by the short entry.
 fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT]> {
     let sum = |sum: u8, byte: &u8| sum.rotate_right(1).wrapping_add(*byte);
     let checksum = short.iter().fold(0, sum);
@@ -46,7 +46,7 @@ fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT
     slots
 }
 
-/// Puts a file into the root directory of FAT16, with a short name of its own.
+/// Adds a file with the given long and short names to a FAT16 root directory.
 pub(crate) fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents: &[u8]) {
     bench.receive("TAKEN", contents).unwrap();
     let taken = super::errors::slot(bench, b"TAKEN      ");

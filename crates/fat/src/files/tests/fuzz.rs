@@ -11,7 +11,7 @@ use std::vec::Vec;
 
 const SEEDS: u64 = 10_000;
 
-/// A volume with a bit of everything, and where its parts are.
+/// An undamaged volume with varied contents, and the locations of its metadata.
 struct Original {
     disk: Vec<u8>,
     sectors: u64,

@@ -1,4 +1,4 @@
-//! Power cuts at every write leave whole files, and a mount repairs the rest.
+//! Tests that power cuts leave files intact and a mount repairs the volume.
 
 use super::super::FileAction;
 use super::bench::{Bench, DiskEvent, FIRST};

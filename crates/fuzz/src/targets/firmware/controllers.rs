@@ -54,7 +54,8 @@ impl Registers for Script {
     fn write_u32(&self, _: usize, _: u32) {}
 }
 
-/// Polls the driver around each message but the first. `device` gets the message and the driver's DMA allocations.
+/// Polls the driver before and after each message except the first. `device` receives the message and the driver's DMA
+/// allocations.
 fn drive(
     kind: &ControllerKind,
     registers: SharedRegisters,
@@ -83,8 +84,8 @@ fn drive(
         .then_some(())
 }
 
-/// The first message has registers: offset and value in big-endian order. The others are DMA writes: the index of an
-/// allocation, an offset in two bytes, and data.
+/// The first message lists registers as big-endian offset and value pairs. Each later message is a DMA write: an
+/// allocation index, a two-byte offset, and data.
 fn disk(kind: &ControllerKind, register_bytes: usize, input: &[u8]) -> Option<()> {
     let parse = |&[high, low, value @ ..]: &[u8; 6]| {
         (
@@ -117,8 +118,9 @@ pub fn nvme(input: &[u8]) -> Option<()> {
     disk(&nvme::KIND, 0x2000, input)
 }
 
-/// An xHCI controller with one port. The first message is the port's speed. Each other completes a command, or else a
-/// transfer of the newest device that has one: completion code, slot or residue, and data.
+/// An xHCI controller with one port. The first message is the port's speed. Each later message holds a completion code,
+/// a slot or residue, and data. It completes the pending command, or else a pending transfer, trying the newest device
+/// first.
 pub fn usb_device(input: &[u8]) -> Option<()> {
     let port = u32::from(*input.first()?) << 10 | 3;
     // Capabilities, the status before and after the start, the page size, and the port.
@@ -136,7 +138,7 @@ pub fn usb_device(input: &[u8]) -> Option<()> {
     drive(&usb::KIND, registers, input, |message, allocations| {
         let (&[code, number], data) = message.split_first_chunk()?;
         let ([page, events], devices) = allocations.split_first_chunk()?;
-        // The offsets of the rings are the driver's.
+        // These ring offsets must match the driver's memory layout.
         let pipes = devices
             .iter()
             .rev()
@@ -151,7 +153,8 @@ pub fn usb_device(input: &[u8]) -> Option<()> {
     })
 }
 
-/// Clears the TRBs of a ring and fills their buffer. Returns the address of the one that gets the event.
+/// Clears the TRBs of a ring and fills their buffer. Returns the address of the TRB that the completion event refers
+/// to.
 fn consume(memory: &SharedMemory, ring: usize, data: &[u8]) -> Option<u64> {
     const NORMAL: u16 = 1;
     const SETUP: u16 = 2;

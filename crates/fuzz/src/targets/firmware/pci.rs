@@ -13,7 +13,7 @@ use rayos_drivers::virtio::pci::PciTransport;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// By function: the size masks of six BARs, then the registers. Only BARs are writable.
+/// For each function, the size masks of its six BARs followed by its registers. Only BARs are writable.
 struct Bus(BTreeMap<usize, Vec<Cell<u32>>>);
 
 impl ConfigSpace for Bus {

@@ -115,7 +115,8 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
     (is_done(0) && is_done(1)).then_some(())
 }
 
-/// A message is a handshake message without its length. QUIC does the encryption, so all of them can be reached.
+/// Each message is a TLS handshake message without its length. Encryption is left to QUIC, so the fuzzer can reach
+/// every handshake message.
 fn quic(input: &[u8], server_name: Option<Box<str>>) -> Option<()> {
     let (mut handshake, mut keys) = (Handshake::new(server_name, Vec::new()), None);
     let mut advance = |bytes: &[u8]| handshake.advance(config()?, bytes).ok();

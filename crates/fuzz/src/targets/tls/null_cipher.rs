@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 struct Null;
 
-/// Keeps the number and the hash of `suite`, which must be the same in every call.
+/// Returns a null cipher suite with the ID and hash of `suite`. Every call must pass the same `suite`.
 pub fn replacing(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     static SUITE: OnceLock<Tls13CipherSuite> = OnceLock::new();
     let SupportedCipherSuite::Tls13(suite) = suite;

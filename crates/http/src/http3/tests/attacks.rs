@@ -1,4 +1,4 @@
-//! Forged addresses, forbidden frames, and noise.
+//! Tests with spoofed addresses, forbidden frames and random input.
 
 use super::*;
 use crate::quic::QUIC_UNVALIDATED_MAX;

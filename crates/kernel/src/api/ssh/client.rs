@@ -312,7 +312,8 @@ impl SshClient {
                     .disconnect("another key needs a session, and yours has the most");
             }
             SshCloseReason::KeyRemoved => self.connection.disconnect("the key was removed"),
-            // A client whose sessions have ended leaves by itself; a message would replace their exit status.
+            // Send no disconnect message, which would replace the sessions' exit status. The client disconnects once
+            // its sessions have ended.
             SshCloseReason::PowerOff => {}
         }
         self.write(streams);
@@ -340,7 +341,7 @@ impl SessionChannel {
     fn on_data(&mut self, bytes: &[u8]) {
         let mut pipe = self.pipe.borrow_mut();
         pipe.counts.received_bytes += bytes.len() as u64;
-        // An ended or rejected session counts towards no limit, so it must not grow.
+        // Discard input for an ended or rejected session, whose buffer no longer counts towards any limit.
         if pipe.verdict.is_none() {
             pipe.input.extend(bytes);
             self.unconsumed += bytes.len();

@@ -113,7 +113,7 @@ pub struct Ssh {
     keys: Vec<AuthorizedKey>,
     /// Seed of the host key, once there is one.
     seed: Option<Digest>,
-    /// Settings were restored from a disk, which therefore persists ours.
+    /// Whether settings were restored from a disk, which means that the SSH settings will be persisted too.
     is_restored: bool,
     state: State,
     ports: ServicePorts,
@@ -343,7 +343,8 @@ fn tag(key: Fingerprint) -> u32 {
     evidence::fingerprint(&[&key.0])
 }
 
-/// A node without a disk has the same host key at every boot, like its certificate authority.
+/// Derives the host key seed from the cluster's authority secret, so that a diskless node has the same host key at
+/// every boot.
 fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
     let cluster = cx.get::<Cluster>();
     Some(sha256(&[

@@ -103,7 +103,8 @@ impl SshServer {
         true
     }
 
-    /// Drops an unauthenticated client of the address that has the most: the least advanced, then the oldest.
+    /// Evicts an unauthenticated client from the address with the most such clients. Prefers the client with the least
+    /// handshake progress, then the oldest.
     fn displace(&mut self, streams: &mut dyn Streams, cx: &mut SshStepContext<'_>) {
         let unauthenticated = self
             .clients
@@ -167,7 +168,8 @@ impl SshServer {
         }
     }
 
-    /// Counts a new session, or returns `None` if it must be refused. Without spare memory, each key gets one.
+    /// Admits a new session, or returns `None` if it must be refused. When memory is low, each key is limited to one
+    /// session.
     pub fn admit(&mut self, pipe: &SharedPipe, has_spare_memory: bool) -> Option<()> {
         let (client, channel) = self
             .clients
@@ -186,8 +188,9 @@ impl SshServer {
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
-    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, the key with the
-    /// most loses its longest idle connection, if it has at least two more.
+    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, evicts the
+    /// longest-idle connection of the key with the highest count, if that count exceeds the count of `key` by at least
+    /// two.
     fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
         if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
             return true;

@@ -36,7 +36,8 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
             (None, _) => settings.push((key, (*value).into())),
         }
     }
-    // A secret with whitespace would be partly shown, so such values are dropped; the empty value is then reported.
+    // Drop values that contain whitespace, because a secret would be only partly redacted. The resulting empty value is
+    // reported as a problem.
     let format_setting = |(key, value): (&str, String)| {
         // cloud-init's own keys have underscores.
         let key = key.replace('_', "-");

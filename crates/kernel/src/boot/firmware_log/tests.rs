@@ -85,7 +85,7 @@ fn a_truncated_event_or_wrong_digests_end_the_log_with_a_warning() {
     let (whole, both) = (log().len(), [SHA1, SHA256]);
     let cut = [log(), event(9, &both, b"cut")[..40].to_vec()].concat();
     let strange = padded([log(), event(9, &[SHA1, (0xc, 48)], b"strange")].concat());
-    // A bank without a digest could not be replayed.
+    // An event that lacks the digest for one PCR bank cannot be replayed.
     let few = padded([log(), event(9, &[SHA256], b"few")].concat());
     let mut huge = [log(), event(9, &both, b"huge")].concat();
     let at = huge.len() - 8;

@@ -85,7 +85,8 @@ impl Backup {
 impl Replica {
     /// Gives a waiting backup the latest snapshot if that is recent enough. Returns whether a new one is needed.
     pub fn wants_backup(&mut self) -> bool {
-        // A split that begins before the snapshot would take keys out of it.
+        // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
+        // shards.
         self.backup
             .take_if(|it| it.notify.is_closed() || it.is_waiting() && self.state.is_split());
         let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {

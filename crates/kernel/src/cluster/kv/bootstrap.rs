@@ -17,8 +17,8 @@ use rayos_raft::{
 
 /// Announcement periods: this one for an empty node, `MEMBER_PERIOD` for a member.
 const JOIN_PERIOD: Duration = Duration::from_millis(200);
-/// Every empty node announces itself to all others. To bound that load, the period is multiplied by the number of peers
-/// divided by this.
+/// Every empty node announces itself to all others. To bound that load, the announcement period is scaled by `peers /
+/// BACKOFF_PEERS`.
 const BACKOFF_PEERS: u64 = 4;
 const MEMBER_PERIOD: Duration = Duration::from_secs(1);
 /// A peer that is silent for this long is forgotten.

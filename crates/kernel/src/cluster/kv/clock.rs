@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Membership, NodeId};
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
-/// Also the period of polls while a quorum is missing.
+/// Interval between clock adjustments, and between polls while there is no quorum.
 const ADJUST_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long requests wait for a quorum of clocks. Nodes of older versions never report theirs.
@@ -47,7 +47,7 @@ struct Sample {
 
 #[derive(Default)]
 pub struct StoreClock {
-    /// Offset from the monotonic clock, like all offsets here.
+    /// The store clock's offset. All offsets in this module are relative to the monotonic clock.
     offset_ms: i64,
     own: ClockReading,
     /// The latest sample from each voter.
@@ -148,7 +148,7 @@ impl StoreClock {
         }
         self.on_reply(now, local.node, now, self.own);
         self.samples.retain(|node, sample| {
-            // A reply to a poll of an earlier boot may seem to be from the future.
+            // A reply to a poll sent before a reboot may carry a timestamp in the future.
             (sample.sent..sample.sent + SAMPLE_AGE_MAX).contains(&now)
                 && local.members.voters().any(|it| it.node == *node)
         });

@@ -58,8 +58,8 @@ impl ClusterCredential {
         (self.written, self.durable) = (None, None);
     }
 
-    /// Appends the credential to the log, and again before its record is truncated. `needed` is the oldest record that
-    /// other users of the log need; returns it, lowered to cover the credential.
+    /// Appends the credential to the log, and rewrites it before its record is truncated. `needed` is the oldest record
+    /// that other users of the log need. Returns the oldest record to retain, taking the credential into account.
     pub fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
         let is_retained = |record| needed.is_none_or(|needed| record >= needed);
         if !self.written.is_some_and(is_retained) {

@@ -19,7 +19,7 @@ use rayos_base::time::Duration;
 use rayos_peer::{CLUSTER_PORT, ClusterSendError, JoinId, JoinOutcome, JoinToken, PeerRejection};
 
 const TOKEN_TTL_MS: u64 = 3_600_000;
-/// Each token is a table that expires, named by this prefix and its ID, with one field.
+/// Each token is stored as an expiring single-field table, named with this prefix followed by the token ID.
 const TABLE_PREFIX: &str = "join:";
 const UNUSED: &str = "unused";
 /// Covers the time that a node waits for a leader.

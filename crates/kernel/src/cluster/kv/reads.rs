@@ -121,7 +121,7 @@ impl ReadQueue {
         round.map_or_else(Vec::new, |round| round.clients)
     }
 
-    /// The next timeout or, if there is a leader, resend.
+    /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
         let end = round.since + TIMEOUT;

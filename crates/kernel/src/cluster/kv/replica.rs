@@ -105,7 +105,7 @@ impl Replica {
         }
         let committed = self.raft.next_committed()?;
         let (guard, index) = (self.crash_guard, self.raft.applied());
-        // Indexes repeat in other shards and after a disk is replaced; the member identity does not.
+        // Mix in the member identity, because log indexes are not unique across shards or disk replacements.
         let id = self.raft.me().identity.reverse_bits() ^ index;
         let outcome = match committed {
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
@@ -161,7 +161,7 @@ impl Replica {
         if self.error != Some(ApplyError::EntryCrashed(index)) {
             return Err("this node has not stopped at that entry; see status".into());
         }
-        // An uncommitted entry might be the same proposal.
+        // Avoid a duplicate: an uncommitted entry might already propose this skip.
         let view = self.raft.status();
         if view.commit < view.last.index {
             return Err("earlier entries are not committed yet; try again".into());

@@ -247,7 +247,7 @@ impl RunningStore {
         let (raft, mut request) = (&self.replica.raft, Vec::new());
         KvMessage::ClockRequest(now).emit(&mut request);
         for voter in raft.members().voters().filter(|it| *it != raft.me()) {
-            // Polls are repeated.
+            // A lost message is harmless, because clock polls are periodic.
             let _ = cluster.send(voter.node.0, ClusterChannel::Store, &request);
         }
     }
@@ -400,7 +400,7 @@ impl RunningStore {
         deadlines.into_iter().flatten().min()
     }
 
-    /// The progress of the other members and its time: current on the leader, otherwise from the leader's latest
+    /// The replication progress of the other members, and when it was observed. Followers use the leader's latest
     /// report.
     pub fn peers(&self, now: Instant) -> (Instant, Vec<RaftPeerStatus>) {
         let raft = &self.replica.raft;
@@ -593,7 +593,7 @@ impl RunningStore {
 fn announce(announcement: NodeAnnouncement, node: u8, cluster: &mut Cluster) {
     let mut bytes = Vec::new();
     KvMessage::Announcement(announcement).emit(&mut bytes);
-    // Announcements are periodic.
+    // A lost announcement is harmless, because announcements are periodic.
     let _ = cluster.send(node, ClusterChannel::Store, &bytes);
 }
 

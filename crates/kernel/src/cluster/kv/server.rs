@@ -25,7 +25,8 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 pub const REDIS_PORT: u16 = 6379;
 /// Bounds accepts, so that new connections cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
-/// Fewer on a small machine. A client that sends the password first never counts.
+/// Maximum unauthenticated connections; the limit is lower on small machines. A client that sends the password first is
+/// never counted.
 const UNAUTHENTICATED_MAX: usize = 256;
 
 /// The state that serving clients needs.
@@ -210,7 +211,8 @@ impl RedisServer {
         }
     }
 
-    /// If too many connections have not authenticated, picks the oldest one of the source that has the most.
+    /// If there are too many unauthenticated connections, picks the oldest from the source address with the most such
+    /// connections.
     fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
         let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES;
         if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {

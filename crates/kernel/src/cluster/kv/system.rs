@@ -24,7 +24,8 @@ use rayos_redis::session;
 use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
 use rayos_redis::state::value::Hash;
 
-/// The reserve is a quarter of the quota. A snapshot may exceed the quota by half; incomplete entries take the rest.
+/// System tables may use a reserve of a quarter of the quota. A snapshot may exceed the quota by half, which leaves
+/// another quarter for incomplete entries.
 const RESERVE_DIVISOR: u64 = 4;
 
 impl Database {
@@ -193,7 +194,7 @@ impl SystemQueue {
     pub fn complete(&mut self, id: ClientId, result: SystemResult) {
         if let Some((_, reply)) = self.pending.remove(&id) {
             reply.send(result);
-            // The next round of reads may have waited for this one.
+            // Poll again, because the next read round may have been waiting for this request.
             self.is_due = true;
         }
     }

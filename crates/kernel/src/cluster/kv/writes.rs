@@ -194,7 +194,7 @@ impl WriteQueue {
         Some((write.client, failure))
     }
 
-    /// The next timeout or, if there is a leader, resend.
+    /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
         let again = oldest

@@ -14,7 +14,7 @@ use rayos_pbft::{BFT_MEMBERS_MAX, LedgerMember, LedgerMembers, NAME_BYTES, Publi
 /// Distinguishes bootstrap messages from consensus messages.
 const VERSION: u8 = 2;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval once the others have a ledger without this node.
+/// The announcement interval once the other nodes have bootstrapped a ledger without this node.
 const SLOW_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 /// A node that is silent for this long is forgotten.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -165,7 +165,7 @@ impl RunningLedger {
         while self.verify_jobs.len() < self.workers
             && let Some(job) = bft.next_verification()
         {
-            // Ahead of workload time slices, because other nodes are waiting.
+            // Run at a higher priority than workload time slices, because other nodes are waiting.
             let order = JobOptions {
                 priority: u8::MAX,
                 ..JobOptions::normal(cost(job.signatures()))

@@ -111,7 +111,7 @@ impl Notary {
             _ => return,
         };
         if *cx.get::<Security>().measured.root() == RootOfTrust::Unknown {
-            // The key may be in the TPM, if there is one.
+            // Wait until it is known whether there is a TPM, because the key may be stored there.
             return;
         }
         let mut replayed = core::mem::take(&mut **replayed);

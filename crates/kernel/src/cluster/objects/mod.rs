@@ -75,7 +75,8 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     if swap.writes.is_empty() {
         return update;
     }
-    // Failed nodes must be replaceable after S3 clients have filled the catalog.
+    // Only map updates are exempt from the client quota, so that failed nodes can be replaced after S3 clients have
+    // filled the catalog.
     if swap.writes.iter().all(|(field, _)| field != catalog::MAP) {
         update = update.for_client();
     }

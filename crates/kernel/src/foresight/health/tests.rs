@@ -1,4 +1,4 @@
-//! Watches over readings whose outcome is known.
+//! Tests failure prediction on readings with a known outcome.
 
 use super::signals::{CATEGORIES, Signal};
 use super::watch::{Severity, SignalReading, Watch, WatchKey};

@@ -107,7 +107,7 @@ pub struct Forecaster {
     error: i64,
     median_residual: i64,
     width: i64,
-    /// A bit for each recent sample that was far from its forecast, the newest one lowest.
+    /// Bitmap of recent samples that were far from their forecast; bit 0 is the newest.
     outliers: u128,
     /// The number of intervals that contained their sample, and the number scored.
     pub covered: (u64, u64),
@@ -235,7 +235,7 @@ impl Forecaster {
         if let Some(radius) = due.radius {
             let is_covered = residual <= radius + to_fixed(1) / 2;
             self.covered = (self.covered.0 + u64::from(is_covered), self.covered.1 + 1);
-            // The steps cancel out when nine of ten are covered (adaptive conformal inference).
+            // The adjustments cancel out when 90% of samples fall within the interval (adaptive conformal inference).
             self.width = (self.width + if is_covered { -2 } else { 18 }).clamp(64, WIDTH_MAX);
         }
     }

@@ -17,7 +17,7 @@ enum Form {
 }
 
 pub struct Resource {
-    /// Ends with the unit.
+    /// The resource name, with its unit as a suffix.
     pub name: &'static str,
     /// Name of the measurements to sum; empty if the value comes from `Totals::of_machine`.
     measurement: &'static str,

@@ -1,4 +1,4 @@
-//! Forecasts of series whose future is known.
+//! Tests forecasts on synthetic series.
 
 use super::SCALES;
 use super::forecaster::{Forecaster, Model};

@@ -201,7 +201,7 @@ async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.until(|kernel| kernel.now() >= began + THROTTLE_CHECK)
         .await;
     let (ended, after) = cx.with(|kernel, _| busy(kernel));
-    // Half-way between the new share and the old one.
+    // Allow CPU time up to the midpoint between the new share and the old share.
     let allowed = (ended.since(began).as_nanos() * 3 / 2) >> halvings;
     let exceeds = |(name, was): &(Name, Duration)| {
         after

@@ -100,7 +100,7 @@ fn target(
                 .iter()
                 .filter(|it| it.key.signal == Signal::ContainerMemory);
             let fastest = containers.max_by_key(|it| growth(it))?;
-            // A leak in the kernel is not a container's fault.
+            // Blame a container only if it accounts for most of the growth; otherwise the leak may be in the kernel.
             (growth(fastest) > growth(watch).max(0) / 2).then(|| fastest.key.subject.clone())
         }
         (RecoveryStrategy::ShedLoad, _) => {

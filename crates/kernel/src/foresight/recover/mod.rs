@@ -56,7 +56,7 @@ pub enum Outcome {
     /// The action's effect was verified.
     Done,
     Failed(String),
-    /// The warning has ended afterwards.
+    /// The warning cleared after the action.
     Cleared,
     Ineffective,
 }
@@ -161,7 +161,8 @@ impl Recovery {
             let watch = health.watch(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
             let is_warning = watch.is_some_and(Watch::is_warning);
-            // A restriction that only keeps the level from rising has to stay.
+            // Keep the incident open while the level is high, because its restriction may be all that stops the level
+            // from rising.
             if is_warning || incident.has_restricted && level > ONE / 2 {
                 incident.seen_at = now;
             }

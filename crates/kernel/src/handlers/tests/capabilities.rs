@@ -82,7 +82,7 @@ fn operations_are_allowed_only_while_granted() {
             request(capability, Constraints::NONE),
         );
         assert_eq!(admit(&mut handlers, 60_999), None);
-        // The time is only known from the request itself.
+        // Expiry is detected from the timestamp of the request itself.
         assert_eq!(
             admit(&mut handlers, 61_000),
             Some(CapabilityDenial::NotHeld)

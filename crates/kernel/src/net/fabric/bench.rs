@@ -161,7 +161,7 @@ pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -
     }));
     let measured = (nics.ready.len() == BATCH).then(|| {
         let (clock, now, mut fabric) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
-        // The node's own frames must not take this path.
+        // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);
         let mut path = DataPath {
             fabric: &mut fabric,

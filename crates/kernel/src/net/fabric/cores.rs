@@ -198,7 +198,7 @@ impl DataPath<'_> {
                     false => core.missed.push((packet, FastPathMiss::Unsupported)),
                 }
             }
-            // Frames that missed in the meantime must not be overtaken.
+            // Also retry frames that missed the cache in the meantime, to preserve frame order.
             let later = core
                 .missed
                 .extract_if(.., |it| it.1 == FastPathMiss::NoVerdict);

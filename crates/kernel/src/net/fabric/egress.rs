@@ -49,7 +49,7 @@ impl DataPath<'_> {
         let to = Mac::of(array_at(packet.frame.bytes(), 0).unwrap_or_default());
         let mut last = None;
         for index in 0..self.fabric.ports.len() {
-            // The switch knows the addresses of its workloads, so they never see frames for others.
+            // Flood unknown unicast only to uplinks, because the switch knows the addresses of all its workloads.
             if !(self.fabric.can_forward(from, index, vlan)
                 && (to.is_multicast() || self.fabric.ports[index].is_uplink()))
             {
@@ -91,7 +91,7 @@ impl DataPath<'_> {
             Offload::Segments { segment_bytes, .. }
                 if bytes > port.capabilities.segments_bytes_max
                     || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX
-// The pool has too few large buffers to queue them.
+// The pool has too few large buffers to queue unsegmented frames on a shaped port.
 || port.is_shaped && usize::from(packet.owner) == POOL =>
             {
                 return match self.send_segments(index, &packet, segment_bytes) {

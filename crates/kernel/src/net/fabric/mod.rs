@@ -170,7 +170,7 @@ impl Fabric {
             routes: Vec::new(),
             name_server: None,
             lent: [0; POOL + 1],
-            // The rest of the pool is for frames that need not wait.
+            // The rest of the pool is reserved for frames that are not queued.
             lendable: [PACKET_BUFFERS_MAX / 2; POOL + 1],
             batch: Vec::new(),
             returned: Vec::new(),

@@ -130,7 +130,7 @@ impl Fabric {
             .filter(|it| it.node.is_none());
         let leases = gateway.and_then(|it| it.leases.as_ref()).map(|pool| {
             let bound = pool.entries.iter().filter(|(_, it)| it.is_bound);
-            // Containers take an address when they start, and some do not start again.
+            // Skip container leases: a container gets an address when it starts, and some containers never restart.
             let bound = bound.filter(|(_, it)| !it.mac.is_multicast());
             Setting::Leases(
                 bound

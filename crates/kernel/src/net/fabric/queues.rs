@@ -193,7 +193,8 @@ impl PortQueues {
     /// When the rate limits let a class send; `None` if its queue is empty.
     #[inline]
     fn ready_at(&self, index: usize) -> Option<Instant> {
-        // A higher class may run up more debt, so it does not wait until a lower one's frame is paid for.
+        // A higher-priority class may overdraw the rate limiter further, so that it is not delayed by a lower-priority
+        // frame that was just sent.
         let is_ranked =
             self.discipline == QueueDiscipline::Priority || index == usize::from(BPDU_QUEUE);
         let debt = if is_ranked {
@@ -257,7 +258,7 @@ impl PortQueues {
             } else if queue.packets.count > 0 {
                 return Some(index);
             } else {
-                // A new flow becomes an old one first, or it could stay ahead for ever.
+                // Move a new flow to the old list before removing it, or it could keep its priority indefinitely.
                 queue.is_listed = list == 0;
             }
             self.flow_lists[list].pop_front();

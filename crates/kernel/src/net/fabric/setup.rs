@@ -189,7 +189,7 @@ impl DataPath<'_> {
         let subnet = match (spec.subnet, spec.vni) {
             (Some(subnet), _) => Some(subnet),
             _ if !spec.has_nat => return Ok(()),
-            // All nodes must choose the same one.
+            // Derive the subnet from the VNI, so that all nodes of the overlay choose the same subnet.
             (_, Some(vni)) => Some(private(128 | vni as u8, 0, 16)),
             _ => (0..=u8::MAX)
                 .map(|it| private(88, it, 24))
@@ -234,7 +234,7 @@ impl DataPath<'_> {
                 .to_bits()
                 + 1,
         );
-        // The same on every node, so that a workload keeps its gateway when it moves.
+        // The MAC address is the same on every node, so that a workload keeps its gateway when it migrates.
         let mac = Mac(0x0267 << 32 | u64::from(address.to_bits()));
         let port = self
             .fabric

@@ -191,7 +191,7 @@ impl SpanningTree {
         {
             self.choose_roles(now);
         }
-        // In a tunnel one peer cannot agree for all.
+        // A tunnel has several peers, so an agreement from one of them is not sufficient.
         let agrees = message.flags & AGREEMENT != 0 && index < NICS;
         let is_current =
             message.path.root == self.path.root && message.path > self.designated_vector(index);

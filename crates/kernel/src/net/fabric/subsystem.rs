@@ -179,7 +179,7 @@ impl Network {
             let mut packet = path.packet_of(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);
-            // Any replies must count as lent before the next frame takes buffers.
+            // Process replies now, so that their buffers are counted as lent before the next frame allocates more.
             path.drain_stack_frames();
             Some(())
         });

@@ -170,7 +170,8 @@ impl Fabric {
     pub(super) fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
         use PortKind::{Gateway, Tunnel};
         let (one, other) = (&self.ports[from], &self.ports[to]);
-        // Every node of an overlay has the same gateway, for its own hosts only.
+        // Never forward between the gateway and the tunnel: every node of an overlay has an identical gateway that
+        // serves only local hosts.
         from != to
             && one.network == other.network
             && !matches!(

@@ -35,9 +35,9 @@ pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
 /// Maximum hosts that a node announces; its peers learn the rest from traffic.
 const ANNOUNCED_HOSTS_MAX: usize = 64;
 
-/// Encryption between this node and one peer; `bytes` are a frame and `SEAL_BYTES`.
+/// Encryption between this node and one peer. `bytes` holds a frame followed by a trailer of `SEAL_BYTES`.
 pub trait TunnelCipher {
-    /// Frames of one queue stay in order.
+    /// Encrypts in place. Frames with the same `queue` are sent in order.
     fn seal(&mut self, queue: u8, bytes: &mut [u8]);
     /// Decrypts in place; `None` if the frame was forged, modified or replayed.
     fn open(&mut self, bytes: &mut [u8]) -> Option<()>;

@@ -1,4 +1,4 @@
-//! Responders on one link in memory.
+//! Tests of responders that share an in-memory link.
 
 use super::*;
 use rayos_dns::message::query;

@@ -84,7 +84,7 @@ fn the_sample_adds_half_the_round_trip() {
     let mut rig = Rig::new("", &[FIRST]);
     let (request, _) = rig.next_request();
     rig.now = rig.now + Duration::from_millis(1_200);
-    // The server needs one second of that.
+    // One second of the round trip is the server's processing time.
     let sample = rig.answer(request, &reply(request.2, TIME + Duration::from_secs(1)));
     let time = TIME + Duration::from_millis(1_100);
     let server = FIRST.into();
@@ -115,7 +115,7 @@ fn silent_servers_are_queried_round_robin_with_back_off() {
         assert_eq!(server, IpAddr::from([FIRST, SECOND][attempt % 2]));
         gaps.push(gap.as_millis() / 1_000);
     }
-    // Two seconds of each are spent waiting for the answer.
+    // Each gap includes the two-second reply timeout.
     assert_eq!(gaps, [0, 18, 34, 66, 130, 258, 514, 1_026, 1_026]);
     assert_eq!(rig.client.status(), NtpStatus::Querying);
     assert_eq!(rig.wire.open_sockets(), 1);

@@ -57,7 +57,7 @@ impl ServiceHost {
 
     pub fn step(&mut self, tcp: &mut Tcp, tx: &mut Tx<'_>) {
         if let Some(wanted) = self.wanted {
-            // A port that is taken is shown as not offered.
+            // If a port is already in use, its service is shown as not offered.
             let _ = self.offer(wanted, tcp, tx);
         }
         if self.services.is_idle() {

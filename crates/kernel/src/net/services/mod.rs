@@ -175,7 +175,8 @@ impl TestServices {
         }
     }
 
-    /// Aborts the oldest connection of the client with the most, if that is fair towards the incoming one.
+    /// Aborts the oldest connection of the client with the most connections, if that client holds an unfair share
+    /// compared with the incoming client.
     fn evict_for(&mut self, incoming: StreamId, streams: &mut dyn Streams) {
         let client = |id| {
             streams

@@ -1,4 +1,4 @@
-//! The services over streams and datagrams in memory.
+//! Tests of the services over in-memory streams and datagrams.
 
 use super::*;
 use core::net::{IpAddr, Ipv4Addr};
@@ -193,7 +193,7 @@ fn connections_beyond_the_limit_are_refused_and_counted() {
     let row = rig.row(TestService::Discard);
     assert_eq!(row.open, SERVICE_CONNECTIONS_MAX);
     assert_eq!(row.counters.connections_refused, 3);
-    // Another client evicts a connection of the one that holds all slots.
+    // A new client evicts a connection of the client that holds all slots.
     let address = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3));
     let other = rig.streams.dial_from(address, 9);
     rig.step();

@@ -96,7 +96,7 @@ fn fragments_that_overlap_are_never_delivered() {
     let mut other = fragment(8, 32, false);
     other[40] ^= 0xff;
     assert!(rig.inject(&other).is_empty());
-    // Not even when the right ones follow.
+    // The datagram is not reassembled even if consistent fragments follow.
     assert!(rig.inject(&fragment(0, 16, true)).is_empty());
     assert!(rig.inject(&fragment(16, 32, false)).is_empty());
     rig.run_for(Duration::from_secs(31));

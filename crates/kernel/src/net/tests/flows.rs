@@ -17,7 +17,7 @@ fn ping(source: [u8; 4], identifier: u16) -> Vec<u8> {
     ipv4(source, 1, WHOLE, &message)
 }
 
-/// A segment of the peer's port 443; the numbers are sequence and acknowledgement.
+/// A segment from the peer's port 443; `numbers` holds the sequence and acknowledgement numbers.
 fn segment(to: u16, numbers: (u32, u32), flags: u8, data: &[u8]) -> Vec<u8> {
     let mut bytes = 443_u16.to_be_bytes().to_vec();
     bytes.extend_from_slice(&to.to_be_bytes());

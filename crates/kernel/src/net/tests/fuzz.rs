@@ -117,7 +117,7 @@ fn mutate(frame: &mut Vec<u8>, others: &[Vec<u8>], prng: &mut Prng) {
     }
 }
 
-/// Makes the checksums right again, so that the mutation gets past them.
+/// Recomputes the checksums, so that the mutated frame passes verification.
 fn repair(frame: &mut [u8]) {
     if frame.len() < 34 || frame[12..14] != [8, 0] {
         return;

@@ -1,4 +1,4 @@
-//! Known bytes in, known bytes out.
+//! Golden tests: fixed input frames must produce exact output bytes.
 
 use super::rig::{OWN, OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use crate::net::ping::PingRequest;

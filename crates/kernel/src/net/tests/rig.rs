@@ -146,7 +146,7 @@ impl Rig {
         rig
     }
 
-    /// Lets everything in, so that the stack behind the firewall is what is tested.
+    /// Allows all inbound traffic, so that tests exercise the stack rather than the firewall.
     fn open_firewall(&mut self) {
         use rayos_firewall::Rule;
         use rayos_firewall::{EndpointMatch, Verdict};
@@ -249,7 +249,7 @@ pub fn arp(operation: u8, from: [u8; 6], source: [u8; 4], target: [u8; 4]) -> Ve
     ethernet([0xff; 6], from, 0x0806, &packet)
 }
 
-/// An IPv4 packet to us; `fragment` is identification, offset in bytes and more-follows.
+/// An IPv4 packet to the stack; `fragment` holds the identification, the byte offset and the More Fragments flag.
 pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: &[u8]) -> Vec<u8> {
     let (identification, offset, has_more) = fragment;
     let total = (20 + payload.len()) as u16;

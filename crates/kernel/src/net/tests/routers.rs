@@ -18,7 +18,7 @@ fn ip(text: &str) -> Ipv6Addr {
     text.parse().unwrap()
 }
 
-/// An ICMPv6 message from a neighbour; its checksum is right.
+/// An ICMPv6 message from a neighbour, with a valid checksum.
 fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let (from, to) = (IpAddr::V6(source), IpAddr::V6(destination));
@@ -37,7 +37,7 @@ fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8])
     ethernet(to, [2, 0, 0, 0, a, b], 0x86dd, &packet)
 }
 
-/// A default router for half an hour, with these options.
+/// A router advertisement with a router lifetime of 30 minutes and the given options.
 fn advertisement(options: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = std::vec![134, 0, 0, 0, 1, 0, 0x07, 0x08, 0, 0, 0, 0, 0, 0, 0, 0];
     bytes.extend(options.concat());

@@ -1,4 +1,4 @@
-//! Handshakes: each flight of the peer is a job for a worker.
+//! Runs TLS handshakes on workers, one job per flight from the peer.
 //!
 //! Addresses are served round-robin, so a flood from one delays another by only a few jobs. Within an address the
 //! oldest connection goes first, so handshakes in progress finish before new ones start.
@@ -21,9 +21,9 @@ use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
 
 /// Approximate time for a key exchange and a signature.
 const COST: Duration = Duration::from_micros(300);
-/// A TLS flight has fewer records, unless it is fragmented.
+/// Maximum records per job; enough for a whole TLS flight unless it is fragmented.
 const RECORDS_PER_JOB: usize = 8;
-/// A long upload may follow the handshake; it stays in TCP's buffer.
+/// Limits a job's input, so that a long upload following the handshake stays in TCP's buffer.
 const BYTES_PER_JOB: usize = 8 * 1024;
 
 pub type HandshakeQueueKey = (ClientKey, Instant, StreamId);

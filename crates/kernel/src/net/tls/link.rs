@@ -1,7 +1,7 @@
 //! One TLS connection: moves its records from and to TCP.
 //!
-//! Invariants: nothing is decrypted while the user has bytes to read, and nothing is encrypted while TCP has not taken
-//! the last record. So a slow side slows the other down, and a connection holds about a record each way.
+//! Invariants: nothing is decrypted while unread plaintext remains, and nothing is encrypted until TCP has accepted the
+//! previous record. This provides backpressure, so a connection buffers about one record in each direction.
 
 use super::framing::RecordFraming;
 use super::handshakes::HandshakeQueueKey;
@@ -17,7 +17,7 @@ use rayos_socket::stream::{StreamId, StreamState};
 use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection, Role, TlsError};
 
-/// rustls takes handshake messages of 64 KiB; the rest is for the headers of their records.
+/// rustls accepts handshake messages of up to 64 KiB; the remainder allows for record headers.
 const INCOMING_BYTES_MAX: usize = 96 * 1024;
 /// Added per record, so that a flood of empty records also exhausts the tick's budget.
 const RECORD_COST_BYTES: usize = 512;
@@ -32,9 +32,10 @@ pub type Reason = &'static str;
 pub enum LinkStage {
     /// The handshake waits for the peer or for a worker. Its first job creates the connection.
     Handshake(Option<Box<Connection>>),
-    /// A job has the connection.
+    /// A handshake job currently owns the connection.
     Computing,
-    /// Between nodes: the client names a port, and the server says whether it is open.
+    /// A node-to-node connection is selecting its service: the client requests a port, and the server replies whether
+    /// it is open.
     Forwarding(Box<Connection>),
     Open(Box<Connection>),
     /// Holds the reason; `None` after an abort.

@@ -83,7 +83,7 @@ impl Tls {
         self.listeners.iter().map(|it| it.port)
     }
 
-    /// The service that listens at a port without TLS.
+    /// The service listening on a plaintext port.
     fn service_at(&self, port: u16, tcp: &Tcp) -> Option<TlsService> {
         let listener = tcp
             .listeners()

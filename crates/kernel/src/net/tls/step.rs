@@ -10,7 +10,8 @@ use rayos_socket::stream::{StreamId, StreamState};
 use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection};
 
-/// Fewer than a server accepts in a tick, so that none is left waiting.
+/// Connections served per step. Lower than a server's accept limit per tick, so that no ready connection is left
+/// waiting.
 const LINKS_PER_STEP: usize = 128;
 /// How often deadlines are checked.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
@@ -223,8 +224,8 @@ impl Tls {
         }
     }
 
-    /// Evicts down to seven eighths of `allowed`. The address that holds the most goes first: its handshakes, then its
-    /// connections by memory times idle time.
+    /// Evicts connections until memory use is at most 7/8 of `allowed`. Starts with the address that uses the most
+    /// memory: first its handshakes, then its connections, ranked by memory multiplied by idle time.
     fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
         let mut held = BTreeMap::<ClientKey, usize>::new();
         for link in self.links.iter() {

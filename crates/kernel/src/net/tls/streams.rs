@@ -56,7 +56,8 @@ impl<'a> TlsStreams<'a> {
         let Some(link) = tls.links.get_mut(id) else {
             return 0;
         };
-        // Slightly more than TCP accepts, because it signals writability only after a short write.
+        // Make the record slightly larger than TCP can accept, because TCP signals writability only after a short
+        // write.
         let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
         let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
         let count = bytes.len().min(link.share(&tls.tick)).min(space);

@@ -88,7 +88,7 @@ fn set(
     let tenant = call.tenant(0);
     let resource = call.text(1).and_then(Resource::parse);
     let (Some(tenant), Some(resource)) = (tenant, resource) else {
-        // The command table has validated both.
+        // Unreachable: both arguments were validated against the command table.
         return Ok(CommandOutcome::Done);
     };
     let limit = match word {

@@ -116,7 +116,7 @@ fn numa(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         .chain(view.nodes.iter().flatten().copied())
         .collect();
     let memory = cx.memory();
-    // A node's addresses may include slots without memory.
+    // A NUMA node's address range may include holes without memory.
     let usable_in = |within: Range<u64>| {
         let usable = memory.ranges.iter().filter(|it| it.kind == "usable");
         let parts = usable.map(|it| {
@@ -162,7 +162,7 @@ fn bench(
         kernel.machine.clock_handle(),
     );
     let mut memory = Vec::new();
-    // The calls and their times take less than 1 MiB.
+    // The allocation trace and its timings need less than 1 MiB of extra memory.
     if bytes + (1 << 20) > kernel.spare_bytes() || memory.try_reserve_exact(bytes / 8).is_err() {
         return Err(NO_MEMORY.into());
     }

@@ -55,7 +55,7 @@ const RECORDED: &[&str] = &[
 ];
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Minimum row length, so that a late tick does not write two rows at once.
+/// Minimum duration of a row, so that a late tick does not write two rows at once.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
 /// The number of 1 s rows aggregated into one row.
 const DOWNSAMPLE_FACTOR: usize = 10;
@@ -179,7 +179,7 @@ impl History {
         older.chain(seconds.filter(move |row| end.is_none_or(|end| row.from >= end)))
     }
 
-    /// The newest value of a series, and the length of its row.
+    /// The newest value of a series, and the duration of its row.
     pub fn newest(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
         let row = self.seconds().next_back()?;
         let mut series = self.series.iter();

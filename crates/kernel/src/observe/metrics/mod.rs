@@ -1,6 +1,6 @@
 //! A snapshot of all metrics, for the shell and for Prometheus.
 //!
-//! Its size is bounded, because the numbers of counters, disks, interfaces and so on are.
+//! The snapshot's size is bounded, because there is a limited number of counters, disks, interfaces and so on.
 
 mod openmetrics;
 

@@ -7,7 +7,7 @@ use crate::config::alert_rule::{
 use rayos_base::fixed::Text;
 use rayos_base::time::Instant;
 
-/// Such as `disk=0`; empty where there is only one.
+/// The labels of a series, such as `disk=0`; empty if the metric has only one series.
 pub type AlertLabels = Text<48>;
 
 pub struct AlertSeries {
@@ -25,7 +25,7 @@ pub struct AlertSeries {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AlertPhase {
     Inactive,
-    /// The condition holds, but not long enough.
+    /// The condition holds, but has not yet held long enough for the alert to fire.
     Pending {
         since: Instant,
     },
@@ -37,7 +37,7 @@ pub struct Firing {
     pub since: Instant,
     pub severity: Severity,
     pub is_acknowledged: bool,
-    /// Whether a notification was sent; none is while the rule is silenced.
+    /// Whether a notification was sent. Silenced rules send no notifications.
     pub is_notified: bool,
     /// When the reading recovered, while the quiet period is still running.
     recovered_at: Option<Instant>,

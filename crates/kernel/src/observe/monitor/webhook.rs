@@ -13,7 +13,7 @@ use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
-/// An event that is to be posted, with the rule as it was then.
+/// An event queued for the webhook, with a copy of its rule at the time of the event.
 pub struct AlertNotice {
     pub event: AlertEvent,
     pub rule: AlertRule,

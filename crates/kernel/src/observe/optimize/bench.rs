@@ -344,7 +344,7 @@ impl Tables {
             }
             Series::AuditAppend => {
                 for number in 0..count {
-                    // Each text differs; otherwise they would be merged.
+                    // Use a distinct text for each event, so that the events are not merged.
                     let event =
                         TrailEvent::new(Kind::Performance, AuditVerb::Run, "optimize.bench")
                             .text(format_args!("sample {sample}, entry {number}"));

@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 /// Each level includes the optimisations of the lower ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum OptimizeLevel {
-    /// For comparison: the firewall searches its rules.
+    /// The baseline for comparisons: the firewall searches its rules without a cache.
     Search,
     /// The firewall caches verdicts and denied hosts.
     Cache,
@@ -21,7 +21,7 @@ impl OptimizeLevel {
     /// How long `Linger` waits for the next packet: a round trip in a data centre.
     pub const LINGER: Duration = Duration::from_micros(100);
 
-    /// The level with that number; the highest one if there is none.
+    /// The level with the given number, or the highest level if the number is out of range.
     pub fn of(number: u64) -> Self {
         let index = number.min(Self::MAX) as usize;
         Self::ALL[index]

@@ -74,7 +74,7 @@ pub(super) fn profiler(cx: &KernelContext) -> Result<&dyn Profiler, Failure> {
 }
 
 impl Profile {
-    /// How long cores were busy, and how long they could have been, in nanoseconds.
+    /// The cores' busy time and total available time, in nanoseconds.
     pub(super) fn busy_and_total(&self) -> (u64, u64) {
         let duration = self.end.since(self.start).as_nanos();
         (self.busy.as_nanos(), duration * self.cores)

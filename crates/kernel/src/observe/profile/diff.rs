@@ -58,7 +58,7 @@ fn difference(
 ) -> ProfileDifference {
     let share = |count: u32, of: u32| i64::from(count) * SHARE_SCALE / i64::from(of.max(1));
     let (count, all) = (before + after, samples.0 + samples.1);
-    // The variance of the difference between two shares of the same work.
+    // Pooled variance of the difference between the two shares, assuming that both profiles sampled the same workload.
     let of = u128::from(count) * u128::from(all - count) * Z_SQUARED * SHARE_SCALE.pow(2) as u128;
     let over = u128::from(all) * u128::from(samples.0) * u128::from(samples.1) * Z_SQUARED_SCALE;
     let noise = of

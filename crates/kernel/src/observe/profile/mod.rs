@@ -51,7 +51,7 @@ const HEAP_SHARE: u64 = 16;
 pub struct Profile {
     /// Sequence number since boot.
     pub number: u64,
-    /// Why it was kept.
+    /// Why the profile was retained.
     pub reason: &'static str,
     pub rate: u64,
     pub start: Instant,

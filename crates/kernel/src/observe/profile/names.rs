@@ -49,7 +49,7 @@ impl fmt::Display for FunctionName {
 pub struct FoldedStacks {
     profile: Rc<Profile>,
     names: Symbolizer,
-    /// The nodes that samples ended in.
+    /// The nodes that were the innermost frame of at least one sample.
     leaves: Vec<u16>,
 }
 

@@ -26,7 +26,7 @@ mod field {
     pub const PERIOD: u32 = 12;
 }
 
-/// The strings that every profile has; those of functions follow, two each.
+/// The fixed start of the string table. Two strings per function follow.
 const STRINGS: [&str; 5] = ["", "samples", "count", "cpu", "nanoseconds"];
 const SAMPLES_COUNT: [u64; 2] = [1, 2];
 const CPU_NANOSECONDS: [u64; 2] = [3, 4];
@@ -77,7 +77,7 @@ fn write(
         out.text(field::STRING, string)?;
     }
 
-    // A function and its only location have the same number, which is not 0.
+    // Each function has one location, and both share the same non-zero ID.
     let spots = tree.hotspots();
     let number_of = |function: u32| {
         let index = spots.binary_search_by_key(&function, |spot| spot.function);
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!((rest[0], rest.len()), (1, 5 + length + 8));
         let message = &rest[5..5 + length];
         assert_eq!(rest[5 + length..][..4], crc32(message).to_le_bytes());
-        // The sample of the functions 2 and 1, innermost first: 2 times, 20 ms.
+        // The encoded sample: stack [2, 1] (innermost first), count 2, time 20 ms.
         let sample = [0x12, 11, 0x0a, 2, 2, 1, 0x12, 5, 2, 0x80, 0xda, 0xc4, 0x09];
         assert!(message.windows(sample.len()).any(|it| it == sample));
     }

@@ -37,7 +37,7 @@ impl ProfileTrigger {
         }
     }
 
-    /// Why the profile is kept, if it is.
+    /// The reason to retain the profile, or `None` if it should be dropped.
     pub fn reason(self, profile: &Profile, slow_ticks: u64) -> Option<&'static str> {
         let (busy, all) = profile.busy_and_total();
         let is_match = match self {

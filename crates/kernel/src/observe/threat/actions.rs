@@ -35,7 +35,7 @@ const OPERATOR_ADDRESS: &str =
 pub struct ThreatRequest {
     pub at: Instant,
     pub by: Subject,
-    /// The sign and its amount; `None` for a command.
+    /// The detected sign of attack and its measured amount; `None` for a manual response.
     pub finding: Option<(Sign, u64)>,
     pub suspect: Suspect,
     pub response: ThreatResponse,
@@ -114,7 +114,7 @@ impl Threats {
 
     fn check_address(&self, cx: &KernelContext, address: IpAddr) -> Result<(), &'static str> {
         let mut interfaces = cx.get::<Network>().view().interfaces();
-        // The network of IPv6's loopback address is the unspecified one.
+        // Truncating the IPv6 loopback address to its network prefix yields the unspecified address.
         if address.is_loopback()
             || address.is_unspecified()
             || interfaces.any(|(_, it)| it.has_address(address))

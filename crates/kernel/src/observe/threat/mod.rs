@@ -231,7 +231,7 @@ impl Threats {
             let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
-        // A single scanner also raises the node-wide count.
+        // A single scanner also raises the node-wide scan count, so do not report it again as a distributed scan.
         let explains =
             |it: &ThreatEvent| (sign, it.sign) == (Sign::SpreadScan, Some(Sign::PortScan));
         if recent.any(|it| is_same(it) || explains(it)) {

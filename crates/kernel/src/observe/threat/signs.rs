@@ -1,6 +1,6 @@
 //! Signs of attacks, with their thresholds and responses.
 //!
-//! The thresholds were checked with the training seeds of `crates/sim/src/attacks`, not with those that are scored.
+//! The thresholds were checked against the training seeds of `crates/sim/src/attacks`, not the seeds used for scoring.
 
 use super::baseline::BaselineAllowance;
 use super::tally::Tolerance;

@@ -110,7 +110,7 @@ fn sampling(
     Ok(CommandOutcome::Done)
 }
 
-/// Other nodes have half a second to answer.
+/// Timeout of the command; includes the half second that other nodes have to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn show(

@@ -94,7 +94,7 @@ fn node(span: &NodeSpan) -> Value<'static> {
     }
 }
 
-/// `key=value`, each on a line.
+/// Formats the attributes as one `key=value` pair per line.
 fn attributes(span: &NodeSpan) -> String {
     let mut text = String::new();
     for (name, value) in &span.attributes {

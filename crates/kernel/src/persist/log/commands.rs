@@ -228,7 +228,7 @@ fn previous(
         }
         cx.show(|report| {
             if report.error().is_some() {
-                // The panic is known without the disk, too.
+                // Discard the disk error: the panic report does not depend on the disk.
                 report.clear();
             }
             panic.show(report);

@@ -202,7 +202,7 @@ impl Anchors {
         head.entries.saturating_sub(self.entries_anchored())
     }
 
-    /// The time of the newest anchor; the time of boot before the first one.
+    /// The time of the newest anchor, or the boot time if there is no anchor yet.
     pub fn anchored_at(&self) -> Instant {
         self.newest.map_or(Instant::ZERO, |record| record.at)
     }

@@ -49,8 +49,8 @@ impl AuditChain {
             head = ChainLink::after(&sealed.entry, sealed.hash);
         }
         let next = has_more.then_some(head.entries);
-        // The last page has the trail's own head, not the one that follows from its entries; so
-        // a verifier notices when they differ.
+        // The last page carries the trail's stored head rather than one derived from its entries, so that a verifier
+        // can detect a mismatch.
         let head = if has_more { head } else { self.head() };
         line(format_args!("{}", HeadLine { head, next }));
     }

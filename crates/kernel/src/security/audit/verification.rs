@@ -37,7 +37,7 @@ pub struct VerificationResult {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IntactChain {
     pub entries: u64,
-    /// The numbers of the first entry in the ring and of the next one to come.
+    /// The number of the oldest entry in the ring, and the number that the next entry will get.
     pub first: u64,
     pub next: u64,
     pub head: [u8; 32],

@@ -94,7 +94,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     for &subject in grants.subjects() {
         let own = rights().filter(|right| right.to == subject);
         let temporary = own.fold(CapabilitySet::NONE, |all, right| all | right.capabilities);
-        // For ADMIN the policy is checked for each command, not as a mask.
+        // ADMIN is not part of the mask, because the policy is checked for each command that needs it.
         let policy = grants.mandatory(subject).intersection(Policy::MASKED);
         table.row(cells! {
             format_args!("{subject}"),
@@ -114,7 +114,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
             },
             format_args!("{}", right.to).into(),
             format_args!("{}", right.capabilities).into(),
-            // Its own constraints and those inherited from its source.
+            // The right's own constraints, plus those inherited from its source.
             format_args!("{}", right.effective).into(),
             running_value(grants, right),
             right.expires_at.since(now).into(),

@@ -47,13 +47,13 @@ pub const fn kind_name(kind: u32) -> Option<&'static str> {
 }
 
 const SPEC_ID: &[u8; 16] = b"Spec ID Event03\0";
-/// Index, type, a SHA-1 digest and a length.
+/// Size of the legacy event header: PCR index, event type, SHA-1 digest and data length.
 const LEGACY_HEADER_BYTES: usize = 4 + 4 + 20 + 4;
-/// Class of a PC, version 2.0, 64-bit words.
+/// Platform class PC Client, specification version 2.0, 64-bit `UINTN`.
 const SPEC_VERSION: [u8; 8] = [0, 0, 0, 0, 0, 2, 0, 2];
-/// Banks of one log; real firmware has at most five.
+/// Maximum number of PCR banks in a log; real firmware has at most five.
 const BANKS_MAX: usize = 8;
-/// A sane event is smaller: the largest are partition tables of a few KiB.
+/// Maximum size of an event's data. The largest real events are partition tables of a few KiB.
 const DATA_BYTES_MAX: u32 = 64 * 1024;
 
 /// The banks of a log in order, as pairs of algorithm and digest size.

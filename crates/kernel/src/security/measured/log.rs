@@ -121,7 +121,8 @@ impl EventLog {
     ) -> Result<(), MeasureError> {
         let digests: usize = self.banks.known().map(|bank| 2 + bank.digest_bytes()).sum();
         let needed = self.bytes.len() + (16 + digests + data_bytes) * count;
-        // Anyone who causes audit entries causes anchors, so these must not crowd out launches.
+        // Anyone who generates audit entries also triggers anchors, so anchors must not use up the log space needed for
+        // launches.
         if needed > self.bytes_max || (pcr == pcr::AUDIT && self.anchor_bytes > self.bytes_max / 2)
         {
             self.refused += 1;

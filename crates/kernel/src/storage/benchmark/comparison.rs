@@ -1,4 +1,4 @@
-//! The same load with one scheduler after the other, on the real disk.
+//! Compares I/O schedulers by running the same load with each on a disk.
 //!
 //! Invariant: however a comparison ends, the disk's original scheduler is restored.
 
@@ -9,7 +9,7 @@ pub struct IoPolicyComparison {
     original: IoPolicy,
     /// The disk's current scheduler.
     applied: IoPolicy,
-    /// Index into `IoPolicy::ALL`; past the end, the original scheduler is due.
+    /// Index into `IoPolicy::ALL`; an index past the end selects the original scheduler.
     index: usize,
 }
 

@@ -47,7 +47,7 @@ pub struct DiskBenchConfig {
     /// Restrict the benchmark to one load and one depth.
     pub load: Option<&'static str>,
     pub depth: Option<usize>,
-    /// Without it only loads that read are run.
+    /// If `None`, only read loads are run.
     pub permission: Option<OverwritePermit>,
     /// If set, runs with each scheduler in turn and then restores this one.
     pub compared_with: Option<IoPolicy>,
@@ -93,7 +93,7 @@ enum AbortReason {
     Changed,
 }
 
-/// One task while it runs.
+/// The state of the running benchmark task.
 struct Load {
     started_at: Option<Instant>,
     /// Requests that must complete before the next task.
@@ -302,7 +302,7 @@ impl DiskBenchRun {
         self.current().is_none() && self.load.in_flight == 0 && has_own_scheduler
     }
 
-    /// Passes over loads that were not asked for, and over writes without permission.
+    /// Skips loads that were not requested, and write loads if there is no permit.
     fn skip(&mut self) {
         while self
             .current()

@@ -1,4 +1,4 @@
-//! The loads of a benchmark, each of which runs for a while.
+//! The timed loads that make up a disk benchmark.
 
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::limits::MEASURE_DEPTH_MAX;

@@ -1,4 +1,4 @@
-//! A benchmark ends, and writes only with permission.
+//! Tests that a disk benchmark terminates and never writes without a permit.
 
 use super::*;
 use rayos_base::disk::DiskInfo;

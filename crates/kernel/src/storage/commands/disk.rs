@@ -176,7 +176,7 @@ fn bench_writes(
     cx: &mut KernelContext,
     _: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    // Check this before asking for `force`, which would not help.
+    // Reject disks that are in use or read-only before asking for `force`, which cannot override that.
     let disk = disk_of(call, cx)?;
     let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
     let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);

@@ -127,7 +127,7 @@ fn accept_loss(
         (Some(code), Some(given)) if code != given => {
             Err("wrong code; run the command without one to see the current code".into())
         }
-        // An undamaged log returns an error.
+        // `accept_loss` returns an error if the log is not damaged.
         _ => {
             let storage = cx.get_mut::<Storage>();
             match name {

@@ -154,7 +154,7 @@ mod tests {
     fn a_stale_disk_never_wins_whatever_its_generation() {
         let all = [entry(A, 12, 2, 0), entry(B, 10, 2, 0b01)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0b01));
-        // Also if its own log marks it as stale.
+        // The same holds if the disk's own log marks it as stale.
         let all = [entry(A, 12, 2, 0b01), entry(B, 12, 2, 0b01)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0b01));
     }

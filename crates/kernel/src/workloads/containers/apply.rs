@@ -132,7 +132,8 @@ impl Update {
                 Err(failure) => failures.push(format!("service {name}: {}", failure.text)),
             }
         }
-        // Only now, because a service may need a later one to pass its probes.
+        // Wait for readiness only after starting all services, because a service's probes may depend on a later
+        // service.
         for ContainerSettings { name, .. } in &self.added {
             if failures.is_empty() && !self.outdated.is_empty() {
                 let outcome = wait_for(cx, name, DependencyCondition::Ready).await;

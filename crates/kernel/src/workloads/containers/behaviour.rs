@@ -80,7 +80,7 @@ impl Container {
                 report(SuspectAction::MemoryTrap);
                 slice.elapsed
             }
-            // A program whose wait is over at once keeps a core busy, however short its slices are.
+            // A program whose waits expire immediately keeps a core busy, however short its slices are.
             SliceOutcome::Blocked(Some(until)) if *until <= now => {
                 slice.elapsed.max(since.min(SLICE))
             }

@@ -23,7 +23,7 @@ use sha2::Sha256;
 pub struct DiskKey(Digest);
 
 impl DiskKey {
-    /// An earlier version stored such a key in the TPM when it had no entropy.
+    /// Whether the key is all zeros. An earlier version stored such a key in the TPM when it had no entropy.
     pub fn is_zero(self) -> bool {
         self.0 == [0; DIGEST_BYTES]
     }
@@ -114,7 +114,8 @@ impl DiskKeyLookup {
 
     fn locate(cx: &mut KernelContext) -> Self {
         if let Some(secret) = &cx.boot().config.disk_key {
-            // The fingerprint makes guessing slow. It is public if the token is the same, so it is not enough.
+            // The fingerprint slows down brute-force attacks, but is public if the same secret is used as the token. So
+            // the secret itself is mixed in too.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;

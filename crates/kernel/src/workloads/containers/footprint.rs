@@ -18,7 +18,7 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
     .union(WasmFeatures::TAIL_CALL)
     .union(WasmFeatures::EXTENDED_CONST);
 
-/// A vector that doubles holds its old and its new buffer for a moment.
+/// Peak memory factor of a growing vector, which briefly holds both its old buffer and one of twice the size.
 const GROWTH: usize = 3;
 /// An empty engine, and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
@@ -33,13 +33,13 @@ const COPY_BYTES: usize = 24;
 /// Cost per byte of a constant expression.
 const EXPRESSION_BYTES: usize = 96;
 
-/// Not charged, so that an ordinary program has its whole limit as linear memory.
+/// An allowance that is not charged, so that an ordinary program can use its whole limit as linear memory.
 const FREE: Footprint = Footprint {
     module_bytes: 1 << 20,
     scratch_bytes: 512 << 10,
 };
-/// Containers share a module, and a large program uses about a fifth of its worst case, because functions are translated
-/// at their first call. So only what exceeds this multiple of the limit is charged.
+/// A module's footprint is charged only beyond this multiple of the container's limit. Modules are shared between
+/// containers, and lazy translation keeps a large program at about a fifth of its worst case.
 const MODULE_OVER_LIMIT: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -87,7 +87,7 @@ fn config() -> Config {
     config
         .consume_fuel(true)
         .ignore_custom_sections(true)
-        // Each memory would get the whole limit.
+        // With multiple memories, each could grow to the container's full limit.
         .wasm_multi_memory(false)
         .set_max_recursion_depth(DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX)
@@ -156,7 +156,8 @@ impl EngineModule for Program {
     }
 }
 
-/// The limits of a container, and of the heap. wasmi checks the maxima that a module declares.
+/// Enforces the container's memory limit and checks for free heap. wasmi itself enforces the maxima that a module
+/// declares.
 struct Limits {
     memory_bytes: usize,
 }
@@ -168,7 +169,7 @@ impl ResourceLimiter for Limits {
         desired: usize,
         _: Option<usize>,
     ) -> Result<bool, LimiterError> {
-        // The memory is a vector, which may double.
+        // Linear memory is a vector, whose capacity may double when it grows.
         Ok(desired <= self.memory_bytes && heap::can_allocate(desired.max(2 * current)))
     }
 
@@ -311,7 +312,7 @@ impl Instance {
     fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
         if self.instantiated.is_none() {
             let store = &mut self.store;
-            // What runs before the program's entry cannot wait, and has one slice for all of it.
+            // Code that runs before the entry point cannot block, and must finish within one slice of fuel.
             store.set_fuel(SLICE_FUEL)?;
             let Program { linker, module, .. } = &self.program;
             let instance = self

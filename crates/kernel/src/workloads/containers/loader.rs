@@ -32,7 +32,7 @@ pub struct ProgramLoader {
     began: Instant,
     /// Heap budget for the file and its footprint.
     budget_bytes: usize,
-    /// Key of the tag, if code is cached.
+    /// The key that authenticates cached code, if code is cached.
     key: Option<DiskKey>,
     /// The cached code is tried first, then the module.
     is_trying_cache: bool,

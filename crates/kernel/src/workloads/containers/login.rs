@@ -1,4 +1,4 @@
-//! Answers a registry's 401: with a password, or with a token from its server.
+//! Answers a registry's 401 challenge with Basic or Bearer authentication.
 
 use crate::clients::commands::get;
 use crate::clients::report;
@@ -10,7 +10,7 @@ use rayos_http::Url;
 use rayos_http::websocket::base64;
 use serde_json::Value;
 
-/// The header line for a token.
+/// Builds the `Authorization` header line for a bearer token.
 pub fn bearer(token: &[u8]) -> Option<String> {
     let is_valid = token.iter().all(u8::is_ascii_graphic);
     is_valid.then(|| {
@@ -21,7 +21,7 @@ pub fn bearer(token: &[u8]) -> Option<String> {
     })
 }
 
-/// The header line for `USER:PASSWORD`.
+/// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
 pub fn basic(login: &[u8]) -> Option<String> {
     let is_valid = login.contains(&b':');
     is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))

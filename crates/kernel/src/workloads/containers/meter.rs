@@ -57,7 +57,7 @@ impl TrafficMeter {
             self.held_until = at;
             return Ok(0);
         }
-        // The kernel is charged for the frames anyway.
+        // Skip the kernel's tenant, which is already charged for the underlying frames.
         if self.tenant != Tenant::KERNEL
             && let Err(error) =
                 handlers.admit_frame(now, self.tenant, operation(bytes), || Some(port))

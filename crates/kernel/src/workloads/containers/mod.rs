@@ -200,8 +200,8 @@ impl Containers {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
 
-    /// The heap that one more program may take. Loaded programs can still grow to their footprints, and other
-    /// services allocate meanwhile.
+    /// Heap budget for loading another program. Leaves room for loaded programs to grow to their footprints, and for
+    /// other services to allocate.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
         let loaded = self.all.iter().filter_map(|it| {
             Some((

@@ -32,7 +32,7 @@ use wasmtime::{
     ResourceLimiter, Store, Val, ValType,
 };
 
-/// Half of it is for the program's own calls.
+/// Fiber stack size; half is available for the program's own call frames.
 const STACK_BYTES: usize = 256 << 10;
 /// The compiler's functions are large and call each other deeply.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
@@ -95,11 +95,12 @@ struct HostState {
     memory_bytes_max: usize,
 }
 
-/// A program, and its code if the compiler has just made it.
+/// A program, with its machine code if it was just compiled.
 type WithCode = (Program, Option<Vec<u8>>);
 
 impl Program {
-    /// Loads a module or trusted code; `None` for a module if there is no compiler.
+    /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
+    /// compiler.
     pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {

@@ -1,4 +1,4 @@
-//! Connections that programs open: in their pod or network, or by `--connect`.
+//! Outgoing connections: within a pod or network, or allowed by `--connect`.
 
 use super::Containers;
 use super::container::{Container, InstanceSlot, State};
@@ -88,7 +88,8 @@ impl Container {
         }
     }
 
-    /// Looks up the name that the program waits for. Only allowed names are sent out, because a query carries data, too.
+    /// Resolves the name that the program is waiting for. Only allowed names are sent to DNS, because a query could
+    /// leak data.
     fn look_up(&mut self, cx: &mut KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
@@ -101,7 +102,7 @@ impl Container {
                 .as_ref()
                 .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
-            // A host in the network must not take over a name that an operator has allowed.
+            // A host in the virtual network must not shadow a name that an operator has allowed.
             if let Some(address) = neighbour.filter(|_| !is_allowed) {
                 sender.send(Ok(address));
             } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {

@@ -171,7 +171,7 @@ impl Containers {
                     let image = digest_of(digest).zip(size.parse().ok());
                     if let Some((digest, size)) = image {
                         let name = Text::truncated(name);
-                        // It fitted when the snapshot was written.
+                        // The image fit in the table when the snapshot was written.
                         let _ = self.images.set(Image { name, digest, size });
                     }
                 }

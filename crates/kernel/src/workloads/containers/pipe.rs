@@ -87,7 +87,7 @@ impl Pipe {
         }
         let before = (connection.is_ended, connection.is_broken);
         connection.is_ended |= self.is_ended();
-        // A broken connection reads as ended, so it must not overtake bytes that the program still wants.
+        // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
         connection.is_broken |= self.is_closed() && connection.is_ended;
         has_changed || before != (connection.is_ended, connection.is_broken)
     }

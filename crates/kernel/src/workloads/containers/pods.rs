@@ -101,7 +101,7 @@ impl Containers {
         })
     }
 
-    /// A container's own volumes, and then the others of its pod.
+    /// The container's own volumes, followed by those of the other containers in its pod.
     pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<(Name, String)> {
         let mut volumes = settings.volumes.clone();
         let members = settings.pod.iter().flat_map(|pod| self.members(pod));

@@ -17,7 +17,7 @@ impl Containers {
         let mut added = Vec::new();
         for container in &mut self.all {
             if container.prober.as_ref().is_some_and(Sender::is_closed) {
-                // It may have ended by itself.
+                // The probe container may have exited already.
                 let _ = container.stop(now);
             }
             if container.state == State::Running {

@@ -49,7 +49,7 @@ pub(super) trait EngineModule: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
-    /// Compiled programs translate nothing.
+    /// Defaults to zero, because compiled programs need no translation by the interpreter.
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
@@ -88,7 +88,7 @@ impl Program {
         interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
     }
 
-    /// Loads a program outside of a node, with the budget of a small one.
+    /// Loads a program in a host build, with the heap budget of a small node.
     #[cfg(not(target_os = "none"))]
     pub fn new(bytes: &[u8]) -> Result<Self, ProgramError> {
         Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
@@ -132,7 +132,7 @@ impl Program {
         }
     }
 
-    /// Compiled programs have pages of their own; the memory of others is a part of the heap.
+    /// Whether the program is compiled. Compiled programs use dedicated pages; interpreted ones use the heap.
     pub fn is_compiled(&self) -> bool {
         self.code().is_some()
     }

@@ -12,7 +12,7 @@ pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
 /// The configuration of an artefact that has none.
 pub const EMPTY: &[u8] = b"{}";
-/// The CNCF's type for a layer that is a module, and those of older tools.
+/// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
 const LAYERS: [&str; 3] = [
     "application/wasm",
     "application/vnd.wasm.content.layer.v1+wasm",

@@ -27,7 +27,7 @@ impl Container {
             held.map_err(|why| format!("port {port}: {why}"))?;
         }
         for (name, _) in &self.volumes {
-            // FAT ignores case, so another spelling must not get around a rule.
+            // FAT is case-insensitive, so normalise the name to keep a change of case from bypassing a rule.
             let folder = name.to_ascii_lowercase();
             for (capability, verb) in [
                 (Capability::DiskRead, Verb::Read),

@@ -11,7 +11,7 @@ use rayos_base::time::Duration;
 use rayos_platform::arch::{clock, fiber};
 use spin::Once;
 
-/// Each end of a slice costs a tick of the control loop, so a program that is alone gets longer ones.
+/// Longer slice for a program that runs alone, since every preemption costs a control loop tick.
 const SLICE_ALONE: Duration = Duration::from_millis(32);
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);

@@ -55,7 +55,8 @@ impl Containers {
             if let Some(program) = users.find_map(|it| it.program.clone()) {
                 return self.on_loaded(now, digest, &Ok(program));
             }
-            // The scheduler removes its images by itself, and would leave their code behind.
+            // Do not cache compiled code for scheduled containers: the scheduler removes its own images, and would
+            // leave the code behind.
             let key = self
                 .secrets
                 .key

@@ -1,7 +1,7 @@
 //! Gives each pod a tenant of its own, unless `--tenant` names one.
 //!
-//! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and it is
-//! given back with the pod's last container.
+//! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
+//! released together with the pod's last container.
 
 use super::Containers;
 use super::container::Container;

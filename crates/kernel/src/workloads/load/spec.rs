@@ -6,7 +6,7 @@ use rayos_socket::packet::Endpoint;
 
 /// One hour.
 pub const SECONDS_MAX: u64 = 3_600;
-/// More per second than any current machine can do.
+/// Maximum rate per second; higher than any current machine can reach.
 pub const AMOUNT_MAX: u64 = 100_000_000_000;
 
 /// Payload bytes of a datagram; fits an Ethernet frame with an IPv6 header.

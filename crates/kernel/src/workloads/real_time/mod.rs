@@ -34,7 +34,7 @@ limits! {
     MISSES_KEPT = 64;
 }
 
-// Each core has an idle thread and a worker, and the kernel has some more.
+// Leave room for an idle thread and a worker per core, plus the kernel's other threads.
 const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {

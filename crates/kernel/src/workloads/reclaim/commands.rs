@@ -10,7 +10,8 @@ use rayos_platform::memory::control::{Fragmentation, control};
 use rayos_platform::memory::sweep::SweepMode;
 
 const PASS_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Several passes, because a running program takes back some pages while they move, and each keeps a block fragmented.
+/// Several passes are needed: a running program takes back some pages while they are being moved, and each such page
+/// keeps its block fragmented.
 const DEFRAG_PASSES: usize = 3;
 const LEVEL: Argument = required("LEVEL", ArgumentKind::Keyword(&CompressionLevel::NAMES));
 const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReclaimPolicy::NAMES));

@@ -1,7 +1,7 @@
 //! Copies the plan's images to every node, so that any of them can take over.
 //!
-//! Limits: a node fetches one image at a time, and has one in memory for others.
-//! Invariant: an image is stored only if it has the digest that the plan names.
+//! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
+//! image is stored only if its digest matches the plan.
 
 use super::records::{decode, encode};
 use super::state::{NodeNumber, ScheduleState};
@@ -276,7 +276,7 @@ impl Fetch {
                 {
                     return Err("it is too large for this node's memory".into());
                 }
-                // A node needs a moment to read the file, so it is asked several times before the next one is.
+                // A node needs time to read the file, so retry it several times before trying the next node.
                 if from.is_none() || *tries % 4 == 3 {
                     *from = holders(state, &digest).min_by_key(|node| Some(*node) <= *from);
                 }

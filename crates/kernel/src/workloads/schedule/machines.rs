@@ -77,7 +77,7 @@ impl MachineAgent {
             .as_mut()
             .filter(|it| !self.started.contains_key(&it.replica.id))
         {
-            // If the machine arrived now, nothing would stop it.
+            // Abort the migration: the VM is no longer tracked here, so nothing would stop it if it arrived.
             active
                 .failure
                 .get_or_insert_with(|| "it has stopped".into());

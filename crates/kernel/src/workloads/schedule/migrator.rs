@@ -98,7 +98,7 @@ impl Migrator {
                 Ok(true) => None,
                 Err(why) if !is_source => Some(MigrationOutcome::Missed(why)),
                 Err(why) if mover.has(replica) => Some(MigrationOutcome::Kept(why)),
-                // This node may have handed it over before a reboot.
+                // This node may have handed the replica over before a reboot.
                 Err(_) => Some(MigrationOutcome::Left(None)),
             };
             self.known.insert(migration.number, outcome);

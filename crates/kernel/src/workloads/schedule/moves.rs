@@ -45,7 +45,7 @@ async fn watch<T>(
     }
 }
 
-/// Finds a replica by its name, or by that of its service if it is the only one.
+/// Finds a replica by name. A service name also works if the service has only one replica.
 fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Failure> {
     let staying = state.plan.replicas.iter().filter(|it| !it.is_leaving());
     let mut named = staying.filter(|it| it.name() == name || it.service == name);

@@ -115,7 +115,7 @@ impl ServiceSpec {
             containers: 1,
             gpus: 0,
             network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
-            // Other files are in memory.
+            // Only volumes use disk space; a container's other files are in memory.
             disk_bytes: settings
                 .disk_bytes
                 .filter(|_| !settings.volumes.is_empty())

@@ -75,7 +75,7 @@ pub struct CandidateNode {
     load: Resources,
     /// Measured CPU or link usage exceeds 90%, regardless of reservations.
     is_saturated: bool,
-    /// Replicas of the request's group that stay there.
+    /// Number of up-to-date replicas of the request's group that will remain on this node.
     members: i64,
     has_conflict: bool,
 }
@@ -223,13 +223,13 @@ impl<'a> PlacementRequest<'a> {
             let capacity = of(&node.capacity);
             (after.min(capacity).saturating_mul(WHOLE as u64) / capacity.max(1)) as i64
         };
-        // Memory cannot be used without being reserved.
+        // Memory use never exceeds the reservation, so the measured load is not needed.
         let (cpu, memory) = (share(CPU, CPU(&node.load)), share(MEMORY, 0));
         let all =
             cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
         let by_group = match self.needs.placement {
             Placement::Spread | Placement::AntiAffinity => node.members,
-            // A partition that spread out would leave no node to the others.
+            // Pack `Partition` replicas too: spreading one service would leave no nodes for the group's other services.
             Placement::Cluster | Placement::Partition => -node.members,
         };
         let by_strategy = match strategy {

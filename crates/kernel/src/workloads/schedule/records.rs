@@ -1,7 +1,7 @@
 //! The scheduler's state in the system keyspace: three tables.
 //!
-//! A plan is a field named by its number, never overwritten, and only the highest number counts. So of two leaders
-//! that build on the same plan, one loses, and a late write changes nothing.
+//! Each plan is stored in a field named by its number and is never overwritten; only the highest number counts. If two
+//! leaders build on the same plan, only one succeeds, and a late write has no effect.
 
 use super::lease::NodeLeases;
 use super::state::{

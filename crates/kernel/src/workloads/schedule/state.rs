@@ -99,7 +99,7 @@ pub enum PlacementStrategy {
     FirstFit,
     /// The fullest node.
     BestFit,
-    /// Of the nodes in use, the one whose free CPU and memory stay most alike, so that neither is stranded.
+    /// Among the nodes in use, the one whose free CPU and memory remain most balanced, so that neither is stranded.
     BinPack,
 }
 
@@ -193,7 +193,7 @@ pub enum ReplicaPhase {
     Leaving(u64),
 }
 
-/// A container on a node. It never changes its revision: another one replaces it.
+/// A container on a node. Its revision never changes; an update replaces the replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Replica {
     pub id: ReplicaId,
@@ -280,7 +280,7 @@ pub struct Rollout {
     pub target: ServiceTemplate,
     /// The last version of which all replicas were ready.
     pub stable: Option<ServiceTemplate>,
-    /// The one that was stable before that.
+    /// The stable version that preceded `stable`.
     pub previous: Option<ServiceTemplate>,
     /// A revision that was rolled back, and why.
     pub rejected: Option<(u32, ReplicaCrash)>,
@@ -297,7 +297,7 @@ impl Rollout {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// One more than that of the plan from which it was computed.
+    /// Sequence number, one higher than that of the preceding plan.
     pub number: u64,
     pub last_id: ReplicaId,
     pub rollouts: BTreeMap<String, Rollout>,
@@ -373,7 +373,7 @@ pub struct ScheduleState {
 impl ScheduleState {
     pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {
         match self.reports.get(&replica.node)?.replicas.get(&replica.id) {
-            // It was ready when the migration began, and has left since.
+            // The replica was ready when the migration began, and has since left the source node.
             None | Some(ReplicaStatus::Starting) if replica.migration.is_some() => {
                 Some(&ReplicaStatus::Ready)
             }

@@ -110,7 +110,7 @@ pub async fn retry<R>(
     }
 }
 
-/// Reads, writes or flushes a volume; `data` is as long as the write.
+/// Reads, writes or flushes a volume. For a write, `data` must cover the whole transfer.
 pub async fn transfer(
     cx: &mut TaskContext,
     transfer: VolumeTransfer,

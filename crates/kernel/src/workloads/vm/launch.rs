@@ -142,7 +142,7 @@ impl Guests {
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, (by, digest))?;
             if is_scheduled {
-                // Switches may still send frames to the node of the VM that this one replaces.
+                // Announce the VM, because switches may still send its frames to the node where its predecessor ran.
                 running.link.iter_mut().for_each(GuestLink::announce);
             }
             Ok(())

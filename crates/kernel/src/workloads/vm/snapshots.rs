@@ -20,8 +20,8 @@ use rayos_base::time::Duration;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_volumes::{VolumeChange, VolumeKind, VolumeName, VolumeOperation};
 
-/// Number of a snapshot's last record if the next chunk holds the SHA-256 of all earlier chunks. Old snapshots have no
-/// digest.
+/// As the number field of a snapshot's last record, indicates that the next chunk holds the SHA-256 of all earlier
+/// chunks. Old snapshots have no digest.
 const HAS_DIGEST: u32 = 1;
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.

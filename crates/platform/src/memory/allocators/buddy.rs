@@ -20,7 +20,8 @@ const STARTS: [u64; WORD_ORDER as usize] = [
 pub struct Buddy<'a> {
     /// A set bit is a free unit.
     words: &'a mut [u64],
-    /// The order of the largest block plus 1, or 0. The root is at 1, and the second half is for the words.
+    /// Per node, the order of the largest free block plus 1, or 0 if there is none. The root is at index 1; the second
+    /// half holds the leaves, one per bitmap word.
     tree: &'a mut [u8],
 }
 
@@ -94,7 +95,7 @@ impl<'a> Buddy<'a> {
         if let Some(bit) = below.checked_ilog2() {
             return Some(last / 64 * 64 + bit as usize);
         }
-        // Up to the nearest subtree on the left that has a free unit, and down its right side.
+        // Climb to the nearest subtree on the left that has a free unit, then descend to its rightmost free unit.
         let mut node = self.words.len() + last / 64;
         while node > 1 && (node.is_multiple_of(2) || self.tree[node - 1] == 0) {
             node /= 2;

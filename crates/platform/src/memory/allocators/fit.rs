@@ -115,7 +115,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     #[inline]
     fn find_good(&mut self, units: u32, slack: u32) -> Option<u32> {
         let mut bin = bin_of(units);
-        // Every block in a bin above that of the padded size fits.
+        // Any block in a higher bin than the padded size's bin is large enough.
         for tried in 1..=TRIES + 2 {
             bin = self.next_bin(bin)?;
             let block = self.heads[bin];

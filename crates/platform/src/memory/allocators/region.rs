@@ -23,7 +23,7 @@ pub struct Strategy {
     pub name: &'static str,
     pub time: &'static str,
     pub used_for: &'static str,
-    /// The region keeps its tables at the start of the memory, which has at least 64 KiB.
+    /// Creates a region over at least 64 KiB of memory, keeping its tables at the start.
     pub manage: for<'a> fn(&'a mut [u64]) -> Box<dyn Region + 'a>,
 }
 

@@ -240,7 +240,7 @@ impl<'a> Slabs<'a> {
     }
 }
 
-/// Free objects of one core or thread, with their number, by class.
+/// Per-core or per-thread cache: a free list and its length for each size class.
 pub struct Cache([(FreeList, usize); CLASSES]);
 
 static CACHED_MAX: [u8; CLASSES] = {

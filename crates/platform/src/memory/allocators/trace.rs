@@ -8,7 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::alloc::Layout;
 
-/// Calls that are timed together for the median; a single one is shorter than reading the clock.
+/// Number of calls timed together for the median; a single call takes less time than reading the clock.
 const GROUP: usize = 32;
 /// Each call's fastest round is used, which filters out interrupts.
 const ROUNDS: usize = 5;

@@ -53,7 +53,7 @@ pub fn statistics() -> Option<CompressionStatistics> {
 /// A compressed page in 62 bits: 48 for its first chunk, 12 for its length, 2 for its kind.
 pub(super) struct CompressedPage(u64);
 
-/// Holds the tables that a batch of pages shares.
+/// A page encoder whose tables are reused across a batch of pages.
 pub(super) struct Compressor(codec::Encoder);
 
 impl Compressor {

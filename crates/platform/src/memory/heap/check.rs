@@ -66,7 +66,7 @@ pub fn is_on() -> bool {
     with(|_| ()).is_some()
 }
 
-/// The layout with header and canary, and the offset of the block in it.
+/// Metadata stored immediately before each block.
 fn padded(layout: Layout) -> Option<(Layout, usize)> {
     let offset = layout.align().max(size_of::<Header>());
     let bytes = layout.size().checked_add(offset + CANARY.len())?;
@@ -200,7 +200,7 @@ pub fn visit_sites(visit: &mut dyn FnMut(&AllocationSite)) -> Option<()> {
     (0..SITES).try_for_each(|index| with(|it| it.sites[index]).map(|site| visit(&site)))
 }
 
-/// Commits each kind of heap error once, harmlessly.
+/// Deliberately triggers each kind of heap error once, without causing damage.
 #[inline(never)]
 pub fn inject_errors() -> Option<()> {
     const LAYOUT: Layout = Layout::new::<[u8; 1000]>();

@@ -100,7 +100,7 @@ fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u
     {
         match space.map_huge(frames, address, run, PageProtection::Write) {
             Ok(()) => return Ok(HUGE_PAGE_BYTES),
-            // Small pages were here before, and their table stays.
+            // This range was previously mapped with small pages, and their page table is never freed.
             Err(_) => frames.free(run, HUGE_PAGE_FRAMES, FramePurpose::Heap),
         }
     }

@@ -108,7 +108,7 @@ pub(super) fn share_bytes() -> u64 {
 }
 
 pub fn set_reserved_bytes(bytes: u64) {
-    // Whole mebibytes change rarely, so most calls take no lock.
+    // Update only when the value crosses a MiB boundary, so that most calls take no lock.
     if RESERVED_BYTES.swap(bytes, Relaxed) >> 20 != bytes >> 20 {
         update_reserve();
     }
@@ -166,7 +166,8 @@ impl Local {
     }
 }
 
-/// Returns 0 if there is no memory. A thread that moves meanwhile uses another core's cache, under its lock.
+/// Returns 0 if out of memory. If the thread migrates during the call, it uses its previous core's cache, which is
+/// protected by a lock.
 #[inline]
 fn allocate(layout: Layout) -> usize {
     let found = LOCALS[cores::index()].with(|local| {
@@ -189,7 +190,7 @@ fn grow(layout: Layout) -> usize {
     };
     let bytes = (layout.size() + padding).next_multiple_of(extent);
     let mapped = extents::map(bytes).or_else(|| {
-        // The frames of several free blocks may add up to enough.
+        // Unmapping the free extents may release enough frames for this allocation.
         (bytes as u64 <= FREE_BYTES.load(Relaxed) + owner::unused_bytes()).then_some(())?;
         unmap_free(usize::MAX);
         HAS_SURPLUS.store(true, Relaxed);

@@ -1,4 +1,4 @@
-//! `heap-debug=trace`: records the calls of the heap from boot on.
+//! `heap-debug=trace`: records heap allocations and frees from boot onwards.
 //!
 //! Limits: the recording takes 1/32 of the memory, and ends when that is full.
 
@@ -22,7 +22,7 @@ pub fn start(total_bytes: u64) -> Result<(), MemoryError> {
     Ok(())
 }
 
-/// Passes `address` through.
+/// Records a heap event and returns `address` unchanged.
 #[cold]
 pub fn record(address: usize, allocated: Option<Layout>) -> usize {
     EVENTS.with(|events| {

@@ -87,7 +87,7 @@ impl HardDisk {
         let last = access.sector.saturating_add(access.sectors.max(1)) - 1;
         self.track = last / TRACK_SECTORS;
         let crossed = self.track - access.sector / TRACK_SECTORS;
-        // The skew is how far the platter turns while the head crosses.
+        // The skew is the platter's rotation while the head moves to the next track.
         access.sectors.saturating_add(crossed * SKEW_SECTORS)
     }
 
@@ -172,7 +172,7 @@ mod tests {
         }
         let took = now.since(begin).as_micros() / 199;
         assert!((220..260).contains(&took), "{took}");
-        // After a pause there is a track in the buffer and no more.
+        // After a pause, the read-ahead buffer holds exactly one track.
         let late = now + Duration::from_secs(1);
         let all = disk.service(late, &read(200 * 64, 4_800));
         let took = all.since(late).as_nanos();

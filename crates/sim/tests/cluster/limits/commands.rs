@@ -1,4 +1,4 @@
-//! The work and the memory of commands.
+//! Tests the work and memory limits of commands.
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
 use rayos_redis::commands::{GROUPS, KeySpec};

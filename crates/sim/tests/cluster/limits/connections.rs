@@ -1,4 +1,4 @@
-//! The memory of connections, and the work of their subscriptions.
+//! Tests the limits on connection memory and subscription work.
 
 use super::{QUOTA, Store, encode, numbered, transaction};
 

@@ -1,6 +1,6 @@
-//! Planted bugs, which show that the runs can fail.
+//! Deliberately injected bugs, to show that the simulation detects them.
 //!
-//! Each rewrites a node's calls on the network into those that a buggy node would send.
+//! Each bug is simulated by rewriting a node's network calls into those that a buggy node would send.
 
 use super::runs::{Tally, run};
 use rayos_kernel::cluster::kv::ProposalId;
@@ -72,7 +72,7 @@ impl Bug {
 #[test]
 fn every_planted_bug_is_found() {
     use Bug::*;
-    // Each with a seed that is known to find it.
+    // Each bug is paired with a seed that is known to expose it.
     for (bug, first) in [
         (CommitIsDropped, 0),
         (AbortCommits, 2),

@@ -176,7 +176,7 @@ impl World {
             &mut machine.disk,
             self.now + machine.ahead,
         );
-        // A tick takes time, so that things arrive together.
+        // Ticks take time, so that several inputs can arrive before the next one.
         machine.paused_until = self.now + Duration::from_micros(self.latency_us / 2);
         if let Some((_, through)) = disk.flush.take_if(|it| it.0 <= self.now) {
             disk.log.flush(through);

@@ -1,11 +1,11 @@
-//! Garbage at every kind of port, and floods of addresses.
+//! Tests malformed frames on every kind of port, and address floods.
 
 use super::site::{Host::Wire, *};
 use rayos_base::prng::Prng;
 
 const FRAMES: u64 = 100_000;
 
-/// Frames that get far into the data path.
+/// Fuzzing seeds: frames that reach deep into the data path.
 fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
     let inside = (own, [2, 0x67, 10, 88, 0, 1]);
     let out = [[10, 88, 0, 2].into(), [192, 0, 2, 99].into()];

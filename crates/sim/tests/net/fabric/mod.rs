@@ -1,4 +1,4 @@
-//! Virtual networks of whole kernels, with the test as every host.
+//! Tests virtual networks on whole kernels; the test emulates all hosts.
 
 mod hostile;
 mod overlays;

@@ -6,7 +6,7 @@ const BYTES_PER_S: f64 = 12_500_000.0;
 const STEP_US: u64 = 20;
 const STEPS: u64 = 25_000;
 
-/// A DSCP, the bytes of a frame, and the steps between two frames.
+/// A traffic stream: DSCP, frame size in bytes, and interval between frames in steps.
 type Stream = (u8, usize, u64);
 const FLOOD: Stream = (8, 1514, 3);
 const CONTROL: Stream = (48, 100, 37);

@@ -1,4 +1,4 @@
-//! Nodes with four cards each, and hosts that send what the test builds.
+//! Test rig: nodes with four NICs each, and hosts that send crafted frames.
 
 use rayos_base::time::Duration;
 use rayos_kernel::net::network::Network;
@@ -21,7 +21,7 @@ pub const fn mac(number: u32) -> Mac {
 pub enum Host {
     /// The test's own port on that segment.
     Wire(usize),
-    /// A virtual machine of a node, with the number of its address.
+    /// A virtual machine: its node, and the number from which its MAC address is derived.
     Machine(usize, u32),
 }
 
@@ -32,7 +32,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// Each node with the segments of its cards. Node `n` has 192.0.2.`n+1` on the first.
+    /// `nodes` lists the segment of each NIC of each node. Node `n` has 192.0.2.`n+1` on its first NIC.
     pub fn new(nodes: &[[usize; 4]], is_cluster: bool) -> Self {
         let count = nodes.iter().flatten().max().unwrap() + 1;
         let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
@@ -78,7 +78,7 @@ impl Site {
             .take()
     }
 
-    /// A counter of the data path, or the frames that it has dropped for this reason.
+    /// Returns the number of frames dropped for the reason `name`, or else the data path counter of that name.
     pub fn count(&mut self, node: usize, name: &str) -> u64 {
         let report = self.report(node, "netio");
         let dropped = report[1]["rows"]
@@ -146,7 +146,7 @@ impl Site {
         self.receive(to)
     }
 
-    /// How often the frame arrives unchanged.
+    /// Sends the frame and returns the number of unmodified copies that arrive.
     pub fn copies(&mut self, from: Host, frame: &[u8], to: Host) -> usize {
         self.exchange(from, frame, to)
             .iter()
@@ -206,7 +206,7 @@ impl Site {
     }
 }
 
-/// An IPv4 packet with right checksums.
+/// Builds an IPv4 packet with valid checksums.
 pub fn packet(
     (from, to): (Mac, Mac),
     [source, destination]: [Ipv4Addr; 2],
@@ -302,7 +302,7 @@ pub fn query(name: &str) -> Vec<u8> {
         .collect()
 }
 
-/// From the peer 192.0.2.99 to the first node, in overlay 42.
+/// Wraps `inner` in a VXLAN packet for overlay 42, from the peer 192.0.2.99 to the first node.
 pub fn vxlan(card: Mac, inner: &[u8]) -> Vec<u8> {
     udp(
         (mac(99), card),

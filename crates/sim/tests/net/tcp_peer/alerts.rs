@@ -1,4 +1,4 @@
-//! Alerts that are posted to a program of the peer.
+//! Tests posting alerts to an HTTP server on the peer.
 
 use crate::net::tcp_peer::http::read;
 use crate::net::tcp_peer::lab::{Lab, PEER};
@@ -10,7 +10,7 @@ const PORT: u16 = 9093;
 const TAKEN: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 const BUSY: &str = "HTTP/1.1 503 Busy\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n";
 
-/// The body of a request, once all of it is there.
+/// Returns the request body once it is complete.
 fn body(request: &[u8]) -> Option<&[u8]> {
     let text = std::str::from_utf8(request).unwrap();
     let (head, body) = text.split_once("\r\n\r\n")?;

@@ -1,4 +1,4 @@
-//! The kernel's web server and its client, which speak to a program of the peer.
+//! Tests the kernel's HTTP server and client against the peer.
 
 use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, SEEDS};
 use rayos_base::seeds::seeds;
@@ -75,7 +75,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
             }
             sent == answer.len()
         });
-        // The end of the body is the end of the connection.
+        // Closing the connection marks the end of the body.
         lab.peer.socket(call).close();
         let output = lab.answer();
         assert_eq!(

@@ -111,13 +111,13 @@ impl Lab {
         self.answer()
     }
 
-    /// Types a command whose answer needs a program of the peer.
+    /// Enters a command that cannot complete until the peer responds.
     pub fn type_line(&mut self, command: &str) {
         self.world.serial(0).take_arrived();
         self.world.feed(0, format!("{command}\n").as_bytes());
     }
 
-    /// The answer to what was typed.
+    /// Returns the output of the command entered with `type_line`.
     pub fn answer(&mut self) -> Value {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.world.run_with(&mut self.peer, TIMEOUT, |world, _| {

@@ -1,4 +1,4 @@
-//! Bytes in both directions, each of them compared.
+//! Tests transfers in both directions, verifying every byte.
 
 use crate::net::tcp_peer::lab::{LOSSES, Lab, SEEDS};
 use crate::net::tcp_peer::stream::PatternStream;
@@ -8,7 +8,7 @@ use rayos_kernel::config::service::TestService;
 
 const BYTES_MAX: u64 = 100_000;
 
-/// Sends something to the echo service, closes that half, and reads until the kernel closes its own.
+/// Sends data to the echo service, shuts down writing, and reads until the kernel's FIN.
 fn run_echo(seed: u64) -> Lab {
     let mut lab = Lab::new(seed);
     lab.inject_faults(&LOSSES);

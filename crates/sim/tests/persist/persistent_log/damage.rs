@@ -1,4 +1,4 @@
-//! Bit flips in the volume log: one is repaired, and a loss is shown before it is accepted.
+//! Tests repair and loss reporting after bit flips in the volume log.
 
 use crate::persist::persistent_log::rig::Rig;
 use rayos_base::disk::SECTOR_BYTES;
@@ -69,7 +69,7 @@ fn a_flipped_bit_in_the_volume_log_loses_nothing_and_is_logged() {
 fn a_loss_is_reported_everywhere_and_shown_before_it_is_accepted() {
     let mut rig = rig();
     let batches = batches(&mut rig);
-    // The last record but one: it changed the first volume, and the last the second.
+    // Corrupt the second-to-last record, which changed the first volume. The last record changed the second volume.
     for sector in batches[batches.len() - 2] {
         flip(&mut rig, sector, 100);
     }

@@ -99,7 +99,7 @@ fn tampered_sectors_are_detected() {
     assert!(!answer.has_succeeded, "{}", answer.text);
     let earlier = rig.run("audit earlier").text;
     assert!(earlier.contains("damaged"), "{earlier}");
-    // Until somebody accepts the loss.
+    // The log stays damaged until the loss is accepted.
     assert!(rig.run("storage logs").text.contains("are lost"));
     rig.accept_loss("audit");
     let answer = rig.run("audit verify");

@@ -10,7 +10,7 @@ use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
 use rayos_wal::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
 
-/// Sectors of the region, in which everything is written twice, and of the longest batch.
+/// Sizes in sectors of the log region, which holds two copies, and of the largest batch.
 pub const REGION: u64 = 16 + 2 * 90;
 const BATCH: usize = 6;
 const FIRST: u64 = 5;
@@ -95,7 +95,7 @@ impl Bench {
         bench
     }
 
-    /// The log on that disk, which has not begun to recover.
+    /// Opens the existing log on `disk` without running recovery yet.
     pub fn on(disk: SimDisk, model: Model) -> Self {
         let mut disk = OneDisk(disk);
         let mut queues = BlockQueues::default();

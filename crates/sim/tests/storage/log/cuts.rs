@@ -1,4 +1,4 @@
-//! Power cuts: nothing that was acknowledged is lost, nothing is invented.
+//! Tests that power cuts neither lose acknowledged records nor add any.
 
 use crate::storage::log::bench::{Bench, settings};
 use rayos_base::prng::Prng;

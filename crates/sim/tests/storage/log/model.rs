@@ -1,14 +1,13 @@
 //! A naive model of a log's possible contents after a power cut.
 
-/// Records by their numbers, from 1 on, in all the versions that may be on the disk.
+/// Every version of the record sequence that may be on disk. Records are numbered from 1.
 #[derive(Clone, Default, Debug)]
 pub struct Model {
-    /// The last is the one that the log shows; the others are from before a truncation
-    /// that is perhaps not on the disk yet.
+    /// The last version is current; earlier versions predate a truncation that may not be durable yet.
     versions: Vec<Vec<Vec<u8>>>,
-    /// Records up to here must be there.
+    /// Records up to this number must survive a power cut.
     durable: usize,
-    /// Records from here on must be there.
+    /// Records from this number on must be retained.
     keep_from: usize,
     /// Every record ever appended.
     everything: Vec<(u64, Vec<u8>)>,
@@ -91,7 +90,7 @@ impl Model {
         recovered.iter().any(|(lsn, bytes)| !is_known(*lsn, bytes))
     }
 
-    /// The reason why a power cut cannot have left `recovered`, if any.
+    /// Returns the reason if `recovered` is not a valid state after a power cut.
     pub fn violation(&self, recovered: &[(u64, Vec<u8>)]) -> Option<String> {
         let Some((first, _)) = recovered.first() else {
             let is_needed = self.durable >= self.keep_from;

@@ -153,7 +153,7 @@ fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
 
 #[test]
 fn an_outgoing_connection_migrates_with_its_container() {
-    // `pulse`, but to the echo service of the third node.
+    // Patch `pulse` to write to the third node's echo service instead of stdout.
     let imports = r#"(import "wasi_snapshot_preview1" "sock_open" (func $open (param i32 i32 i32) (result i32)))
         (import "wasi_snapshot_preview1" "sock_connect" (func $connect (param i32 i32 i32) (result i32)))
         (data (i32.const 16) "\18\00\00\00\04\00\00\00\0a\4d\00\03") (memory "#;
@@ -193,7 +193,7 @@ fn memory_files_and_a_connection_migrate_over_a_bad_network() {
         reorder_one_in: 10,
         ..Faults::default()
     });
-    // The client is on the source, on neither node, and on the destination.
+    // As the container migrates, the client's node is in turn the source, uninvolved, and the destination.
     for count in 1..10 {
         let page = world.answer_of(0, "net fetch http://one.mesh:8000/");
         assert!(

@@ -1,4 +1,4 @@
-//! The cluster's scheduler: alone over a modelled log, and in whole kernels.
+//! Tests the cluster scheduler on a modelled log and in whole kernels.
 
 mod kernels;
 mod migration;

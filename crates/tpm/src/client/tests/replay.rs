@@ -78,7 +78,7 @@ fn an_extended_pcr_is_the_hash_of_its_old_value_and_the_digest() {
         let expected = if pcr == 8 { second } else { [0; 32] };
         assert_eq!(Hex(value).0, expected, "{pcr}");
     }
-    // One for each of four banks and two extensions.
+    // Two extend operations increment the counter once for each of the four banks.
     assert_eq!(after.update_counter, before.update_counter + 8);
 }
 

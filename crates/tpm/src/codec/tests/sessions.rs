@@ -66,7 +66,7 @@ fn is_command_valid(before: &Session, code: Code, command: &[u8], secret: &[u8])
         let hash = command_hash(code, handles, &public.name(), parts.parameters);
         before.clone().verify_command(secret, &hash, &area)
     };
-    // The name changes with the first write, and the recording has both.
+    // The first write changes the index's name, and the recording contains both names.
     is_valid(&public) || {
         public.attributes |= crate::codec::nv::attribute::WRITTEN;
         is_valid(&public)

@@ -165,7 +165,8 @@ impl SftpUpload {
         }
     }
 
-    /// Frees a partly written value by restarting it. If that fails, the key's next put frees it.
+    /// Frees a partly written value by starting a new put at offset 0. If that fails, the key's next put frees the
+    /// value.
     pub async fn abort(self, cx: &mut TaskContext) {
         if let SftpLocation::Key(volume, key) = &self.location
             && self.received > BLOCK_BYTES as u64

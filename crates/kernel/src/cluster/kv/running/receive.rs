@@ -49,7 +49,7 @@ impl RunningStore {
             match KvMessage::parse(message) {
                 Ok(KvMessage::ClockRequest(sent)) => {
                     KvMessage::ClockReply(sent, self.clock.reading()).emit(&mut reply);
-                    // Polls are repeated.
+                    // A lost reply is harmless, because clock polls are periodic.
                     let _ = cluster.send(from, ClusterChannel::Store, &reply);
                 }
                 Ok(KvMessage::ClockReply(sent, reading)) => {
@@ -139,7 +139,7 @@ fn send_progress(now: Instant, raft: &Raft, node: u8, cluster: &mut Cluster) {
     if raft.peers().next().is_some() {
         let mut bytes = Vec::new();
         KvMessage::Progress(&progress::emit(now, raft.peers())).emit(&mut bytes);
-        // Reports are periodic.
+        // A lost report is harmless, because reports are periodic.
         let _ = cluster.send(node, ClusterChannel::Store, &bytes);
     }
 }

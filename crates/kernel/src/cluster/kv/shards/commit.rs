@@ -126,7 +126,7 @@ impl HubHandle {
         let is_committed = match self.call(primary, &ShardOperation::Resolve(id)).await {
             Ok(ShardResponse::Committed) => true,
             Ok(ShardResponse::Aborted) => false,
-            // A shard is deleted only when it has no decisions.
+            // A shard is deleted only when it holds no commit decisions, so treat the transaction as aborted.
             _ if self.directory().is_deleted(primary) => false,
             _ => return,
         };

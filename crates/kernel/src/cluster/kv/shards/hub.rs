@@ -313,7 +313,8 @@ impl HubHandle {
                 }
                 .to_entry();
                 match self.call_once(shard, false, part).await {
-                    // If the part has not arrived, the next one is refused.
+                    // Continuing after an unknown outcome is safe: if this part was lost, the shard rejects the next
+                    // part.
                     Ok(ShardResponse::Done) | Err(Failure::Unknown) if !is_last => offset = end,
                     result => return result,
                 }

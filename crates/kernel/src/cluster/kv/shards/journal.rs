@@ -145,7 +145,7 @@ impl Shards {
             group.retention.update(raft, log.durable);
             oldest = oldest.min((group.retention.needed_from, Some(group.replica_id)));
         }
-        // A long record fits only into an empty batch, so each replica comes first in turn.
+        // A long record fits only into an empty batch, so the replicas take turns at writing first.
         let (start, count) = (self.write_cursor % self.groups.len(), self.groups.len());
         let mut has_written = false;
         for (skip, take) in [(start, count), (0, start)] {

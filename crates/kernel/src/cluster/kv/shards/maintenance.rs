@@ -18,7 +18,7 @@ use rayos_redis::sharding::{
 use rayos_redis::state::StoreState;
 
 const REPORT_PERIOD: Duration = Duration::from_millis(300);
-/// A coordinator that takes longer is presumed dead. If it is not, its transaction begins again.
+/// A coordinator that takes longer than this is presumed dead. If it is still alive, it retries the transaction.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn member_of(replica: &ShardReplica) -> Member {
@@ -212,8 +212,8 @@ impl Shards {
                 .config
                 .quota
                 .saturating_sub(self.groups.values().map(|it| it.bytes).sum()),
-            // Together they may use three times the first shard's log. That memory is free because a split store cannot
-            // restore a backup.
+            // The replicas' logs may together use three times the first shard's log budget. That memory is free because
+            // a split store cannot restore a backup.
             replicas_max: 3 * self.config.settings.log_bytes_max / LOG_BYTES_MIN,
             led,
             stopped,

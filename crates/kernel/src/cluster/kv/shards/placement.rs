@@ -9,7 +9,7 @@ use rayos_redis::sharding::{
     BLOCKS, FIRST_SHARD, ShardDirectory, ShardId, ShardPlacement, ShardReplica, SlotTransfer,
 };
 
-/// About this much data is frozen at a time.
+/// Approximate amount of data per slot transfer, during which its keys are frozen.
 const TRANSFER_BYTES: u64 = 512 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -359,7 +359,7 @@ impl ShardHub {
         }
         let held = |node: &u8| self.load(directory, &|it| it.is_on(*node));
         let led = |node: &u8| self.load(directory, &|it| it.leader == *node);
-        // A move has to gain more than the load fluctuates.
+        // Move only if the improvement exceeds normal load fluctuation.
         let is_worthwhile = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
         requests.extend(directory.shards.iter().filter_map(|(&shard, placement)| {
             let from = placement.staying().map(|it| it.node).max_by_key(held)?;

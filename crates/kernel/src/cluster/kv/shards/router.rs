@@ -15,7 +15,8 @@ use rayos_redis::sharding::{
     keys_of, shard_of,
 };
 
-/// A pipeline of writes that changes its shard this often is faster as one transaction, which also keeps its order.
+/// A write pipeline that switches shards at least this many times runs as one transaction, which is faster and
+/// preserves the order.
 const CHANGES_MIN: usize = 6;
 
 pub fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> Vec<u8> {

@@ -21,7 +21,7 @@ use rayos_base::unit::Unit;
 
 /// Free heap required to create the fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
-/// A connection takes about 150 bytes, so they get a seventh of the spare heap at most.
+/// A connection takes about 150 bytes, so connections use at most a seventh of the spare heap.
 const SPARE_BYTES_PER_CONNECTION: usize = 1024;
 const NO_MEMORY: &str = "not enough free memory; see mem";
 const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
@@ -109,7 +109,7 @@ fn parse_rate(word: &str) -> Option<RateShaper> {
     if word == "none" {
         return Some(RateShaper::default());
     }
-    // `mbit` is to bits what `mb` is to bytes.
+    // A trailing `it`, as in `mbit`, turns a unit of bytes into a unit of bits.
     let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
     let rate = Quantity::parse(word, Unit::BytesPerSecond)?.whole()? / bits;
     (rate >= 1000).then_some(RateShaper::new(Some(rate)))

@@ -172,7 +172,7 @@ fn set_state(
             "suspend" => (NetworkState::Suspended, format!("suspended network {name}")),
             "resume" => (NetworkState::Active, format!("resumed network {name}")),
             _ if switch.has_containers() => return Err("containers use it; stop them first".into()),
-            // The rule would apply to the next network that gets the interface's number.
+            // A leftover firewall rule would apply to the next network that reuses the interface index.
             _ if switch
                 .gateway
                 .as_ref()

@@ -13,7 +13,7 @@ pub struct SyslogMessage<'a> {
     pub time: Option<WallTime>,
     /// The address of this node, or `-`.
     pub host: &'a str,
-    /// Lets the receiver see what it has missed (RFC 5424, 7.3.1).
+    /// Sequence ID, which lets the receiver detect lost messages (RFC 5424, 7.3.1).
     pub sequence: u64,
     pub content: SyslogContent<'a>,
 }

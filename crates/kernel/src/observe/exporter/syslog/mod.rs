@@ -228,7 +228,7 @@ impl Syslog {
         // Copy the records first, because the log is locked during the visit.
         let mut records = Vec::<Record, { LINES_PER_TICK / 2 }>::new();
         cx.log().visit_from(*record, |it| {
-            // The others are taken next time.
+            // Records that do not fit are collected by the next call.
             let _ = records.push(it.clone());
         });
         for it in &records {

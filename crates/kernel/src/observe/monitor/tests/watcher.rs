@@ -1,4 +1,4 @@
-//! When an alert fires, when it ends, and when it must do neither.
+//! Tests of the conditions under which alerts fire and resolve.
 
 use crate::config::alert_rule::{AlertRule, Severity};
 use crate::observe::monitor::series::AlertPhase;
@@ -213,7 +213,7 @@ fn latency_is_the_mean_since_the_last_evaluation() {
     assert_eq!(evaluate(&[900, 900]), NOTHING);
     assert_eq!(evaluate(&[10, 25]), NOTHING);
     assert_eq!(evaluate(&[20, 21]), ["firing warning 20.5 ms"]);
-    // Nothing was done, so nothing was slow.
+    // An interval without events has no latency, so no alert fires.
     assert_eq!(evaluate(&[]), NOTHING);
     assert_eq!(evaluate(&[]), NOTHING);
     assert_eq!(evaluate(&[]), ["resolved warning unknown"]);
@@ -278,7 +278,7 @@ fn a_silenced_rule_notifies_only_after_the_silence() {
     assert_eq!(rig.level(1, 1), ["resolved silently warning 1"]);
     assert_eq!(rig.level(3, 9), ["firing silently warning 9"]);
     assert_eq!(rig.level(1, 9), ["escalated critical 9"]);
-    // An announced alert's resolution is announced even during a silence.
+    // If an alert was announced, its resolution is announced too, even while the rule is silenced.
     rig.watcher.silence("r", rig.now + Duration::from_secs(30));
     assert_eq!(rig.level(1, 1), ["resolved critical 1"]);
     assert!(!rig.watcher.silence("x", rig.now));

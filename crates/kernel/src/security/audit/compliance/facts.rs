@@ -49,7 +49,7 @@ pub struct AnchorFacts {
     /// Whether any anchor has succeeded.
     pub is_anchored: bool,
     pub entries_unanchored: u64,
-    /// The time of the newest anchor; the time of boot without one.
+    /// The time of the newest anchor, or the boot time if there is no anchor yet.
     pub at: Instant,
 }
 

@@ -45,7 +45,7 @@ pub struct Violation {
     pub requirement: Requirement,
     pub reason: &'static str,
     pub began: Instant,
-    /// `None` while it lasts.
+    /// `None` while the violation is ongoing.
     pub ended: Option<Instant>,
 }
 

@@ -146,7 +146,7 @@ impl Requirement {
     }
 }
 
-/// Unknown before the first anchor, unless that one is overdue.
+/// The result is unknown until the first anchor, unless the first anchor is overdue.
 fn evaluate_anchors(now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
     let Some(anchors) = facts.anchors else {
         return ComplianceStatus::Unknown;

@@ -118,7 +118,8 @@ fn a_repeated_boot_number_starts_no_new_boot() {
     records.iter().for_each(|record| summary.replay(record));
     let here = summary.last.expect("three boots");
     let again = encode_start(&here, Some(&here)).to_vec();
-    // Appended to the whole trail, and as the first record to carry the boot number.
+    // Append the repeated start record to the full trail, and to a truncated trail in which no other record has the
+    // boot number.
     for dropped in [0, records.len() - 2] {
         let mut records = records[dropped..].to_vec();
         records.push(again.clone());

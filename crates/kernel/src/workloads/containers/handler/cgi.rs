@@ -9,7 +9,7 @@ use rayos_base::limits::HTTP_HEADERS_MAX;
 use rayos_http::{HttpError, RequestHead, StatusCode, unescape};
 use serde::{Deserialize, Serialize};
 
-/// The node frames messages itself, so these are passed on in neither direction.
+/// Framing headers, which are stripped in both directions because the node frames messages itself.
 const FRAMING: [&str; 4] = [
     "connection",
     "content-length",
@@ -68,7 +68,7 @@ pub fn variables(
 }
 
 fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
-    // `X_User` could pass for `X-User`, and libraries take `HTTP_PROXY` for a setting (CVE-2016-5385).
+    // `X_User` could spoof `X-User`, and libraries interpret `HTTP_PROXY` as their proxy setting (CVE-2016-5385).
     if name.contains('_') || name.eq_ignore_ascii_case("proxy") || is_framing(name) {
         return;
     }

@@ -167,7 +167,7 @@ impl HttpHandler {
         wasi.reopen(self.descriptors.clone());
         wasi.exchange.input = VecDeque::new();
         let output = wasi.exchange.output.replace(Vec::new());
-        // Others may be waiting for a connection.
+        // Disable keep-alive if no connection slot is free, because other clients may be waiting.
         client.options.keeps_alive &= wasi.connections.has_free_slot();
         let response = result.and_then(|()| {
             let output = output.ok_or((

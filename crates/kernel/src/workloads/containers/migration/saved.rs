@@ -46,7 +46,7 @@ pub struct SavedLinks {
 }
 
 impl Links {
-    /// Takes the connections of that address out of TCP.
+    /// Removes the connections with the local address `address` from TCP, and returns their saved state.
     fn save(&mut self, now: Instant, address: IpAddr, ports: &[u16], tcp: &mut Tcp) -> SavedLinks {
         let mut used = Vec::new();
         self.streams.retain(|link| {

@@ -133,7 +133,7 @@ impl MigrationSource {
         cx: &mut KernelContext,
     ) -> Result<bool, ProgramError> {
         let now = cx.now();
-        // A probe's connection would break.
+        // Wait for a running probe, because migrating would break its connection.
         let is_probed =
             !container.links.pipes.is_empty() && now.since(transfer.progress_at) < STOPPED_TIMEOUT;
         let Some(instance) = container.instance() else {

@@ -22,7 +22,7 @@ pub const UNEXPECTED: &str =
 /// Messages, in protocol order.
 #[derive(Serialize, Deserialize)]
 pub enum MigrationMessage {
-    /// The destination has an instance ready for that migration.
+    /// Announces that the destination has an instance ready for `migration`.
     Hello {
         version: u32,
         migration: u32,
@@ -141,7 +141,8 @@ impl MigrationStream {
     fn fill(&mut self, wanted: usize, cx: &mut KernelContext) -> Result<bool, ProgramError> {
         let (bytes, read) = &mut self.incoming;
         if bytes.len() < wanted {
-            // Short messages decide who runs the container, and must not be refused.
+            // Short messages skip the memory check: they decide which node runs the container, so they must not be
+            // refused.
             if wanted > 1024 && COPIES * wanted > cx.spare_bytes() {
                 return Err("the destination is short of memory".into());
             }

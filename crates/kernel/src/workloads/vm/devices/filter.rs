@@ -1,6 +1,7 @@
 //! The packet rules of one machine, checked on the core that runs it.
 //!
-//! Invariant: frequently hit rules only overtake rules with the same verdict, so no decision changes.
+//! Invariant: a frequently hit rule moves ahead only of rules with the same verdict, so reordering never changes a
+//! decision.
 
 use super::packet::{ETHERNET_BYTES, ip_header};
 use alloc::vec::Vec;

@@ -76,7 +76,7 @@ fn smoltcp_accepts_software_segmented_frames() {
 
 #[test]
 fn a_card_sends_only_under_its_own_address() {
-    // The third asks for a checksum that would replace a part of the address.
+    // The third case requests a checksum that would overwrite part of the source address.
     for (at, patch, sent) in [
         (0, &[][..], 1),
         (18, &[1], 0),
