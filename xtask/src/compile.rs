@@ -1,4 +1,4 @@
-//! `compile`: makes machine code of WebAssembly programs, on the host.
+//! `compile`: compiles WebAssembly programs to machine code on the host.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,7 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
     if let Some(compiler) = COMPILER.get() {
         return Ok(compiler);
     }
-    // It is built in a third of the time without optimisation, and programs are small.
+    // The unoptimised compiler builds in a third of the time, and is fast enough for small programs.
     let target = build(host_build("dev"))?;
     Ok(COMPILER.get_or_init(|| target.join("debug/rayos-compiler")))
 }
@@ -123,7 +123,7 @@ pub fn setting(name: &str, code: &[u8]) -> String {
     format!("{name}={digest}")
 }
 
-/// The one setting for several compiled programs.
+/// A single boot setting that makes a node trust all of `programs`.
 pub fn trust_all(programs: &[Compiled]) -> String {
     let digests = programs
         .iter()

@@ -18,7 +18,7 @@ pub const VERIFY: &str = "xtask-verify";
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-// The other program reads them, `--help` included.
+// Arguments passed unchanged to the delegated program, including `--help`.
 #[derive(clap::Args, Debug)]
 #[command(disable_help_flag = true)]
 pub struct ForwardedArgs {

@@ -1,6 +1,6 @@
-//! `drill` and `train`: failures and attacks on purpose.
+//! `drill` and `train`: inject failures and attacks.
 //!
-//! The real machine is here; the simulated ones are in `rayos-sim`.
+//! This module runs the drill on a real kernel; the simulated drills are in `rayos-sim`.
 
 use std::fs::File;
 use std::process::ExitCode;
@@ -27,7 +27,7 @@ const LEAK_SECONDS: u64 = 120;
 /// Inject failures and attacks, and measure how well they are noticed and averted
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// More simulated runs, and a week of trouble instead of a day
+    /// Run more simulations, and inject faults for a week instead of a day
     #[arg(long)]
     long: bool,
 
@@ -35,7 +35,7 @@ pub struct Options {
     #[arg(long, value_parser = ["machine", "failures", "crashes", "attacks"])]
     only: Option<String>,
 
-    /// Score forecasts on a recorded series instead: a sample a line, in its last field
+    /// Score forecasts on a recorded series instead; the last field of each line is a sample
     #[arg(long, value_name = "FILE")]
     series: Option<String>,
 
@@ -164,7 +164,7 @@ impl MachineDrill {
         let worn = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
         self.qemu("qom-set", worn)?;
         self.qemu("set_link", json!({ "name": "net0", "up": false }))?;
-        // A valid, corrected error of a memory controller in each of nine banks.
+        // Inject a valid, corrected memory controller error into each of nine banks.
         for bank in 0..9 {
             let line = format!("mce 0 {bank} 0x900000000000009f 0 0 0");
             self.qemu("human-monitor-command", json!({ "command-line": line }))?;

@@ -112,7 +112,7 @@ fn ends_the_machine(line: &str) -> bool {
         .any(|word| word == "poweroff" || word == "reboot")
 }
 
-/// Says on stderr what went wrong, and where the serial log is when the kernel is to blame.
+/// Prints the failure to stderr, with the serial log's path if the kernel caused it.
 fn explain(failure: &Failure, serial_log: Option<&Path>) -> Outcome {
     eprintln!("error: {failure}");
     let outcome = failure.outcome();

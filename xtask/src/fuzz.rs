@@ -14,7 +14,7 @@ use crate::suite::parse_duration;
 use crate::table::Table;
 use crate::{process, workspace};
 
-/// Those of cargo-fuzz, without the sanitizer: it needs nightly Rust, and the parsers are safe code.
+/// The flags of cargo-fuzz without the sanitizer, which needs nightly Rust; the parsers contain no unsafe code.
 const RUSTFLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares";

@@ -135,7 +135,7 @@ fn build_when_stale(build: Build) -> anyhow::Result<()> {
     // Serialises builds across processes; the later one finds the kernel up to date.
     let _lock = workspace::lock("kernel")?;
 
-    // Taken before the build, so that a source that changes meanwhile is seen to differ the next time.
+    // Fingerprint before building, so that a source edited during the build triggers the next rebuild.
     let sources = fingerprint_of_sources();
     if is_stamped(build, &sources) {
         return Ok(());
@@ -197,7 +197,7 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
         &mut cargo,
         Deadline::after(BUILD_TIMEOUT),
     )?;
-    // A backtrace in the kernel names functions and lines only with these.
+    // Kernel backtraces need the embedded symbols to show function names and lines.
     symbols::embed(&build.elf())?;
     Ok(())
 }
@@ -228,7 +228,7 @@ fn fingerprint_of_sources() -> String {
     files.iter().map(|file| fingerprint(file)).collect()
 }
 
-/// A line that differs when the file does: path, size, time of change.
+/// A line with the file's path, size and modification time, used to detect changes.
 fn fingerprint(file: &Path) -> String {
     let (size, changed_ns) = fs::metadata(file).map_or((0, 0), |data| {
         let changed = data

@@ -8,7 +8,7 @@ use crate::qemu::devices::{self, Backend};
 use crate::qemu::{Boot, Platform, Shape, TpmInterface, persistent_disk, tpm};
 use crate::workspace;
 
-/// Arguments with which a nanosecond of the machine's clock is an instruction.
+/// QEMU arguments that advance the guest clock by one nanosecond per instruction.
 pub const COUNT_INSTRUCTIONS: [&str; 2] = ["-icount", "shift=0,sleep=on"];
 
 #[derive(clap::Args, Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct ShapeOptions {
     #[arg(long)]
     pub release: bool,
 
-    /// Let the machine's clock count instructions, one a nanosecond, so that a busy host changes no figure
+    /// Advance the machine's clock by 1 ns per instruction, so that host load does not affect measurements
     #[arg(long)]
     pub count_instructions: bool,
 

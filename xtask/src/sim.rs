@@ -29,7 +29,7 @@ enum Simulation {
 
     /// Compare how tightly and how fast the scheduler's strategies pack containers
     Schedule {
-        /// Recorded requests instead of generated ones: a line each, with CPU and memory as fractions of a node
+        /// Use recorded requests instead of generated ones: one per line, with CPU and memory as fractions of a node
         file: Option<String>,
     },
 }

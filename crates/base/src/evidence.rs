@@ -11,7 +11,7 @@ use core::fmt;
 use core::net::IpAddr;
 
 limits! {
-    /// Pieces of evidence of one tick; what anybody can forge takes a quarter at most.
+    /// Evidence items queued per tick; forgeable evidence may fill at most a quarter of the queue.
     EVIDENCE_MAX = 256;
 }
 

@@ -23,41 +23,41 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Cores that are started; the others stay off and `cpu` shows them.
+    /// Cores that are started; any further cores stay offline and are listed by `cpu`.
     CORES_MAX = 32;
     /// Threads, including one idle thread for each core.
     THREADS_MAX = 128;
-    /// Stack of a kernel thread; the deepest path measured uses less than two thirds.
+    /// Stack size of a kernel thread; the deepest measured call path uses less than two thirds of it.
     STACK_BYTES = 64 * 1024;
-    /// Stack of the boot, of the control loop, which runs every subsystem, and of workers, which run jobs of all kinds.
+    /// Stack size for boot, the control loop and workers, which may run any subsystem or job.
     LARGE_STACK_BYTES = 192 * 1024;
-    /// Stacks: one for each thread, and five for each core's exceptions and start.
+    /// Stacks: one per thread, plus five per core for exceptions and startup.
     STACK_SLOTS_MAX = THREADS_MAX + 5 * CORES_MAX;
-    /// Bytes of the heap, which grows as long as the machine has free memory.
+    /// Maximum size of the heap, which grows on demand while the machine has free memory.
     HEAP_BYTES_MAX = 64 << 30;
-    /// Compiled programs that a setting allows; the node's own compiler serves all others.
+    /// Precompiled programs that the settings can allow; the node compiles all other programs itself.
     NATIVE_PROGRAMS_MAX = 24;
-    /// Areas for programs: memory, stack and code of 128 containers, and some more.
+    /// Program memory areas: memory, stack and code for each of 128 containers, plus spares.
     PROGRAM_AREAS_MAX = 512;
     /// Bytes of a thread's name.
     THREAD_NAME_MAX = 24;
-    /// Ranges of the memory map, after neighbours are merged.
+    /// Ranges in the memory map, after adjacent ranges are merged.
     MEMORY_RANGES_MAX = 128;
     /// Ranges of memory whose NUMA node is known.
     NUMA_RANGES_MAX = 16;
     /// Mapped ranges of device registers; a PCI device needs two.
     MMIO_RANGES_MAX = 160;
-    /// Jobs that wait for a core: some for each.
+    /// Jobs queued for a worker core; enough for a few per core.
     JOBS_MAX = 64;
-    /// Functions of a sampled call stack; those called first are left out of a deeper one.
+    /// Frames in a sampled call stack; deeper stacks lose their outermost frames.
     SAMPLE_FRAMES_MAX = 64;
-    /// Words of a core's samples that wait to be counted: 250 of the deepest.
+    /// Words in each core's profiler sample buffer; enough for 250 stacks of maximum depth.
     SAMPLE_WORDS_MAX = 16 * 1024;
-    /// Places in the source that have waited for a lock of another core.
+    /// Call sites for which lock contention is tracked.
     LOCK_SITES_MAX = 64;
-    /// Blocks of the heap of which the allocating calls are known; twice as many as a full heap has samples.
+    /// Sampled heap allocations with a recorded call stack; a full heap uses half of the slots.
     HEAP_SAMPLES_MAX = 2048;
-    /// Functions that are kept of those calls: the allocator's own, and some behind them.
+    /// Stack frames kept per heap sample: the allocator's own frames and their nearest callers.
     HEAP_SAMPLE_FRAMES = 16;
     /// Interrupt sources with a handler.
     INTERRUPT_SOURCES_MAX = 64;
@@ -72,15 +72,15 @@ limits! {
     DEVICE_LINES_MAX = 8;
     /// Protocol errors after which a device is disabled until `device reset`.
     DEVICE_ERRORS_MAX = 5;
-    /// Bytes of the reason that a device's row shows.
+    /// Bytes of the text that explains a device's state in the device list.
     DEVICE_REASON_BYTES = 120;
-    /// Queues of one device that are shown.
+    /// Queues listed per device.
     DEVICE_QUEUES_SHOWN_MAX = 4;
     /// Entries of a virtqueue; devices offer 256.
     VIRTIO_QUEUE_ENTRIES_MAX = 256;
     /// Network ports; each has buffers of its own.
     NETWORK_PORTS_MAX = 4;
-    /// Cores that only forward frames, each with a pair of queues of every card.
+    /// Cores dedicated to forwarding frames; each has its own queue pair on every NIC.
     FORWARDING_CORES_MAX = 4;
     /// Receive buffers of a port; fewer on machines with little memory.
     NETWORK_RECEIVE_FRAMES_MAX = 256;
@@ -105,44 +105,44 @@ limits! {
     BLOCK_TENANT_WRITES_PER_S = 10_000;
     /// Pending disk requests of a tenant: a fair share of a queue of 128.
     BLOCK_TENANT_REQUESTS_MAX = 16;
-    /// Pending input events of a tenant; it loses newer ones until it has read these.
+    /// Unread input events per tenant; new events are dropped while the queue is full.
     INPUT_TENANT_EVENTS_MAX = 64;
-    /// Remembered device events: denials, console lines, quota changes.
+    /// Entries in the device audit log: denials, console lines and quota changes.
     DEVICE_AUDIT_MAX = 256;
     /// Bytes of a console line in the audit; longer lines are truncated.
     DEVICE_AUDIT_TEXT_MAX = 96;
 
     /// Concurrent disk reads of load generators.
     LOAD_BUFFERS_MAX = 32;
-    /// Operations held by a load generator.
+    /// Admitted operations that a load generator can hold open at once.
     LOAD_TICKETS_MAX = 256;
-    /// Operations of a load generator in one step, so that all get their turn.
+    /// Operations per load generator per step, so that no generator starves the others.
     LOAD_OPERATIONS_A_STEP = 32;
 
     /// Firewall rules.
     FIREWALL_RULES_MAX = 2048;
-    /// Flows that the firewall follows; a machine has one for each 32 KiB of its memory, and 1024 at least.
+    /// Flows tracked by the firewall; the table has one entry per 32 KiB of memory, and at least 1024.
     FLOWS_MAX = 32 * 1024;
-    /// Flows that one tenant begins, so that it leaves room for others.
+    /// Flows initiated by one tenant, so that no tenant can fill the flow table.
     FLOWS_TENANT_MAX = 128;
     /// Ports opened by services.
     FIREWALL_OFFERS_MAX = 256;
 
-    /// Interfaces: the loopback, one a port for the kernel, eight for tenants.
+    /// Network interfaces: loopback, one per port for the kernel, and eight for tenants.
     INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + 8;
     /// IPv4 addresses of an interface.
     IPV4_ADDRESSES_MAX = 4;
     /// IPv6 addresses of one interface: link-local, and one for each prefix of each router.
     IPV6_ADDRESSES_MAX = 1 + ROUTERS_MAX * ROUTER_PREFIXES_MAX;
-    /// Routers of one interface; a new one takes the place of one that has never answered.
+    /// Routers per interface; when the table is full, a new router replaces one that has never responded.
     ROUTERS_MAX = 4;
-    /// Prefixes of one router: global, unique local, and those of before.
+    /// Prefixes per router: enough for a global and a unique local prefix, and their predecessors.
     ROUTER_PREFIXES_MAX = 4;
     /// Name servers of one router.
     ROUTER_NAME_SERVERS_MAX = 4;
-    /// Routes of all interfaces: those of a lease, and of each router its own and its prefixes.
+    /// Routes across all interfaces: DHCP routes, plus a default route and prefix routes for each router.
     ROUTES_MAX = INTERFACES_MAX * (2 + 2 * LEASE_ROUTES_MAX + ROUTERS_MAX * (1 + ROUTER_PREFIXES_MAX));
-    /// Neighbours with or without a known hardware address, of all interfaces.
+    /// Neighbour cache entries across all interfaces, resolved or not.
     NEIGHBOURS_MAX = 256;
     /// Unresolved neighbours; a scan of unknown addresses cannot fill the table.
     NEIGHBOURS_ASKED_MAX = 64;
@@ -154,7 +154,7 @@ limits! {
     LOOPBACK_FRAMES_MAX = 64;
     /// MTU of the loopback interface.
     LOOPBACK_FRAME_BYTES = 4096;
-    /// Addresses of `peers=`; one is enough where the others know each other.
+    /// Addresses in `peers=`; one is enough if the other nodes already know each other.
     CLUSTER_ADDRESSES_MAX = 8;
     /// Datagrams being reassembled or fragmented.
     REASSEMBLIES_MAX = 8;
@@ -168,7 +168,7 @@ limits! {
     ICMP_ERRORS_PER_S = 100;
     /// UDP sockets: 32 for the kernel's services, and one for each flow of a load balancer.
     UDP_SOCKETS_MAX = 32 + 256;
-    /// Datagrams queued at one socket; half of what one tick can bring.
+    /// Datagrams queued per socket; half the number of frames that a port can deliver in one tick.
     UDP_QUEUE_MAX = 64;
     /// Datagrams queued at all sockets.
     UDP_HELD_MAX = 128;
@@ -177,52 +177,52 @@ limits! {
     /// Unanswered echo requests of one ping.
     PING_OUTSTANDING_MAX = 32;
 
-    /// TCP connections; a machine has one for each 64 KiB of its memory beyond the first 32 MiB.
+    /// TCP connections; the table has one entry per 64 KiB of memory beyond the first 32 MiB.
     TCP_CONNECTIONS_MAX = 16 * 1024;
-    /// Released TCP connections with something left to send; an eighth of all, and the first to give way.
+    /// Orphaned TCP connections that are still sending; at most an eighth of the table, and evicted first.
     TCP_ORPHANS_MAX = 2048;
-    /// Connections that a peer has asked for and not confirmed; more are answered with SYN cookies.
+    /// Half-open TCP connections; further SYNs are answered with SYN cookies.
     TCP_HALF_OPEN_MAX = 256;
-    /// Ended connections that are remembered against late segments; the oldest make room.
+    /// TCP connections in TIME-WAIT, kept to absorb late segments; the oldest are evicted first.
     TCP_TIME_WAIT_MAX = 1024;
-    /// Ports of this machine that take TCP connections: one for each container, and 32 more.
+    /// Listening TCP ports: one per container, plus 32.
     TCP_LISTENERS_MAX = 160;
-    /// Servers that hear of their own connections: the store, the load balancers, the mesh, TLS.
+    /// TCP event queues: one each for the store, the load balancers, the mesh and TLS.
     TCP_AUDIENCES_MAX = 4;
-    /// A piece of a connection's buffer; an idle connection has none.
+    /// Size of one chunk of a TCP buffer; an idle connection holds no chunks.
     TCP_CHUNK_BYTES = 8 * 1024;
-    /// A small piece, for a short request or answer; there is one for each connection.
+    /// Size of a small TCP buffer for a short request or response; the pool has one per connection.
     TCP_SLIP_BYTES = 256;
-    /// Pieces of all connections' buffers: 64 MiB, of which a machine gives what it can spare.
+    /// Buffer chunks shared by all TCP connections: 64 MiB, or less on machines with little memory.
     TCP_CHUNKS_MAX = 8192;
-    /// Pieces of one direction's buffer: 2 MiB fill a gigabit at 16 ms of delay.
+    /// Chunks per TCP send or receive buffer: 2 MiB, enough for 1 Gbit/s at a 16 ms round-trip time.
     TCP_RING_CHUNKS_MAX = 256;
-    /// Runs of received bytes with gaps before them; at 5 % loss a full buffer has about 70.
+    /// Out-of-order byte ranges per TCP connection; a full buffer has about 70 at 5% packet loss.
     TCP_GAPS_MAX = 128;
-    /// Runs of sent bytes that share a fate: on their way, arrived, lost.
+    /// Ranges of sent bytes tracked per TCP connection, each marked as in flight, delivered or lost.
     TCP_FLIGHTS_MAX = 128;
-    /// Answers without a connection (resets, confirmations) that wait to be sent.
+    /// Stateless TCP replies, such as resets and acknowledgements, queued for transmission.
     TCP_REPLIES_MAX = 2 * FRAMES_A_TICK_MAX;
-    /// Resets to strangers in one second; a scan of all ports gets no more.
+    /// TCP resets sent per second for unknown connections, which limits the replies to a port scan.
     TCP_RESETS_A_SECOND = 500;
-    /// Payload bytes of one hand-over to the network: what devices cut apart at most.
+    /// Payload bytes per TCP transmission: the maximum that devices accept for segmentation offload.
     TCP_DEPARTURE_BYTES_MAX = 63 * 1024;
 
     /// Samples of one measured operation, and of each phase of a tick.
     BENCH_SAMPLES = 256;
-    /// Typed keys of which it is known how long they waited for their answer.
+    /// Recent keystrokes whose response latency is recorded.
     ANSWERS_REMEMBERED = 1000;
-    /// Subjects that can have rights: tenants, four consoles, HTTP clients with and without a token, two spare.
+    /// Security subjects: tenants, four consoles, and four slots for remote clients such as HTTP and SSH.
     SUBJECTS_MAX = TENANTS_MAX + 8;
     /// Granted capabilities.
     GRANTS_MAX = 256;
     /// Delegated capabilities.
     DELEGATIONS_MAX = 128;
-    /// How often a granted capability can be passed on.
+    /// Maximum length of a delegation chain.
     DELEGATION_HOPS_MAX = 3;
     /// Constraints of all grants and delegations: port ranges, bandwidths, concurrent operations.
     CONSTRAINTS_MAX = 512;
-    /// Remembered grants, revocations and checks.
+    /// Entries in the capability event log: grants, revocations and checks.
     CAPABILITY_EVENTS_MAX = 1024;
     /// Rules of the security policy.
     POLICY_RULES_MAX = 256;
@@ -238,13 +238,13 @@ limits! {
     AUDIT_ENTRIES_MAX = 8192;
     /// Bytes of an audit entry's text; longer texts are truncated.
     AUDIT_TEXT_MAX = 96;
-    /// Bytes of an audit entry's object; so an entry with its hash takes 192 bytes.
+    /// Bytes of an audit entry's object name, chosen so that an entry and its hash take 192 bytes.
     AUDIT_OBJECT_MAX = 36;
-    /// Kinds of repeated denials that are merged into one entry at the same time.
+    /// Distinct denials tracked at once so that their repeats can be merged into one audit entry.
     AUDIT_REPEATS_MAX = 16;
-    /// Remembered anchors of the audit trail.
+    /// Audit trail anchors kept in memory.
     AUDIT_ANCHORS_MAX = 16;
-    /// Remembered violations of compliance requirements.
+    /// Compliance violations kept in memory.
     COMPLIANCE_VIOLATIONS_MAX = 64;
     /// PCRs that are shown and quoted.
     PCRS_SHOWN = 16;
@@ -263,7 +263,7 @@ limits! {
     /// Bytes of `token=`; 64 hexadecimal digits are 256 bits.
     TOKEN_BYTES_MAX = 64;
 
-    /// Concurrent HTTP requests, each with a buffer for a whole one; idle connections do not count.
+    /// Concurrent HTTP requests, each with a full-size request buffer; idle connections do not count.
     HTTP_CONNECTIONS_MAX = 64;
     /// Bytes of an HTTP request line.
     HTTP_REQUEST_LINE_MAX = 2048;
@@ -286,15 +286,15 @@ limits! {
     /// Bytes of a download that are shown.
     HTTP_FETCH_SHOWN_BYTES = 16 * 1024;
 
-    /// Names of reverse proxies whose requests are not taken for those of other sites.
+    /// Host names of reverse proxies whose requests are not treated as cross-site.
     HOST_NAMES_MAX = 4;
-    /// Commands that run for HTTP requests at the same time; each has a session with its report.
+    /// Concurrent commands run for HTTP requests; each has its own session and report.
     API_WORKERS_MAX = 4;
-    /// Bytes of an answer buffered for a slow HTTP client.
+    /// Bytes of a response buffered for a slow HTTP client.
     API_ANSWER_BYTES = 16 * 1024;
-    /// Denied HTTP requests that wait for their audit entry; the others are counted.
+    /// Denied HTTP requests queued for the audit trail; further denials are only counted.
     API_DENIALS_MAX = 16;
-    /// Addresses that sent a wrong password; HTTP and the store remember so many each.
+    /// Addresses tracked for sending wrong passwords; HTTP and the store each have a table of this size.
     OFFENDERS_MAX = 64;
 
     /// Name servers.
@@ -316,9 +316,9 @@ limits! {
     DHCP_HISTORY_MAX = 16;
     /// Messages and actions of a DHCP client in one step.
     DHCP_OUTPUTS_MAX = 8;
-    /// Bytes of a DHCP option, its parts joined (RFC 3396).
+    /// Bytes of a DHCP option after its parts are concatenated (RFC 3396).
     DHCP_OPTION_BYTES_MAX = 512;
-    /// Routers, name servers and time servers of a lease, each.
+    /// Addresses in each list of a DHCP lease: routers, name servers and time servers.
     LEASE_ADDRESSES_MAX = 4;
     /// Static routes of a lease.
     LEASE_ROUTES_MAX = 8;
@@ -332,9 +332,9 @@ limits! {
     BLOCK_REQUEST_BYTES_MAX = 1 << 20;
     /// Entropy devices; the second one is a spare.
     ENTROPY_SOURCES_MAX = 2;
-    /// Virtio consoles; each has a session's memory.
+    /// Virtio consoles; each needs memory for a shell session.
     VIRTIO_CONSOLES_MAX = 1;
-    /// Virtual displays; each has a session's memory and that of a picture.
+    /// Virtual displays; each needs memory for a shell session and a frame buffer.
     DISPLAYS_MAX = 1;
     /// Buffered random bytes.
     ENTROPY_BYTES = 256;
@@ -344,7 +344,7 @@ limits! {
     VIRTIO_CONSOLE_TRANSMIT_BYTES = 16 * 1024;
     /// Buffers shared with the virtio console, for each direction.
     VIRTIO_CONSOLE_BUFFERS = 8;
-    /// Bytes of the virtual display's picture: 2560 x 1600 pixels.
+    /// Bytes of the virtual display's frame buffer: 2560 x 1600 pixels.
     GPU_DISPLAY_BYTES_MAX = 16_384_000;
     /// Concurrent commands of a GPU.
     GPU_COMMANDS_MAX = 4;
@@ -354,7 +354,7 @@ limits! {
     INPUT_DEVICES_MAX = 6;
     /// Devices on one USB controller, hubs included.
     USB_DEVICES_MAX = 32;
-    /// Key events of one USB controller in a tick; a report makes up to 20.
+    /// Key events per USB controller per tick; one HID report can produce up to 20.
     USB_KEY_EVENTS_MAX = 64;
     /// Disks.
     DISKS_MAX = 8;
@@ -363,9 +363,9 @@ limits! {
     CONSOLES_MAX = 4;
     /// Bytes of a command line.
     LINE_MAX = 1024;
-    /// Bytes of pasted lines that wait for Enter; more are refused whole.
+    /// Bytes of pasted text held until Enter is pressed; a larger paste is rejected entirely.
     PASTE_BYTES_MAX = 64 * 1024;
-    /// Bytes of a text that can be edited: what one command reads of a file.
+    /// Size of the largest editable text file, which is as much as one file command can read.
     TEXT_FILE_BYTES_MAX = FILE_WORK_BYTES;
     /// Words of one command.
     WORDS_MAX = 64;
@@ -375,9 +375,9 @@ limits! {
     LINE_FILTERS_MAX = 32;
     /// Commands in one line, separated by semicolons.
     LINE_COMMANDS_MAX = 16;
-    /// Words, bars and semicolons in one line.
+    /// Tokens in one command line: words, pipes and semicolons.
     LINE_TOKENS_MAX = 192;
-    /// Depth of scripts that call scripts.
+    /// Nesting depth of scripts.
     SCRIPT_DEPTH_MAX = 4;
     /// Lines in a session's history.
     HISTORY_MAX = 64;
@@ -419,13 +419,13 @@ limits! {
     /// Status reads while the keyboard controller starts, about a microsecond each.
     PS2_STATUS_READS_MAX = 1_000_000;
 
-    /// Blocks (tables, fields or text) of one answer.
+    /// Blocks (tables, fields or text) in the output of one command.
     REPORT_BLOCKS_MAX = 32;
     /// Columns of a table.
     REPORT_COLUMNS_MAX = 16;
-    /// Table cells of one answer.
+    /// Table cells in the output of one command.
     REPORT_CELLS_MAX = 4096;
-    /// Bytes of text in one answer.
+    /// Bytes of text in the output of one command.
     REPORT_TEXT_BYTES = 64 * 1024;
     /// Bytes of an error message.
     REPORT_ERROR_MAX = 512;
@@ -436,15 +436,15 @@ limits! {
     LOG_TEXT_MAX = 120;
     /// Log sources with their own level.
     LOG_FILTERS_MAX = 16;
-    /// Records that one place in the code may write in 10 seconds: a quarter of the log.
+    /// Log records that one call site may write in 10 seconds: a quarter of the log's capacity.
     LOG_SITE_RECORDS_MAX = 128;
-    /// Places in the code whose records are counted at the same time.
+    /// Call sites tracked at once by the log's rate limiter.
     LOG_SITES_MAX = 64;
     /// Events in the trace ring; a power of two.
     TRACE_EVENTS_MAX = 1024;
-    /// Bytes of a rule for alerts: a line.
+    /// Bytes of an alert rule, which is a single line.
     ALERT_RULE_BYTES_MAX = 160;
-    /// Rules for alerts in the settings; the shell can add more.
+    /// Alert rules in the settings; more can be added from the shell.
     ALERT_SETTINGS_MAX = 8;
     /// Bytes of the kernel's command line.
     COMMAND_LINE_MAX = 4096;
@@ -460,12 +460,11 @@ limits! {
     DISK_ERRANDS_MAX = 4;
     /// Bytes that a disk command reads or writes: eight sectors, which fill a screen.
     DISK_ERRAND_BYTES = 4096;
-    /// Buffer to identify and format disks: it reads 80 KiB, because signatures of other systems are up to 64 KiB
-    /// from the start.
+    /// Buffer for probing and formatting disks; probes read 80 KiB to find signatures at offsets up to 64 KiB.
     LAYOUT_BUFFER_BYTES = 128 * 1024;
-    /// Requests of a disk benchmark at a time.
+    /// Maximum queue depth of a disk benchmark.
     MEASURE_DEPTH_MAX = 32;
-    /// Returned DMA buffers that are kept for the next disk: those of all logs, twice.
+    /// Released DMA buffers kept for reuse by the next disk; twice as many as all logs need.
     SHELF_BUFFERS_MAX = 60;
     /// Partitions of a disk that are read: the usual size of a GPT.
     PARTITIONS_MAX = 128;
@@ -473,7 +472,7 @@ limits! {
     IO_REQUESTS_MAX = 256;
     /// Buffers of one merged transfer.
     IO_PIECES_MAX = 128;
-    /// Merged transfers of a disk at a time; each has a list of buffers.
+    /// Merged transfers in flight per disk; each needs a scatter-gather list.
     IO_MERGES_MAX = 16;
     /// Bytes of one merged transfer.
     IO_MERGED_BYTES_MAX = 1 << 20;
@@ -485,23 +484,23 @@ limits! {
     VOLUME_REPLICAS_MAX = 3;
     /// Bytes of the name of a volume or snapshot.
     VOLUME_NAME_MAX = 32;
-    /// Blocks of 4 KiB in the pool: 16 GiB; each takes a byte and a bit of memory.
+    /// 4 KiB blocks in the volume pool (16 GiB in total); each costs nine bits of memory.
     VOLUME_POOL_BLOCKS_MAX = 4 << 20;
     /// Cached map pages.
     VOLUME_MAP_PAGES = 96;
     /// Map pages changed by one transaction.
     VOLUME_DIRTY_PAGES_MAX = 56;
-    /// Blocks of memory for requests that lie in several places on the disk.
+    /// Bounce buffers for volume requests whose blocks are not contiguous on disk.
     VOLUME_BOUNCES = 32;
     /// Pending requests of volumes.
     VOLUME_REQUESTS_MAX = 64;
     /// Blocks of one request: 128 KiB.
     VOLUME_REQUEST_BLOCKS_MAX = 32;
-    /// Transfers that the volumes have with disks: the pages of a transaction, and a request's blocks each by itself.
+    /// Concurrent disk transfers of volumes: enough for a transaction's pages plus one per block of a request.
     VOLUME_TRANSFERS_MAX = 128;
     /// Blocks freed by one transaction.
     VOLUME_FREED_MAX = 4096;
-    /// Trees that are taken apart in the background; as many as a transaction can drop, four times.
+    /// Dropped trees waiting to be freed in the background; four times what one transaction can drop.
     VOLUME_DROPPED_MAX = 4 * (VOLUME_DIRTY_PAGES_MAX + VOLUME_CHANGES_MAX);
     /// Pending changes to the table of volumes.
     VOLUME_CHANGES_MAX = 16;
@@ -514,9 +513,9 @@ limits! {
 
     /// Bytes of a record in a write-ahead log.
     LOG_RECORD_BYTES_MAX = 64 * 1024;
-    /// Bytes of a batch of a log with records of that length; headers are counted in.
+    /// Bytes of a write-ahead log batch: enough for a record of maximum size plus headers.
     LOG_BATCH_BYTES = 66 * 1024;
-    /// Bytes of a batch of a log with small records; as long as both superblocks.
+    /// Bytes of a batch in a log with small records; equal to the size of both superblocks together.
     LOG_SMALL_BATCH_BYTES = 8 * 1024;
     /// Unfinished batches of a write-ahead log.
     LOG_BATCHES_MAX = 3;
@@ -524,15 +523,15 @@ limits! {
     LOG_BUFFERS_MAX = LOG_BATCHES_MAX + 3;
     /// Disk requests of a write-ahead log.
     LOG_REQUESTS_MAX = LOG_BATCHES_MAX + 5;
-    /// Records of earlier boots in one answer.
+    /// Records from earlier boots returned in one response.
     CHRONICLE_SHOWN_MAX = 256;
-    /// Bytes of such an answer.
+    /// Bytes of a response that lists records from earlier boots.
     CHRONICLE_ANSWER_BYTES = CHRONICLE_SHOWN_MAX * 288;
-    /// Places that a log remembers; between them it reads.
+    /// Entries in a write-ahead log's sparse index; records between entries are found by scanning.
     LOG_INDEX_MAX = 256;
     /// File commands at a time, downloads included: one per console.
     FILE_WORKS_MAX = 4;
-    /// Buffer of a file command: the longest script, and what is written at once.
+    /// Buffer size of a file command, which limits the length of a script and of a single write.
     FILE_WORK_BYTES = 32 * 1024;
     /// Bytes of one line of the file system's cache.
     FILE_LINE_BYTES = 4096;

@@ -1,15 +1,15 @@
 //! Compiles a WebAssembly module to the machine code that RayOS runs.
 //!
-//! The same program runs on the host, and as a container in the node. Both write the same bytes: the module's code, the
-//! code of `TRAP`, and the length of that in four bytes.
+//! The compiler runs both on the host and as a container on a node, with identical output: the module's code, the code
+//! of `TRAP`, and the length of the `TRAP` code as a little-endian `u32`.
 
 use anyhow::{Context, bail};
 use std::env;
 use std::fs;
 use wasmtime::{Config, Engine};
 
-/// What every processor since 2009 has. Without `has_sse41`, the kernel would have to round numbers itself, and it has no
-/// registers for them.
+/// CPU features common to processors since 2009. Without `has_sse41`, compiled code would call the kernel to round
+/// floats, but the kernel does not use floating-point registers.
 const FEATURES: [&str; 5] = [
     "has_sse3",
     "has_ssse3",
@@ -18,7 +18,8 @@ const FEATURES: [&str; 5] = [
     "has_popcnt",
 ];
 
-/// `(module (func unreachable))`. The kernel ends a preempted program with this trap, since a program need not have one.
+/// `(module (func unreachable))`. The kernel uses this trap to terminate a preempted program, which may contain no trap
+/// of its own.
 const TRAP: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x05\x01\x03\0\0\x0b";
 
 fn main() -> anyhow::Result<()> {
@@ -35,7 +36,7 @@ fn main() -> anyhow::Result<()> {
     fs::write(output, code).with_context(|| format!("cannot write {}", output.display()))
 }
 
-/// Its settings are those of the kernel's engine, which refuses code that was compiled with others.
+/// Creates an engine with the same settings as the kernel's, which rejects code compiled with different settings.
 fn engine() -> wasmtime::Result<Engine> {
     let mut config = Config::new();
     config

@@ -85,7 +85,7 @@ impl DnsError {
 }
 
 counters! {
-    /// What became of the questions for names.
+    /// Counters of DNS lookups, queries and invalid replies.
     #[derive(Copy)]
     pub struct DnsCounters: "dns" {
         /// Names that were looked up.
@@ -98,17 +98,17 @@ counters! {
         failed,
         /// Queries sent to name servers.
         queries_sent,
-        /// Queries sent again.
+        /// Queries that were retried.
         retries,
-        /// Queries sent by TCP.
+        /// Queries sent over TCP.
         by_tcp,
-        /// Replies from somebody who was not asked.
+        /// Replies from an address that was not queried.
         wrong_sender,
-        /// Replies with another number than the query.
+        /// Replies whose ID does not match the query.
         wrong_id,
-        /// Replies to another question.
+        /// Replies whose question section does not match the query.
         wrong_question,
-        /// Replies that end in the middle, or whose names run in circles.
+        /// Malformed replies, such as incomplete messages or names with pointer loops.
         malformed,
     }
 }

@@ -38,18 +38,18 @@ pub struct FlowTable {
 }
 
 counters! {
-    /// What became of flows.
+    /// Flow table counters.
     #[derive(Copy)]
     pub struct FlowCounts: "flows" {
-        /// Flows that have begun.
+        /// Flows created.
         begun,
-        /// Flows that were silent for too long.
+        /// Flows removed after their idle timeout.
         expired,
-        /// Flows that gave way to another one, because the table was full.
+        /// Flows evicted because the table was full.
         pushed_out,
-        /// Flows that gave way to another one of their tenant, which had its share.
+        /// Flows evicted because their tenant reached its quota.
         pushed_out_for_tenant,
-        /// Flows ended by a rule, a person, or a new connection between the same ends.
+        /// Flows removed by a rule, an operator, or a new connection between the same endpoints.
         ended,
     }
 }

@@ -24,61 +24,61 @@ pub struct RequestRecord {
 }
 
 counters! {
-    /// What an HTTP server has counted since it was made.
+    /// Counters of an HTTP server since its creation.
     pub struct ServerCounters: "http" {
-        /// Connections that got a place.
+        /// Connections accepted.
         accepted,
-        /// Connections that were turned away because all places were taken.
+        /// Connections refused because all connection slots were in use.
         connections_refused,
         /// Idle connections that were closed to make room for new ones.
         made_room,
         /// Requests.
         requests,
-        /// Answers that say success.
+        /// Responses with a 2xx status.
         succeeded_2xx,
-        /// Answers that lead elsewhere, or say that nothing has changed.
+        /// Responses with a 3xx status.
         redirected_3xx,
-        /// Answers that say what was wrong with the request.
+        /// Responses with a 4xx status.
         client_errors_4xx,
-        /// Answers that say that the server could not.
+        /// Responses with a 5xx status.
         server_errors_5xx,
-        /// Requests that were refused before anybody could answer them.
+        /// Requests rejected by the server as invalid or incomplete.
         malformed,
-        /// Connections that ended because the head of a request did not come in time.
+        /// Connections closed after a timeout while reading the request head.
         head_timeouts,
-        /// Connections that ended because the body of a request did not come in time.
+        /// Connections closed after a timeout while reading the request body.
         body_timeouts,
-        /// Connections that ended because nothing was asked.
+        /// Connections closed by the idle timeout.
         idle_timeouts,
-        /// Clients that did not take their answer.
+        /// Connections closed because the client stopped reading its response.
         stalled,
-        /// Connections that ended in the middle of a request or an answer.
+        /// Connections that ended in the middle of a request or response.
         broken_off,
-        /// Requests that waited in vain for somebody to answer them.
+        /// Requests that timed out waiting for a worker.
         no_worker_in_time,
-        /// Bytes of requests.
+        /// Request bytes received.
         received_bytes,
-        /// Bytes of answers.
+        /// Response bytes sent.
         sent_bytes,
-        /// From the last byte of a request to the last byte of its answer.
+        /// Time from the last byte of a request to the last byte of its response.
         latency: Histogram,
     }
-    /// What a service that runs commands for requests has counted.
+    /// Counters of the API service, which runs commands for HTTP requests.
     #[derive(Copy)]
     pub struct ApiCounters: "api" {
-        /// Commands that were given to a worker.
+        /// Commands dispatched to a worker.
         started,
-        /// Commands that nobody waited for any more.
+        /// Commands that were still running when their request ended.
         abandoned,
-        /// Commands that ran too long.
+        /// Commands that timed out.
         timed_out,
-        /// Requests that would have needed a token and showed none.
+        /// Requests denied because a required token was missing or none is configured.
         without_token,
         /// Requests with a wrong token.
         wrong_token,
-        /// Requests from where too many wrong tokens had come.
+        /// Requests denied because their source address had sent too many wrong tokens.
         shut_out,
-        /// Requests that a page of another site had made.
+        /// Requests rejected as cross-site requests.
         of_foreign_pages,
         /// Live views that were ended because their client was too slow.
         slow_watchers,

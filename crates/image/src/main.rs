@@ -1,8 +1,8 @@
 //! Builds the BIOS and the UEFI disk image from a kernel and a configuration file.
 //!
-//! `rayos-image KERNEL CONFIGURATION BIOS_IMAGE UEFI_IMAGE`, called by `cargo xtask image`. The configuration becomes
-//! `rayos.cfg` on the boot partition: the file that the loader, as `cargo xtask image` builds it, hands to the kernel
-//! where the original looks for `ramdisk`. The file name of KERNEL becomes the label of the boot partition.
+//! Usage: `rayos-image KERNEL CONFIGURATION BIOS_IMAGE UEFI_IMAGE`, called by `cargo xtask image`. The configuration is
+//! stored as `rayos.cfg` on the boot partition. The patched loader passes that file to the kernel in place of the
+//! upstream loader's `ramdisk`. The file name of KERNEL becomes the label of the boot partition.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -38,13 +38,14 @@ fn build(arguments: Vec<PathBuf>) -> anyhow::Result<()> {
         .context("the UEFI image was not made")
 }
 
-/// What the loader shows and how it sets the screen up.
+/// The boot loader's logging and display settings.
 fn loader_behaviour() -> BootConfig {
-    // No least size is asked for: the UEFI stage would take the *last* mode of the firmware's list that is large
-    // enough (2560x1600 in OVMF) instead of the one that suits the screen, and the BIOS stage has a size of its own.
+    // Do not request a minimum resolution: the UEFI stage would pick the *last* sufficiently large mode in the
+    // firmware's list (2560x1600 in OVMF) instead of the one that suits the screen. The BIOS stage chooses its own
+    // resolution.
     let mut behaviour = BootConfig::default();
-    // The loader's own steps are noise in front of the kernel's first line, and drawing them costs boot time; what
-    // goes wrong in it must still be seen by someone who has only a screen or only a serial port.
+    // Hide the loader's progress messages, which add noise and boot time. Warnings and errors must still appear on both
+    // the screen and the serial port.
     behaviour.log_level = LevelFilter::Warn;
     behaviour.frame_buffer_logging = true;
     behaviour.serial_logging = true;

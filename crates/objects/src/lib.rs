@@ -54,32 +54,32 @@ pub const CATALOG: &str = "diststore";
 limits! {
     /// Nodes that hold replicas; each sends heartbeats to all others.
     DISTSTORE_NODES_MAX = 16;
-    /// Units of placement: 48 replicas for each of 16 nodes.
+    /// Shards, the units of placement; with 16 nodes, each holds 48 replicas.
     DISTSTORE_SHARDS = 256;
-    /// Distributed volumes, as many as local ones.
+    /// Distributed volumes; matches the limit on local volumes.
     DISTSTORE_VOLUMES_MAX = 32;
-    /// Chunks that a node's users read at a time, and as many that they write; more wait.
+    /// Concurrent client chunk transfers per node, for reads and writes each; further ones wait.
     DISTSTORE_TRANSFERS_MAX = 8;
-    /// Requests of other nodes that a replica has accepted; their senders repeat refused ones.
+    /// Concurrent requests that a replica accepts from other nodes; senders retry refused requests.
     DISTSTORE_SERVED_MAX = 64;
-    /// Damaged chunks that wait for repair; a scrub finds the others again.
+    /// Damaged chunks queued for repair; any excess is rediscovered by a scrub.
     DISTSTORE_DAMAGED_MAX = 1024;
-    /// S3 requests at a time; more wait in TCP. Idle connections do not count.
+    /// Concurrent S3 requests, not counting idle connections; further requests wait in TCP buffers.
     S3_REQUESTS_MAX = 16;
 }
 
 counters! {
-    /// What the distributed storage of this node has done.
+    /// Distributed storage counters of this node.
     pub struct ObjectStoreCounters: "diststore" {
-        /// Bytes that users of this node have read.
+        /// Bytes read by this node's clients.
         read_bytes,
-        /// Bytes that users of this node have written.
+        /// Bytes written by this node's clients.
         written_bytes,
-        /// Reads and writes that were repeated because too few replicas answered.
+        /// Reads and writes retried because too few replicas responded.
         retries,
         /// Reads and writes that failed.
         failed,
-        /// Requests of other nodes that found no room.
+        /// Requests from other nodes refused for lack of a free slot or memory.
         refused,
         /// Chunks that this node has copied from other replicas.
         copied,
@@ -89,7 +89,7 @@ counters! {
         damaged,
         /// Damaged chunks that were replaced.
         repaired,
-        /// Requests of S3 clients.
+        /// S3 requests received.
         s3_requests,
         /// S3 requests that were answered with an error.
         s3_errors,

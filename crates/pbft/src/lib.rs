@@ -94,29 +94,29 @@ pub use verification::VerifiedMessages;
 use rayos_base::time::Duration;
 
 limits! {
-    /// Members of a ledger; 10 of them may lie.
+    /// Members per ledger; this many tolerate 10 Byzantine members.
     BFT_MEMBERS_MAX = 32;
-    /// Bytes of an entry's text: a page, or what names a file.
+    /// Size of an entry's text in bytes; enough for a page of text or a reference to a file.
     BFT_TEXT_BYTES_MAX = 2048;
-    /// Entries of one member that are not in the ledger yet.
+    /// Pending entries per member that are not in the ledger yet.
     BFT_REQUESTS_MAX = 16;
-    /// Bytes of the entries that are agreed on together; those under way and as many before them fit into the smallest log.
+    /// Batch size in bytes; the smallest log must hold the batches in flight and as many earlier ones.
     BFT_BATCH_BYTES = 4 * 1024;
-    /// Batches that can be under way; a change of the view carries a proof for each.
+    /// Batches in flight; a view change carries a proof for each.
     BFT_WINDOW = 8;
-    /// Agreed batches in memory and on the disk, for members that were away.
+    /// Decided batches retained in memory and on disk so that lagging members can catch up.
     BFT_LEDGER_BATCHES_MAX = 4096;
-    /// Contents of one number that a member has voted for, one in each view.
+    /// Candidate batches retained per sequence number; a member votes for at most one per view.
     BFT_CONTENTS_MAX = 12;
-    /// Messages and batches that a member under test remembers to lie about.
+    /// Messages and batches that the Byzantine fault injector retains for use in attacks.
     BFT_LIAR_MEMORY = 64;
-    /// Messages of one member whose signatures wait to be checked.
+    /// Messages per member awaiting signature verification.
     BFT_UNCHECKED_MAX = 48;
-    /// Reads that wait for a quorum; each is repeated to all members.
+    /// Reads waiting for a quorum; each is resent to all members.
     BFT_READS_MAX = 8;
-    /// Bytes of proof for all changes of the members; each certificate has them and must fit into an answer.
+    /// Total bytes of membership change proofs; each certificate includes them and must fit in a response.
     BFT_LINEAGE_BYTES = 16 * 1024;
-    /// Answers to other members that wait to be sent.
+    /// Replies queued for sending to other members.
     BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
 }
 

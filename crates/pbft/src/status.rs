@@ -15,16 +15,16 @@ use core::fmt;
 use rayos_base::digest::Digest;
 
 counters! {
-    /// Messages that led to nothing, and changes of the leader.
+    /// Counters of dropped messages and view changes.
     #[derive(Copy)]
     pub struct BftCounters: "bft" {
-        /// Messages of other members that are not understood.
+        /// Messages from other members that could not be parsed.
         unreadable,
-        /// Messages with a wrong signature or MAC.
+        /// Messages with an invalid signature or MAC.
         forged,
-        /// Messages of members that had sent too much of that.
+        /// Messages ignored because the sender exceeded its rate limit or a queue was full.
         ignored,
-        /// Views that this member has asked for.
+        /// View changes requested by this member.
         view_changes,
     }
 }

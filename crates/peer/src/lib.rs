@@ -81,25 +81,25 @@ use rayos_socket::packet_buffer::{PacketPool, PacketPools};
 use reassembly::MessageReassembler;
 
 limits! {
-    /// Other nodes: 32 that vote, this one among them, and one that learns.
+    /// Peers per node; enough for a cluster of 32 voters, including this node, and one learner.
     CLUSTER_PEERS_MAX = 32;
-    /// Bytes of a message: 64 KiB and what its sender writes before them.
+    /// Message size in bytes: 64 KiB of payload plus the sender's headers.
     CLUSTER_MESSAGE_BYTES_MAX = 65 * 1024;
-    /// Messages on their way to one node.
+    /// Messages queued or in flight to one node.
     CLUSTER_PEER_MESSAGES_MAX = 64;
-    /// Unconfirmed datagrams to one node; the socket on the other side holds as many.
+    /// Unacknowledged datagrams per peer; matches the capacity of the receiving socket.
     CLUSTER_FLIGHT_MAX = 64;
-    /// Messages of one datagram, in each direction: some for each node.
+    /// Buffers for single-datagram messages in each direction; allows several per peer.
     CLUSTER_SHORT_MESSAGES = 8 * CLUSTER_PEERS_MAX;
-    /// Longer messages, in each direction; a machine has one for each 16 MiB of its memory.
+    /// Buffers for multi-datagram messages in each direction; a node gets one per 16 MiB of memory.
     CLUSTER_LONG_MESSAGES_MAX = 64;
-    /// Received messages of one channel: what one tick can bring.
+    /// Received messages queued per channel; enough for the arrivals of one tick.
     CLUSTER_INBOX_MAX = 64;
-    /// Pings at the same time, as many as of the network.
+    /// Concurrent cluster pings; matches the limit on network pings.
     CLUSTER_ECHOES_MAX = 8;
-    /// Handshakes that others begin in a second: all nodes at once.
+    /// Incoming handshakes per second; enough for all nodes to connect at once.
     CLUSTER_HANDSHAKES_PER_S = 2 * CLUSTER_PEERS_MAX;
-    /// Machines that join with tokens at the same time.
+    /// Machines joining with a token at the same time.
     CLUSTER_GUESTS_MAX = 4;
 }
 
@@ -215,10 +215,10 @@ pub struct ClusterTransport {
 }
 
 counters! {
-    /// What came and was ignored, and the handshakes.
+    /// Counters of handshakes and ignored datagrams.
     #[derive(Copy)]
     pub struct TransportCounters: "cluster" {
-        /// Handshakes with other nodes.
+        /// Handshakes completed with other nodes.
         handshakes,
         /// Handshakes that were refused.
         handshakes_refused,
@@ -226,19 +226,19 @@ counters! {
         admitted,
         /// Machines that were refused because of their token.
         tokens_refused,
-        /// Datagrams of nodes with another key.
+        /// Datagrams from nodes with a different cluster key.
         other_key,
-        /// Datagrams of nodes with another version.
+        /// Datagrams from nodes with a different protocol version.
         other_version,
-        /// Datagrams that are none of this protocol, or for another node.
+        /// Datagrams that do not belong to this protocol or are addressed to another node.
         foreign,
-        /// Datagrams of a session or handshake that is over.
+        /// Datagrams for a session or handshake that has already ended.
         late,
-        /// Datagrams that came twice.
+        /// Duplicate or replayed datagrams.
         replayed,
-        /// Datagrams that were changed, or not sealed by the node that they name.
+        /// Datagrams that failed authentication because they were modified or forged.
         damaged,
-        /// Messages of a node of the cluster that are not understood.
+        /// Messages from cluster nodes that are malformed or of an unknown type.
         unknown,
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct AcceptedHandshake {
 }
 
 counters! {
-    /// What goes to and comes from another node.
+    /// Per-peer traffic counters.
     #[derive(Copy)]
     pub struct PeerCounters: "peer" {
         /// Messages sent to a node.
@@ -87,7 +87,7 @@ counters! {
         received,
         /// Bytes of messages received from a node.
         received_bytes,
-        /// Messages to a node that were not taken: too many wait, or the node is gone.
+        /// Outgoing messages refused because too many were queued or the node was unreachable.
         refused,
     }
 }

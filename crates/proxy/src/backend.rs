@@ -53,23 +53,23 @@ impl BackendState {
 }
 
 counters! {
-    /// What a back end got, and what became of it.
+    /// Traffic and error counters of a back end.
     pub struct BackendCounters: "backend" {
-        /// Connections that a back end has taken.
+        /// Connections accepted by a back end.
         connections,
-        /// Requests to a back end: each time that the client spoke and an answer was due.
+        /// Requests to a back end, counted each time a client sent data that required a response.
         requests,
-        /// Connections that could not be made to a back end.
+        /// Failed attempts to reach a back end.
         refused,
-        /// Connections that a back end has broken off.
+        /// Connections aborted by a back end.
         broken,
-        /// Answers of an instance with a status of 5xx.
+        /// Responses from an instance with a 5xx status.
         server_errors,
         /// Bytes from clients to a back end.
         sent_bytes,
         /// Bytes from a back end to clients.
         received_bytes,
-        /// From a request until a back end began to answer.
+        /// Time from a request to the start of the back end's response.
         latency: Histogram,
     }
 }

@@ -42,8 +42,8 @@ pub mod sessions;
 pub mod settings;
 
 limits! {
-    /// Back ends of a load balancer.
+    /// Back ends per load balancer.
     BACKENDS_MAX = 32;
-    /// Clients of a load balancer that stay with their back end; the one that was silent longest makes room.
+    /// Sticky clients per load balancer; the least recently seen client is evicted.
     STICKY_CLIENTS_MAX = 1024;
 }

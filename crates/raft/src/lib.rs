@@ -96,25 +96,25 @@ use rayos_base::codec::{Codec, DecodeError, WireReader, WireWriter};
 use rayos_base::limits::LOG_RECORD_BYTES_MAX;
 
 limits! {
-    /// Voters of a cluster.
+    /// Voting members per cluster.
     RAFT_VOTERS_MAX = 32;
-    /// Members, with learners and those that a change adds or removes.
+    /// Cluster members, including learners and nodes being added or removed.
     RAFT_MEMBERS_MAX = RAFT_VOTERS_MAX + 8;
-    /// Bytes of an entry: it fits into a record of the log and into a message, with their headers.
+    /// Bytes per entry, chosen so that an entry and its headers fit in one log record or message.
     RAFT_ENTRY_BYTES_MAX = LOG_RECORD_BYTES_MAX - 1024;
     /// Bytes of the entries in one record or message.
     RAFT_BATCH_BYTES = LOG_RECORD_BYTES_MAX - 512;
-    /// Bytes of a part of a snapshot; its message also names the members.
+    /// Bytes per snapshot chunk, leaving room in the message for the membership.
     RAFT_CHUNK_BYTES = LOG_RECORD_BYTES_MAX - 1024;
-    /// Entries in memory, however short they are.
+    /// Log entries held in memory, regardless of their size.
     RAFT_ENTRIES_MAX = 64 * 1024;
-    /// Messages with entries that a peer has not confirmed.
+    /// Unacknowledged append messages per peer.
     RAFT_MESSAGES_IN_FLIGHT_MAX = 64;
-    /// Bytes of such entries: 5 ms of a gigabit.
+    /// Bytes of unacknowledged entries per peer, equal to 5 ms at 1 Gbit/s.
     RAFT_BYTES_IN_FLIGHT_MAX = 640 * 1024;
-    /// Answers to other nodes than the leader that wait to be sent; some for each member.
+    /// Queued replies to nodes other than the leader; allows a few per member.
     RAFT_REPLIES_MAX = 4 * RAFT_MEMBERS_MAX;
-    /// Elections that are remembered.
+    /// Past elections kept in the history.
     RAFT_ELECTIONS_SHOWN = 32;
 }
 

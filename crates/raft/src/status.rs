@@ -70,16 +70,16 @@ pub enum ReplicationState {
 }
 
 counters! {
-    /// What went wrong, and how often.
+    /// Error counters of a Raft node.
     #[derive(Copy)]
     pub struct RaftCounters: "raft" {
-        /// Raft messages that could not be read.
+        /// Raft messages that could not be parsed.
         unreadable,
-        /// Raft messages for another identity of this node.
+        /// Raft messages addressed to a different disk identity of this node.
         misdirected,
-        /// Raft messages that no correct node sends.
+        /// Raft messages that violate the protocol.
         violations,
-        /// Entries and snapshots that found no memory.
+        /// Entries and snapshots rejected for lack of memory.
         full,
         /// Raft replies that were dropped.
         replies_dropped,

@@ -43,7 +43,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
 limits! {
-    /// Real-time tasks of one core; each decision of its scheduler looks at all of them.
+    /// Real-time tasks per core; every scheduling decision scans all of them.
     CORE_TASKS_MAX = 32;
 }
 

@@ -51,16 +51,16 @@ struct Message {
 }
 
 counters! {
-    /// What the clients of this node have done.
+    /// Counters for this node's clients.
     #[derive(Copy)]
     pub struct Counters: "store" {
-        /// Connections of clients of the store.
+        /// Client connections accepted by the store.
         connections,
         /// Commands that were executed for the clients of this node.
         commands,
         /// Commands that were answered with an error.
         refused,
-        /// Connections that ended because of what the client sent, or did not fetch.
+        /// Connections closed because the client sent invalid input or did not keep up with its output.
         dropped,
     }
 }

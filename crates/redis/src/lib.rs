@@ -47,37 +47,37 @@ pub mod state;
 mod tests;
 
 limits! {
-    /// Databases that `SELECT` offers, as many as Redis has by default.
+    /// Databases available to `SELECT`; matches the Redis default.
     STORE_DATABASES = 16;
-    /// Bytes of an entry of the replicated log, so that it fits a record of the log on disk.
+    /// Bytes per replicated log entry, chosen to fit in one on-disk log record.
     STORE_ENTRY_BYTES_MAX = 60 * 1024;
-    /// Bytes of one command, or of a transaction; a long one travels in several entries.
+    /// Bytes per command or transaction; long ones are split across several log entries.
     STORE_COMMAND_BYTES_MAX = STORE_STRING_BYTES_MAX + 4096;
-    /// Bytes of long commands that have not arrived completely at the log.
+    /// Total bytes buffered for long commands whose parts have not all reached the log.
     STORE_PARTS_BYTES_MAX = 4 * STORE_COMMAND_BYTES_MAX;
-    /// Bytes of one announced word; a longer one ends the connection, a shorter one is at least read to its end.
+    /// Declared length of one argument in bytes; exceeding it closes the connection.
     STORE_WORD_BYTES_MAX = 64 << 20;
-    /// Bytes of a string: a cached page, not a film.
+    /// Bytes per string value; sized for cached pages rather than large media.
     STORE_STRING_BYTES_MAX = 1 << 20;
-    /// Bytes of one reply; whoever wants more reads in pieces (`HSCAN`, `LRANGE`).
+    /// Bytes per reply; larger results must be read incrementally (`HSCAN`, `LRANGE`).
     STORE_REPLY_BYTES_MAX = 4 << 20;
-    /// Bytes of replies and messages that a client has not fetched; then its commands wait, and a subscriber has to go.
+    /// Unread output bytes per client; above this, its commands wait and a subscriber is disconnected.
     STORE_OUTPUT_BYTES_MAX = 1 << 20;
-    /// Bytes of requests and replies that all clients hold together, unless the node has other plans.
+    /// Default limit on the total bytes of requests and replies buffered for all clients.
     STORE_CLIENTS_BYTES = 8 << 20;
-    /// Bytes of one shard's values that a command combines with those of others: the longest string fits.
+    /// Bytes of values gathered from one shard for a cross-shard command; enough for the longest string.
     STORE_GATHERED_BYTES_MAX = 2 * STORE_STRING_BYTES_MAX;
-    /// Channels and patterns of one subscriber.
+    /// Channel and pattern subscriptions per client.
     STORE_SUBSCRIPTIONS_MAX = 4096;
-    /// Units of work of a command or transaction in an empty store.
+    /// Work units allowed per command or transaction in an empty store.
     STORE_WORK_BASE = 1 << 28;
-    /// The same in the largest store, which took up to 9 s under emulation; the watchdog allows 20 s.
+    /// Work units per command in the largest store; took up to 9 s under emulation (the watchdog allows 20 s).
     STORE_WORK_MAX = 1 << 29;
     /// Units of work after which the store yields to other clients and to the rest of the kernel.
     STORE_WORK_SLICE = 1 << 25;
-    /// Expired keys that are deleted with each entry, so that no entry takes long.
+    /// Expired keys deleted per log entry, which bounds the time to apply an entry.
     STORE_EXPIRED_AN_ENTRY = 64;
-    /// Keys of a cleared database whose memory is freed with each entry, for the same reason.
+    /// Keys of a cleared database freed per log entry, which bounds the time to apply an entry.
     STORE_FREED_AN_ENTRY = 1024;
 }
 

@@ -8,74 +8,74 @@ use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
 
 counters! {
-    /// What has happened since boot.
+    /// TCP counters since boot.
     #[derive(Copy)]
     pub struct TcpCounters: "tcp" {
         /// Segments received.
         segments_received,
-        /// Payload received.
+        /// Payload bytes received.
         bytes_received,
-        /// Hand-overs to the network; one may be a row of segments.
+        /// Sends passed to the IP layer, each of which may be a batch of segments.
         departures,
         /// Segments sent.
         segments_sent,
         /// Payload sent.
         bytes_sent,
-        /// Segments sent again.
+        /// Segments retransmitted.
         segments_retransmitted,
-        /// Times that nothing was heard until the retransmission timer ran out.
+        /// Retransmission timeouts.
         timeouts,
-        /// Losses that were found by what arrived behind them.
+        /// Loss recoveries triggered by acknowledgements rather than by a retransmission timeout.
         fast_recoveries,
-        /// Probes for a loss at the end of what was sent.
+        /// Tail loss probes sent.
         tail_probes,
-        /// Losses that turned out to be none, and whose consequences were taken back.
+        /// Loss recoveries that proved spurious and were undone.
         spurious_recoveries,
-        /// Probes of a window that was closed.
+        /// Zero-window probes sent.
         window_probes,
-        /// Segments whose payload was there already.
+        /// Segments with data that had already been received.
         duplicates,
-        /// Segments that came before their turn.
+        /// Segments received out of order.
         out_of_order,
-        /// Segments for which the window or the memory had no room.
+        /// Segments trimmed or dropped because they exceeded the receive window or the available memory.
         beyond_window,
         /// Resets received.
         resets_received,
         /// Resets sent.
         resets_sent,
-        /// Answers to segments that may be forged.
+        /// Challenge ACKs sent in response to possibly forged segments.
         challenges_sent,
-        /// Segments whose timestamp was older than one before (RFC 7323, PAWS).
+        /// Segments rejected because of an outdated timestamp (RFC 7323, PAWS).
         old_timestamps,
-        /// Segments whose header or options make no sense.
+        /// Segments with a malformed header or options.
         malformed,
-        /// Acknowledgements of what was never sent, and the like.
+        /// Unacceptable segments, such as acknowledgements of data that was never sent.
         unacceptable,
         /// Connections opened.
         connections_opened,
         /// Connections accepted.
         connections_accepted,
-        /// Requests for a connection to a port whose backlog was full.
+        /// Connection attempts dropped because the listener's backlog was full.
         backlog_full,
-        /// Requests that were answered without being remembered (SYN cookies).
+        /// SYNs answered with a SYN cookie.
         cookies_sent,
-        /// Connections that came of a SYN cookie.
+        /// Connections established from a SYN cookie.
         cookies_accepted,
-        /// New connections for which nobody gave way.
+        /// New connections refused because the table was full and no connection could be evicted.
         connections_refused,
-        /// Connections with a user that gave way to a newer one.
+        /// Inbound connections evicted to make room for a new connection.
         guests_displaced,
-        /// Released connections that gave way to a newer one.
+        /// Orphaned connections (released but not yet closed) evicted to make room for newer ones.
         orphans_displaced,
-        /// Released connections whose peer took nothing for too long.
+        /// Orphaned connections (released but not yet closed) aborted because the peer stalled.
         orphans_abandoned,
-        /// Connections that a user of the machine closed.
+        /// Connections forcibly closed, for example by an operator or the threat monitor.
         connections_killed,
-        /// Ended connections that were forgotten early.
+        /// TIME-WAIT entries dropped early because the table was full.
         time_wait_dropped,
-        /// Answers without a connection that were not sent because there were too many.
+        /// Stateless replies dropped because of the rate limit or a full queue.
         replies_dropped,
-        /// Segments that the firewall did not let out, or that had no way.
+        /// Segments not sent because the firewall denied them or there was no route.
         sends_refused,
     }
 }

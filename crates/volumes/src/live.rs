@@ -41,7 +41,7 @@ impl LiveVolume {
 }
 
 counters! {
-    /// What a volume was asked for since it was mounted.
+    /// Request counters of a volume since it was mounted.
     #[derive(Copy)]
     pub struct VolumeCounters: "volume" {
         /// Reads of a volume.
@@ -56,15 +56,15 @@ counters! {
         read_bytes,
         /// Bytes written to a volume.
         written_bytes,
-        /// Requests that had to wait for the limits of a volume.
+        /// Requests delayed by a volume's rate limits.
         throttled,
         /// Requests to a volume that failed.
         failed,
-        /// Blocks that were not what was written, on one member at least.
+        /// Blocks found to be damaged on at least one disk of the pool.
         damaged,
-        /// Damaged blocks that were written anew.
+        /// Damaged blocks rewritten from an intact copy.
         repaired,
-        /// Time that requests which ended well took, all together.
+        /// Total duration of successful requests.
         busy: Duration,
     }
 }

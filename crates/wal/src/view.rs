@@ -7,34 +7,34 @@ use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;
 
 counters! {
-    /// What a write-ahead log has done since it was opened.
+    /// Counters of a write-ahead log since it was opened.
     #[derive(Copy)]
     pub struct Counters: "journal" {
         /// Records appended to a write-ahead log.
         records,
-        /// Bytes of those records.
+        /// Bytes of records appended to a write-ahead log.
         record_bytes,
-        /// Batches in which they were written.
+        /// Batches of records written to a log.
         batches,
         /// Sectors written for a log.
         sectors,
-        /// Flushes asked for by a log.
+        /// Disk flushes requested by a log.
         flushes,
         /// Times that both superblocks of a log were written.
         superblocks,
-        /// Times that the newest records were given up.
+        /// Truncations that deleted the newest records of a log.
         cuts,
-        /// Appends refused because all of the area is needed.
+        /// Appends rejected because the log was full.
         full,
-        /// Appends refused because all buffers were away.
+        /// Appends rejected temporarily while waiting for a buffer or for space to be freed.
         busy,
-        /// Records that made room for newer ones.
+        /// Records evicted to make room for newer ones.
         given_up,
         /// Records that were read when a log was opened.
         records_recovered,
-        /// Batches that were on their way when the power went.
+        /// Unacknowledged batches dropped by recovery because they were in flight at a power cut.
         batches_dropped,
-        /// Records that were on their way when the power went.
+        /// Unacknowledged records dropped by recovery because they were in flight at a power cut.
         records_dropped,
         /// Superblocks that could not be read.
         superblocks_bad,
@@ -42,11 +42,11 @@ counters! {
         batches_mended,
         /// Sectors of a log that could not be read.
         unreadable_sectors,
-        /// Times that lost records were given up by a person.
+        /// Times that an operator accepted the loss of records.
         losses_accepted,
         /// Reads that found damaged records.
         damaged_reads,
-        /// Times that a log was read anew as its disk had failed.
+        /// Times that a log was reopened after a disk failure.
         reopened,
     }
 }

@@ -6,7 +6,7 @@ use super::source::Tree;
 pub const NAME: &str = "first-line";
 
 const COLUMNS_MAX: usize = 79;
-/// Fewer words repeat the file's name and say nothing.
+/// Minimum word count; a shorter description would only repeat the file name.
 const WORDS_MIN: usize = 3;
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {

@@ -138,7 +138,7 @@ fn check_use(
     )
 }
 
-/// Names that `macro_rules!` defines: an exported macro has no module.
+/// Names defined by `macro_rules!`. Exported macros live at the crate root rather than in a module.
 fn macro_names(tokens: &[Token]) -> impl Iterator<Item = String> {
     tokens
         .windows(3)

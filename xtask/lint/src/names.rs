@@ -5,7 +5,7 @@ use super::source::{Source, Tree};
 
 pub const NAME: &str = "names";
 
-/// Directories that only one machine has, in two parts so that this file does not find itself.
+/// Machine-specific directories, each split in two so that this file does not trigger the rule.
 const DIRECTORIES: [(&str, &str); 5] = [
     ("/home", "/"),
     ("/root", "/"),

@@ -34,7 +34,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
                 if matches_at(&source.tokens, at, pattern)
                     && !has_second_argument(&source.tokens, at + pattern.len() - 1)
                 {
-                    // The line of the word: a chain of calls may have the dot on another.
+                    // Report the identifier's line, because in a method chain the dot may be on a different line.
                     let line = source.tokens[at + usize::from(pattern[0] == ".")].line;
                     let problem = format!("`{}` outside of tests", pattern.concat());
                     findings.push(Finding::new(NAME, &source.path, line, problem, advice));

@@ -45,7 +45,7 @@ pub fn matches_at(tokens: &[Token], at: usize, pattern: &[&str]) -> bool {
 fn flatten(stream: TokenStream, is_test: bool, tokens: &mut Vec<Token>) {
     let trees = stream.into_iter().collect::<Vec<_>>();
     let mut is_test = is_test;
-    // From an attribute that makes an item a test to the end of that item.
+    // True from a test attribute to the end of the item that it applies to.
     let mut is_test_item = false;
     for (index, tree) in trees.iter().enumerate() {
         match attribute_at(&trees, index) {
@@ -124,7 +124,7 @@ fn attribute_at(trees: &[TokenTree], index: usize) -> Option<(AttributeScope, &G
     }
 }
 
-/// Whether an attribute is `test`, or a `cfg` that asks for it.
+/// Whether an attribute is `test`, or a `cfg` that requires `test`.
 fn makes_test(attribute: &Group) -> bool {
     let mut trees = attribute.stream().into_iter();
     match (trees.next(), trees.next()) {
@@ -153,7 +153,7 @@ fn asks_for_test(condition: TokenStream) -> bool {
 mod tests {
     use super::*;
 
-    /// Words, each with a star when only tests compile it.
+    /// The words of `text`, with test-only words marked by `*`.
     fn words(text: &str) -> String {
         let tokens = read(text, false);
         let words = tokens.iter().filter(|token| token.kind == Kind::Word);

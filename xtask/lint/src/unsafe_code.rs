@@ -52,9 +52,9 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
 /// The kind of safety comment required.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
-    /// To the reader: why this is sound.
+    /// Explains why the code is sound.
     Sound,
-    /// To the caller: what has to hold.
+    /// States the conditions that the caller must uphold.
     Contract,
 }
 

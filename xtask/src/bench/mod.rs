@@ -48,7 +48,7 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3000))]
     seconds: u32,
 
-    /// For `rt`: an instruction takes 2^N ns; with more, an hour of the guests passes sooner
+    /// For `rt`: an instruction takes 2^N ns; higher values make guest time pass faster
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=5))]
     shift: u8,
 
@@ -81,13 +81,13 @@ enum Name {
     Net,
     /// Replicated store: one node beside Redis, three beside etcd
     Raft,
-    /// Split store: writes and transactions with 1 to 5 nodes and 1 to 16 shards, beside PostgreSQL and etcd
+    /// Sharded store: writes and transactions with 1 to 5 nodes and 1 to 16 shards, compared with PostgreSQL and etcd
     Shards,
-    /// Notary: entries of four nodes beside writes of their replicated store
+    /// Notary: ledger appends compared with replicated store writes on the same four nodes
     Bft,
     /// Real time: wake-up latency under load and Thread-Metric beside Linux with PREEMPT_RT
     Rt,
-    /// Instructions that boot, network and disk cost, beside another kernel or other settings
+    /// Instruction counts of boot, network and disk loads, compared with another kernel or other settings
     Work,
 }
 

@@ -47,11 +47,11 @@ pub struct Options {
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     loss: f64,
 
-    /// Frames that come twice, in percent
+    /// Frames that are duplicated, in percent
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     double: f64,
 
-    /// Frames that later ones overtake, in percent
+    /// Frames that are reordered, in percent
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     reorder: f64,
 

@@ -77,7 +77,8 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     bail!(Unusable(explain(&missing, &System::inspect())))
 }
 
-/// As `require`, but installs what is missing: after asking on a terminal, and elsewhere if that needs no password.
+/// Like `require`, but installs missing tools. Asks first on a terminal; without a terminal, installs only if no
+/// password is needed.
 pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
     let findings = needs::probe_all(purposes);
     let missing = missing(&findings);

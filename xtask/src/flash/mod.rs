@@ -139,7 +139,7 @@ fn confirm(
     Ok(())
 }
 
-/// As on the stick's label, in powers of ten.
+/// Formats a size in decimal units, as printed on USB sticks.
 fn readable_size(bytes: u64) -> String {
     let (unit, name) = match bytes {
         1_000_000_000.. => (1_000_000_000, "GB"),

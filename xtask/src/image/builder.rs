@@ -13,8 +13,8 @@ use super::loader;
 use crate::deadline::Deadline;
 use crate::{progress, workspace};
 
-/// The stages take about four minutes on two busy cores. A build that takes this long waits for a stalled download,
-/// and is started once more.
+/// Timeouts of the first attempt and the retry. The stages build in about four minutes on two busy cores, so a timeout
+/// indicates a stalled download.
 const BUILD_TIMEOUT: [Duration; 2] = [Duration::from_secs(15 * 60), Duration::from_secs(30 * 60)];
 
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
@@ -24,7 +24,7 @@ const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
 pub struct Builder {
     pub program: PathBuf,
     pub objcopy: PathBuf,
-    /// Equal for builders that make equal images.
+    /// Builders with the same identity produce identical images.
     pub identity: u64,
 }
 
@@ -92,7 +92,7 @@ fn build(compiler: &Compiler, directory: &Path, program: &Path) -> anyhow::Resul
     Ok(())
 }
 
-/// Copies the crate beside the changed loader and points it there, so that the checkout stays as it is.
+/// Copies the builder crate and makes the copy depend on the patched loader, leaving the checkout unmodified.
 fn copy_crate(directory: &Path, loader: &Path) -> anyhow::Result<PathBuf> {
     let copy = directory.join("program");
     let failed = || format!("cannot fill {}", copy.display());

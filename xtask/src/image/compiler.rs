@@ -1,8 +1,8 @@
 //! Finds a compiler for the boot loader: one with its source code and LLVM's tools.
 //!
-//! The stages are built for targets of their own with `-Zbuild-std`. `bootloader` asks `rustc --print sysroot` where the
-//! compiler's source and `llvm-objcopy` are. A rustup toolchain with the components `rust-src` and `llvm-tools` answers
-//! that by itself; Debian's compiler keeps both elsewhere, so it gets a sysroot of symbolic links that answers.
+//! The boot stages are built for custom targets with `-Zbuild-std`. `bootloader` looks for the Rust source and
+//! `llvm-objcopy` under `rustc --print sysroot`. A rustup toolchain with the components `rust-src` and `llvm-tools` has
+//! both there. Debian installs them elsewhere, so its compiler is given a sysroot of symbolic links.
 
 use std::ffi::OsString;
 use std::fs;
@@ -106,7 +106,7 @@ impl Compiler {
         }
         let mut path = OsString::from(self.rustc.parent().unwrap_or(Path::new("/usr/bin")));
         path.push(":/usr/bin:/bin");
-        // The stages use unstable options of a stable compiler, as its own build does.
+        // Enable unstable options on a stable compiler, as rustc's own bootstrap does.
         command
             .env("PATH", path)
             .env("RUSTC", &self.rustc)
@@ -117,8 +117,8 @@ impl Compiler {
 
 /// Whether a variable tells cargo or rustc something that is meant for another build.
 ///
-/// A `CARGO_TARGET_DIR` above all: the stages are built by cargo inside of cargo, and with one target directory for
-/// both the inner one waits for the lock that the outer one holds.
+/// `CARGO_TARGET_DIR` matters most: the stages are built by a nested cargo, which would deadlock on the outer cargo's
+/// lock if they shared a target directory.
 fn is_foreign(name: &str) -> bool {
     let allowed = ["CARGO_HOME", "RUSTUP_HOME"];
     let allowed_prefixes = [

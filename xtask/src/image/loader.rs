@@ -20,7 +20,7 @@ use crate::deadline::Deadline;
 use crate::process;
 
 const VERSION: &str = "0.11.15";
-/// Fetching the sources, when the registry's cache does not have them.
+/// Timeout for downloading sources that are not in the registry cache.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// The changed packages, and where `bootloader`'s build script looks for local sources of them.

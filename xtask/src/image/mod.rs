@@ -29,7 +29,7 @@ use crate::outcome::Outcome;
 use crate::workspace::Scratch;
 use crate::{process, workspace};
 
-/// Stripping a kernel or writing two images of a few megabytes.
+/// Timeout for stripping a kernel or writing two images of a few megabytes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Becomes the label of the boot partition; a label has eleven letters and is filled up with blanks.

@@ -7,8 +7,8 @@ const CHOICE: &str = r#"
 const HEADER_AT: u64 = 1;
 const STATE_AT: u64 = 2047;
 
-/// The first sector and the length of the kernel to load, unless it is the installed one. A trial is begun only if
-/// `write` has recorded that, and one that was begun before has failed.
+/// Returns the first sector and length of the updated kernel, or `None` to boot the installed kernel. A trial boot
+/// starts only if `write` records it; a trial that was already started counts as failed.
 fn choose(guid: [u8; 16], state: &mut [u8], write: impl FnOnce(&mut [u8]) -> bool) -> Option<(u64, usize)> {
     const WAITING: u8 = 1;
     const BEGUN: u8 = 2;
@@ -34,7 +34,7 @@ use crate::disk::AlignedArrayBuffer;
 const READ: u16 = 0x4200;
 const WRITE: u16 = 0x4300;
 
-/// Loads the kernel of an update; answers its length.
+/// Loads the updated kernel and returns its length.
 pub fn load(disk: u16, to: *mut u8, buffer: &mut AlignedArrayBuffer<0x4000>) -> Option<u64> {
     let buffer = &mut buffer.buffer;
     transfer(disk, READ, HEADER_AT, &mut buffer[..512])?;

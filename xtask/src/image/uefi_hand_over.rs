@@ -64,7 +64,7 @@ pub fn measure_kernel(st: &mut SystemTable<Boot>, kernel: &[u8]) {
     }
 }
 
-/// One piece of memory with `rayos.cfg`, the firmware's log, and a trailer that says what is what.
+/// Builds one buffer containing `rayos.cfg`, the firmware's log, and a trailer that describes the layout.
 pub fn with_log(st: &SystemTable<Boot>, config: Option<&[u8]>) -> Option<&'static [u8]> {
     let config = config.unwrap_or_default();
     let (log, is_full) = event_log(st);
@@ -73,7 +73,7 @@ pub fn with_log(st: &SystemTable<Boot>, config: Option<&[u8]>) -> Option<&'stati
     let words = words.map(u64::to_le_bytes);
     let parts = [config, log, b"rayos hand-over\0", words.as_flattened()];
     let length = parts.iter().map(|part| part.len()).sum::<usize>();
-    // The kernel reads it before it has looked at how much memory there is.
+    // Allocate below 4 GiB, because the kernel reads the buffer before it knows the memory size.
     let pages = st.boot_services().allocate_pages(
         AllocateType::MaxAddress(u32::MAX.into()),
         MemoryType::LOADER_DATA,
@@ -117,7 +117,7 @@ fn event_log(st: &SystemTable<Boot>) -> (&'static [u8], bool) {
     (unsafe { slice::from_raw_parts(start as *const u8, length) }, is_full != 0)
 }
 
-/// The length of an event (TCG_PCR_EVENT2): only the start of the last one is known.
+/// The length of an event (TCG_PCR_EVENT2); needed because the firmware reports only where the last event starts.
 unsafe fn event_bytes(event: *const u8) -> Option<usize> {
     let read = |at| unsafe { event.add(at).cast::<u32>().read_unaligned() };
     let mut at = 12;
@@ -133,7 +133,8 @@ unsafe fn event_bytes(event: *const u8) -> Option<usize> {
     Some(at + 4 + read(at) as usize)
 }
 
-/// Where events are added from now on, and how many the log just read has of them already.
+/// The address of the final events table, which receives later events, and how many of its events are already in the
+/// log.
 fn final_events(st: &SystemTable<Boot>) -> (u64, u64) {
     let table = guid!("1e2ed096-30e2-4254-bd89-863bbef82325");
     match st.config_table().iter().find(|entry| entry.guid == table) {

@@ -68,9 +68,9 @@ pub struct Shape {
     /// A file that QEMU hands to a kernel which it loads itself.
     pub initrd: Option<PathBuf>,
     pub tpm: Option<TpmDevice>,
-    /// Whether a reset starts the machine anew; otherwise it ends QEMU.
+    /// Whether a reset reboots the machine; otherwise QEMU exits.
     pub restarts: bool,
-    /// The loopback port on which a debugger is waited for before the first instruction.
+    /// The loopback port on which QEMU waits for a debugger before the first instruction.
     pub debugger_port: Option<u16>,
     /// The virtio devices.
     pub virtio: Vec<Device>,
@@ -150,8 +150,8 @@ impl Shape {
         self
     }
 
-    /// Lets the dashboard work without a token, unless the user's settings may say who has access. Only for machines
-    /// that no other host can reach.
+    /// Lets the dashboard work without a token, unless the user's settings might configure access control. Use only for
+    /// machines that no other host can reach.
     pub fn with_open_api(self) -> Self {
         let keys = ["api", "token", "hosts", "cloud"];
         match self.initrd.is_some() || keys.iter().any(|key| self.has_setting(key)) {
@@ -177,7 +177,7 @@ impl Shape {
         self
     }
 
-    /// Adds a TPM. The same state is the same TPM, with its seeds and its NV storage.
+    /// Adds a TPM. Reusing a `state` directory preserves the TPM's seeds and NV storage.
     pub fn tpm(mut self, interface: TpmInterface, state: &Path) -> Self {
         self.tpm = Some(TpmDevice {
             interface,
@@ -232,7 +232,7 @@ impl Shape {
         super::model::Model::problem()
     }
 
-    /// The arguments for processor, memory and board: what a peer in a benchmark shares with the kernel.
+    /// The processor, memory and board arguments, which benchmarks use for both RayOS and its peer.
     pub fn board_arguments(&self) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         arguments.add(["-nodefaults", "-no-user-config"]);
@@ -273,7 +273,7 @@ impl Shape {
             .any(|device| device.role == Role::Display)
     }
 
-    /// The arguments for the virtio devices; sockets of theirs lie in `scratch`.
+    /// The arguments for the virtio devices, whose sockets are placed in `scratch`.
     pub fn virtio_arguments(&self, scratch: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         if self.platform == Platform::Q35 && !self.virtio.is_empty() {

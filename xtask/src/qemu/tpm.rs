@@ -45,7 +45,7 @@ impl TpmInterface {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TpmDevice {
     pub interface: TpmInterface,
-    /// The directory with seeds and NV storage: the same directory is the same TPM.
+    /// The directory with the seeds and NV storage, which define the TPM's identity.
     pub state: PathBuf,
     /// Log of all commands and responses, for tests.
     pub log_file: Option<PathBuf>,
@@ -162,7 +162,7 @@ impl Swtpm {
         &self.control
     }
 
-    /// The socket that takes TPM commands, unless the TPM is a machine's.
+    /// The TPM command socket; `None` if the TPM is attached to a machine.
     pub fn commands(&self) -> Option<&Path> {
         self.commands.as_deref()
     }
@@ -173,7 +173,7 @@ impl Swtpm {
         Some(format!("swtpm:path={}", path.display()))
     }
 
-    /// Takes the TPM away from a running machine.
+    /// Kills the TPM while its machine keeps running.
     pub fn kill(&mut self) {
         process::stop(&mut self.child);
     }
@@ -189,7 +189,7 @@ impl Drop for Swtpm {
     }
 }
 
-/// An option of swtpm, which has no way to write a comma in a path.
+/// Builds a swtpm option ending in `path`. Fails if the path contains a comma, which swtpm cannot escape.
 fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
     if path.to_string_lossy().contains(',') {
         bail!(Unusable(format!(
@@ -202,7 +202,7 @@ fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
     Ok(word)
 }
 
-/// A directory of TPM states; takes the first that no running machine holds.
+/// Locks the first TPM state in `directory` that no running machine uses.
 pub fn take_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
     match persistent_disk::take_number(directory, "tpm")? {
         Some((number, lock)) => Ok((directory.join(number.to_string()), lock)),

@@ -43,7 +43,7 @@ pub struct Options {
     #[arg(long)]
     display: bool,
 
-    /// Reach this TCP port of the machine under the same number on this host; may be repeated
+    /// Forward this TCP port of the host to the same port of the machine (repeatable)
     #[arg(long, value_name = "PORT")]
     forward: Vec<u16>,
 
@@ -55,7 +55,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["gdb", "display"])]
     app: Option<PathBuf>,
 
-    /// Boot from a new disk that has the virtual machine "guest", with the files that `cargo xtask guest` put there
+    /// Boot from a new disk with the virtual machine "guest", made from the files that `cargo xtask guest` wrote to DIR
     #[arg(long, value_name = "DIR", conflicts_with_all = ["app", "disk", "no_devices"])]
     guest: Option<PathBuf>,
 

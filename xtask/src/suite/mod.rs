@@ -28,11 +28,11 @@ use selection::{MACHINE_TESTS, Selection};
 pub const LONG_VARIABLE: &str = "RAYOS_LONG";
 /// Names the file in which tests record what they skip.
 pub const SKIP_LOG_VARIABLE: &str = "RAYOS_SKIP_LOG";
-/// The time that each seed search has in a long run.
+/// Sets the time limit of each seed search in a long run.
 const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
 /// The number of tests that nextest runs at a time.
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
-/// How the names of seed searches end.
+/// Name suffix of the tests that search for failing seeds.
 const SEARCH_SUFFIX: &str = "_for_any_seed";
 
 /// Run the tests; the last line is `N passed, N failed`
@@ -138,7 +138,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let mut results = Results::new(&tests, &history);
     let junit_report = Nextest::junit_report(options.long);
-    // A run that ends early must not pass the previous report off as its own.
+    // Remove the old report, so that it is not mistaken for the result of an aborted run.
     let _ = fs::remove_file(&junit_report);
     let is_success = nextest.run(&mut results, options.long)? && results.have_all_passed();
     results.save(&history)?;
@@ -178,7 +178,7 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
     options.provide_tools()?;
     let kernel = kernel::ensure(options.build())?;
     if options.filters.is_empty() {
-        // Few tests need these, and they build them if they are missing.
+        // Prebuild these only in an unfiltered run; the few tests that need them also build them on demand.
         guest::build_program()?;
         if options.interop {
             image::prepare()?;

@@ -20,23 +20,23 @@ use crate::fixed::{Text, Vec};
 use crate::time::{Duration, Instant};
 
 limits! {
-    /// Spans that have not ended, of sampled requests.
+    /// Live spans of sampled requests.
     SPANS_MAX = 1024;
-    /// Ended spans in memory: some hundred traces.
+    /// Ended spans kept in memory; enough for a few hundred traces.
     SPANS_KEPT_MAX = 2048;
-    /// Names of spans with their own latencies.
+    /// Distinct span names for which latency is tracked.
     SPAN_NAMES_MAX = 64;
     /// Attributes of a span.
     SPAN_ATTRIBUTES_MAX = 4;
     /// Bytes of an attribute's text; longer texts are truncated.
     SPAN_TEXT_BYTES = 48;
-    /// Traces whose `tracestate` is known; the oldest gives way.
+    /// Traces whose `tracestate` is stored; the oldest is evicted first.
     TRACE_STATES_MAX = 16;
-    /// Bytes of a `tracestate`, as many as everybody has to pass on; longer ones are dropped.
+    /// Bytes of a `tracestate`: the size that W3C asks vendors to propagate; longer values are dropped.
     TRACE_STATE_BYTES = 512;
-    /// Events of a span; it keeps the first ones.
+    /// Events per span; further events are dropped.
     SPAN_EVENTS_MAX = 4;
-    /// Bytes of the reason why a span has failed.
+    /// Bytes of a failed span's error message.
     SPAN_ERROR_BYTES = 64;
 }
 

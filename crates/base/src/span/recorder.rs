@@ -53,20 +53,20 @@ impl OpenSpan {
 }
 
 counters! {
-    /// What became of requests and their spans.
+    /// Counters of traced requests and their spans.
     #[derive(Copy)]
     pub struct Counts: "traces" {
-        /// Requests that could have been traced.
+        /// Requests considered for tracing.
         requests,
         /// Requests whose traces are recorded.
         sampled,
-        /// Requests that are not traced because there were too many in that second.
+        /// Requests not traced because the sampling rate limit was exceeded.
         over_rate,
-        /// Requests that are kept because they failed, without the rest of their traces.
+        /// Unsampled requests whose span was kept because they failed.
         failed,
-        /// Requests that are kept because they were slow, without the rest of their traces.
+        /// Unsampled requests whose span was kept because they were slow.
         slow,
-        /// Spans that nobody has ended.
+        /// Spans reclaimed because they were never ended.
         lost,
     }
 }

@@ -6,45 +6,45 @@ use rayos_base::histogram::Histogram;
 use rayos_base::time::Duration;
 
 counters! {
-    /// What became of the requests to a disk.
+    /// Request counters of a disk queue.
     pub struct Counts: "disk" {
-        /// Requests that the queue of a disk took.
+        /// Requests accepted by the disk queue.
         submitted,
-        /// Requests that a disk has answered.
+        /// Requests that completed successfully.
         done,
-        /// Requests that failed in the end.
+        /// Requests that completed with an error, after any retries.
         errors,
-        /// Requests that were not taken, because the queue was full.
+        /// Requests rejected because the queue was full.
         refused,
-        /// Requests that went along with a neighbour.
+        /// Requests merged with an adjacent request.
         merged,
-        /// Transfers that were given to a disk.
+        /// Transfers submitted to the disk.
         transfers,
-        /// Requests that a disk has failed and that were sent again.
+        /// Requests retried after a disk error.
         retried,
         /// Requests sent before others because they had waited too long.
         overdue,
-        /// Answers of a disk that nobody had asked for.
+        /// Disk completions ignored because they matched no transfer in flight.
         answers_ignored,
-        /// Reads that a disk has answered.
+        /// Completed reads.
         reads,
-        /// Writes that a disk has answered, with discarded and zeroed ranges.
+        /// Completed writes, including discard and write-zeroes requests.
         writes,
         /// Bytes read.
         read_bytes,
         /// Bytes written.
         written_bytes,
-        /// Most requests that there were at a time.
+        /// Peak number of requests in the queue.
         high_water: usize,
-        /// Most transfers that a disk had at a time.
+        /// Peak number of transfers in flight.
         in_flight_high_water: usize,
-        /// From the arrival of a read to its answer.
+        /// Latency of reads, from arrival to completion.
         read_latency: Histogram,
-        /// From the arrival of a write to its answer.
+        /// Latency of writes, from arrival to completion.
         write_latency: Histogram,
-        /// From the arrival of a flush to its answer.
+        /// Latency of flushes, from arrival to completion.
         flush_latency: Histogram,
-        /// From the arrival of a real-time request to its answer.
+        /// Latency of real-time requests, from arrival to completion.
         real_time_latency: Histogram,
     }
 }

@@ -96,22 +96,22 @@ pub struct Files {
 }
 
 counters! {
-    /// What there was since boot.
+    /// File system counters since boot.
     #[derive(Copy)]
     struct Counts: "files" {
-        /// Operations on files.
+        /// File operations started.
         works,
-        /// Most operations on files at a time.
+        /// Peak number of concurrent file operations.
         works_high_water: usize,
-        /// Operations on files that were refused because there were too many.
+        /// File operations refused because too many were in progress.
         works_refused,
-        /// Most buffers in use for writing files.
+        /// Peak number of file write buffers in use.
         writes_high_water: usize,
-        /// Operations that changed a file or a directory.
+        /// File system transactions committed.
         changes,
-        /// Operations on files that failed.
+        /// File system reads and commits that failed.
         failures,
-        /// Answers of a disk that no operation waits for.
+        /// Disk completions ignored because no operation was waiting for them.
         answers_ignored,
     }
 }

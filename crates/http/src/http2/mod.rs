@@ -29,11 +29,11 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, Streams};
 
 limits! {
-    /// Concurrent streams of one HTTP/2 connection; clients assume this many until they are told.
+    /// Concurrent streams per HTTP/2 connection; clients assume this value until they receive SETTINGS.
     HTTP2_STREAMS_MAX = 100;
-    /// One HTTP/2 header block, compressed or not; a larger one ends the connection.
+    /// Size of an HTTP/2 header block, compressed or decoded; exceeding it closes the connection.
     HTTP2_HEADER_BYTES_MAX = 32 * 1024;
-    /// Buffers and receive windows of all HTTP/2 connections; at most a quarter of the heap.
+    /// Memory for buffers and receive windows of all HTTP/2 connections, capped at a quarter of the heap.
     HTTP2_MEMORY_BYTES_MAX = 256 << 20;
 }
 
@@ -41,7 +41,7 @@ limits! {
 pub const UNPROCESSED: &str = "the server is closing the connection";
 
 counters! {
-    /// What HTTP/2 has carried and refused.
+    /// HTTP/2 traffic and error counters.
     pub struct Counters: "http2" {
         /// HTTP/2 connections from clients.
         connections_accepted,
@@ -51,21 +51,21 @@ counters! {
         streams_accepted,
         /// Requests to HTTP/2 servers.
         streams_opened,
-        /// Requests beyond the concurrent streams of a connection.
+        /// Requests refused because their connection reached its limit of concurrent streams.
         streams_refused,
-        /// Streams and connections that were refused or ended for lack of memory.
+        /// Streams and connections refused or closed for lack of memory.
         out_of_memory,
         /// Messages with invalid headers or a wrong length.
         malformed_messages,
-        /// Other violations of the protocol.
+        /// HTTP/2 protocol violations not covered by another counter.
         protocol_errors,
-        /// Connections ended for too many cancelled or invalid requests.
+        /// Connections closed because of too many cancelled or invalid requests.
         reset_floods,
-        /// Connections ended for too many frames without content, such as PING and SETTINGS.
+        /// Connections closed because of too many frames without content, such as PING and SETTINGS.
         control_floods,
-        /// Connections ended for a header block in too many frames.
+        /// Connections closed because a header block was split across too many frames.
         continuation_floods,
-        /// Connections ended for a header block that is too large.
+        /// Connections closed because a header block was too large.
         header_bombs,
     }
 }

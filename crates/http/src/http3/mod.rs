@@ -23,12 +23,12 @@ use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamId;
 
 limits! {
-    /// One HTTP/3 header block, compressed or not; a larger one ends the connection.
+    /// Size of an HTTP/3 header block, compressed or decoded; exceeding it closes the connection.
     HTTP3_HEADER_BYTES_MAX = 16 * 1024;
 }
 
 counters! {
-    /// What HTTP/3 has carried and refused.
+    /// HTTP/3 traffic and error counters.
     pub struct Counters: "http3" {
         /// Requests from HTTP/3 clients.
         requests_accepted,
@@ -36,7 +36,7 @@ counters! {
         requests_sent,
         /// Messages with invalid headers or a wrong length.
         malformed_messages,
-        /// Connections that were ended for another violation of HTTP/3.
+        /// Connections closed because of an HTTP/3 violation other than a malformed message.
         protocol_errors,
     }
 }

@@ -39,11 +39,11 @@ use rayos_socket::packet::Endpoint;
 use rayos_tls::quic::Secret;
 
 limits! {
-    /// Buffers and windows of all QUIC connections; at most 1/16 of the memory.
+    /// Memory for buffers and windows of all QUIC connections, capped at 1/16 of total memory.
     QUIC_MEMORY_BYTES_MAX = 256 << 20;
-    /// QUIC handshakes with addresses that may be forged; further clients must answer a Retry first.
+    /// Concurrent QUIC handshakes with unvalidated addresses; further clients must answer a Retry first.
     QUIC_UNVALIDATED_MAX = 16;
-    /// QUIC datagrams that are sent in a tick; as many as a socket of another node can queue.
+    /// QUIC datagrams sent per tick; matches what a socket on another node can queue.
     QUIC_DATAGRAMS_A_TICK = 64;
 }
 
@@ -56,35 +56,35 @@ const DATAGRAMS_PER_BURST: usize = 8;
 const PACKETS_PER_KEY: u64 = 1 << 22;
 
 counters! {
-    /// What became of QUIC connections.
+    /// QUIC connection and packet counters.
     pub struct Counters: "quic" {
         /// Completed QUIC handshakes.
         handshakes,
-        /// Clients that were asked to prove their address.
+        /// Retry packets sent to validate a client's address.
         retries,
-        /// Clients that were told which version of QUIC to use.
+        /// Version Negotiation packets sent to clients that used an unsupported QUIC version.
         version_negotiations,
-        /// Packets for unknown connections that were answered with a reset.
+        /// Stateless resets sent in response to packets for unknown connections.
         resets,
-        /// Changes of keys, by either side.
+        /// Key updates initiated by either endpoint.
         key_updates,
-        /// Times that a client went on from another address.
+        /// Connection migrations to a new client address.
         address_changes,
-        /// Connections that ended with an error of QUIC or TLS.
+        /// Connections closed with a QUIC or TLS error.
         errors,
-        /// Connections that ended because the peer was silent.
+        /// Connections closed by the idle timeout.
         timed_out,
         /// Connections and requests that were refused for lack of memory.
         out_of_memory,
-        /// QUIC datagrams that have arrived.
+        /// QUIC datagrams received.
         datagrams_received,
-        /// QUIC datagrams that were sent.
+        /// QUIC datagrams sent.
         datagrams_sent,
-        /// Packets that were damaged, forged, repeated or unexpected.
+        /// Packets dropped as corrupt, forged, duplicate or unexpected.
         packets_dropped,
-        /// Packets that were sent and did not arrive.
+        /// Sent packets that were declared lost.
         packets_lost,
-        /// Times that no acknowledgement came in time.
+        /// Probe timeouts that expired before an acknowledgement arrived.
         probe_timeouts,
     }
 }

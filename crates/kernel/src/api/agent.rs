@@ -20,7 +20,7 @@ use rayos_base::time::Instant;
 use serde_json::{Deserializer, Value, json};
 
 limits! {
-    /// Bytes of a request to the guest agent; those that it knows have less than 100.
+    /// Maximum size of a guest agent request in bytes; supported requests are under 100 bytes.
     AGENT_REQUEST_BYTES_MAX = 512;
 }
 
@@ -64,7 +64,7 @@ const COMMANDS: [(&str, Handler); 9] = [
 ];
 
 counters! {
-    /// What the host has asked of the guest agent.
+    /// Guest agent counters.
     pub struct AgentCounters: "agent" {
         /// Requests to the guest agent.
         requests,

@@ -13,7 +13,7 @@ use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
-    /// Live views, such as open dashboards; more are told to ask again and again instead.
+    /// Concurrent live views, such as open dashboards; further clients are told to poll instead.
     LIVE_WATCHERS_MAX = 8;
 }
 

@@ -20,7 +20,7 @@ use rayos_http::{
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
-    /// WebSockets for commands; a dashboard that gets none uses plain requests.
+    /// Concurrent WebSocket terminals; at the limit, a dashboard falls back to plain HTTP requests.
     TERMINALS_MAX = 8;
 }
 

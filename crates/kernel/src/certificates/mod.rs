@@ -30,9 +30,9 @@ use rayos_tls::{Provider, TlsError, is_server_name};
 use reader::{TlsDirectory, TlsDirectoryReader};
 
 limits! {
-    /// Files with certificates and keys that are read.
+    /// Certificate and key files that are loaded.
     TLS_FILES_MAX = 64;
-    /// Bytes of these files together; a list of all public roots has a quarter of a megabyte.
+    /// Total bytes of certificate and key files; a bundle of all public root certificates is about 250 KB.
     TLS_FILES_BYTES_MAX = 512 * 1024;
 }
 

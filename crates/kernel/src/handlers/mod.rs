@@ -57,12 +57,12 @@ struct QuotaState {
 }
 
 counters! {
-    /// The counters of a tenant for one class of devices.
+    /// Counters per tenant and device class.
     #[derive(Copy)]
     pub struct Counts: "device" {
-        /// Operations of a tenant on a class of devices that were allowed.
+        /// Operations allowed, per tenant and device class.
         allowed,
-        /// Operations of a tenant on a class of devices that were denied.
+        /// Operations denied, per tenant and device class.
         denied,
         /// Bytes of the allowed operations.
         bytes,

@@ -22,34 +22,34 @@ macro_rules! reasons {
 reasons! {
     /// Too short, or neither ARP nor IP.
     Frame = "unknown frame type";
-    /// It has our own address as its source, or one that no host can have.
+    /// The source address is one of this node's own, or is not a valid host address.
     Source = "invalid source";
     /// Sent to another host.
     NotForUs = "for another host";
-    /// The tenant has used its share.
+    /// The tenant has exceeded its quota.
     Quota = "over quota";
-    /// A header that contradicts itself or the length of the frame.
+    /// A header is inconsistent with itself or with the frame length.
     Malformed = "malformed";
     Checksum = "bad checksum";
     Firewall = "firewall";
-    /// Fragments that overlap, are too many or too large.
+    /// Fragments overlap, or exceed the count or size limit.
     Fragment = "bad fragments";
-    /// Fragments whose datagram was not complete in time.
+    /// Reassembly timed out before all fragments arrived.
     FragmentLate = "missing fragments";
-    /// No memory for one more datagram in fragments.
+    /// No memory is available to reassemble another datagram.
     FragmentFull = "too many fragments";
     /// No listener on the port, or an unknown protocol.
     NoListener = "no listener";
-    /// Arrived faster than the service reads.
+    /// Packets arrived faster than the service could read them.
     QueueFull = "queue full";
-    /// No frame was free to send in.
+    /// No transmit buffer was available.
     NoFrame = "no free buffer";
     NoRoute = "no route";
     /// The next hop does not answer.
     Neighbour = "neighbour unreachable";
-    /// The table of neighbours is full.
+    /// The neighbour table is full.
     NeighbourFull = "neighbour table full";
-    /// Larger than anything that can be sent.
+    /// The packet exceeds the maximum size that can be sent.
     TooLarge = "too large";
     LinkDown = "link down";
 }
@@ -100,7 +100,7 @@ impl Default for DropCounters {
 }
 
 counters! {
-    /// What has gone through one interface.
+    /// Traffic counters of one interface.
     #[derive(Copy)]
     pub struct InterfaceCounters: "interface" {
         /// Frames that an interface has received.
@@ -111,20 +111,20 @@ counters! {
         sent_frames,
         /// Bytes that an interface has sent.
         sent_bytes,
-        /// Frames and packets that were dropped on their way in.
+        /// Incoming frames and packets that were dropped.
         received_drops: DropCounters,
-        /// Frames and packets that were dropped on their way out.
+        /// Outgoing frames and packets that were dropped.
         sent_drops: DropCounters,
     }
 }
 
 counters! {
-    /// Packets of one protocol.
+    /// Packet counters of one protocol.
     #[derive(Copy)]
     pub struct ProtocolCounters: "protocol" {
-        /// Packets of a protocol received.
+        /// Packets received, per protocol.
         received,
-        /// Packets of a protocol sent.
+        /// Packets sent, per protocol.
         sent,
         /// Packets with a wrong length, header or checksum.
         errors,

@@ -18,7 +18,7 @@ use smoltcp::wire::{EthernetAddress, EthernetFrame};
 limits! {
     /// Virtual machines with a network card.
     STATIONS_MAX = 64;
-    /// Frames that wait for a virtual machine: what arrives while others have its core.
+    /// Receive queue length per virtual machine, for frames that arrive while it waits for its core.
     STATION_FRAMES_MAX = 256;
 }
 

@@ -32,11 +32,11 @@ const WRITE_EVERY: Duration = Duration::from_millis(250);
 const SNAPSHOTS_IN_LOG: u64 = 4;
 
 counters! {
-    /// What became of changed settings.
+    /// Statistics on saving settings.
     struct SaveCounters: "settings" {
-        /// Times that the settings were written to the disk.
+        /// Settings snapshots written to disk.
         saves,
-        /// Times that they were too large for it.
+        /// Settings snapshots rejected as too large to store.
         saves_refused,
     }
 }

@@ -85,7 +85,7 @@ impl fmt::Display for GateDenial {
 }
 
 counters! {
-    /// Decisions about commands since boot.
+    /// Command authorisation decisions since boot.
     #[derive(Copy)]
     pub struct GateCounts: "gate" {
         /// Commands that were allowed.

@@ -32,13 +32,13 @@ const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_sec
 const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
 counters! {
-    /// What became of updates since boot.
+    /// Update statistics since boot.
     struct Counters: "update" {
         /// Updates that were written to the disk.
         installed,
-        /// Updates that were not signed, or damaged, or could not be written.
+        /// Updates rejected because they were unsigned or corrupt, or could not be written.
         refused,
-        /// Failed trials that were found at boot.
+        /// Updates found at boot to have failed their trial and been rolled back.
         rolled_back,
     }
 }

@@ -17,7 +17,7 @@ use rayos_base::time::Instant;
 use stream::{BulkHeader, BulkMessageKind, BulkStream};
 
 limits! {
-    /// Streams to and from other nodes; together they leave short messages for others.
+    /// Bulk streams to and from other nodes; limited to leave short message buffers for other traffic.
     BULK_STREAMS_MAX = 6;
     /// Bytes that a stream buffers in each direction.
     BULK_WINDOW_BYTES = 128 * 1024;

@@ -33,19 +33,19 @@ use rayos_http::http2::Http2;
 use rayos_socket::stream::Streams;
 
 limits! {
-    /// Services of the mesh.
+    /// Services registered in the mesh.
     SERVICES_MAX = 256;
-    /// Instances of all services.
+    /// Total instances across all services.
     INSTANCES_MAX = 512;
     /// Routes of the mesh.
     ROUTES_MAX = 256;
-    /// Connections to instances that wait for another request.
+    /// Idle keep-alive connections to instances.
     IDLE_CONNECTIONS_MAX = 256;
-    /// Copies of requests on their way to mirrors.
+    /// Mirrored requests in flight.
     MIRRORS_MAX = 32;
-    /// Bytes of a request that is mirrored.
+    /// Size of a mirrored request in bytes.
     MIRROR_BYTES_MAX = 32 * 1024;
-    /// Bytes of headers of all requests in the mesh beyond 2 KiB each; at most 1/32 of the heap.
+    /// Total header bytes of mesh requests, excluding the first 2 KiB of each; at most 1/32 of the heap.
     LONG_HEADS_BYTES_MAX = 8 << 20;
 }
 

@@ -8,19 +8,19 @@ use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 
 counters! {
-    /// What became of the requests for a service.
+    /// Request counters of a service.
     pub struct Counters: "mesh" {
         /// Requests for a service.
         requests,
-        /// Requests that were sent to another instance, because the first one failed.
+        /// Requests retried on another instance after a failure.
         retries,
-        /// Requests that got an error of the node, or a status of 5xx.
+        /// Requests that failed in the gateway or received a 5xx response.
         errors,
-        /// Requests beyond the limit of a service.
+        /// Requests rejected by a service's rate limit.
         limited,
-        /// Copies of requests that a service has answered.
+        /// Mirrored requests that received a response.
         mirrored,
-        /// Copies of requests that were too long or too many, or got no answer.
+        /// Mirrored requests dropped because of a size or concurrency limit, or for lack of a response.
         mirrors_dropped,
     }
 }

@@ -28,21 +28,21 @@ impl TpmClientState {
 counters! {
     /// Totals since boot.
     pub struct Counters: "tpm" {
-        /// Commands given to the TPM.
+        /// Commands sent to the TPM.
         commands,
-        /// Commands sent again because the TPM was busy.
+        /// Commands retried because the TPM was busy.
         retries,
-        /// Exchanges with the TPM without a complete answer.
+        /// TPM commands that did not receive a complete response.
         faults,
-        /// Malformed answers of the TPM.
+        /// Malformed TPM responses.
         malformed,
-        /// Answers of the TPM with an error code.
+        /// TPM responses with an error code.
         refusals,
-        /// Tasks of several commands that the TPM has completed.
+        /// TPM jobs (command sequences) that succeeded.
         jobs_done,
-        /// Tasks of several commands that failed.
+        /// TPM jobs (command sequences) that failed.
         jobs_failed,
-        /// From a command to the TPM to its answer.
+        /// Time from sending a TPM command to receiving its response.
         latency: Histogram,
     }
 }

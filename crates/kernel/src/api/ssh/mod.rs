@@ -39,15 +39,15 @@ use server::SshServer;
 use sftp::SftpTransfers;
 
 limits! {
-    /// Keys that may log in by SSH.
+    /// Public keys authorised to log in over SSH.
     SSH_KEYS_MAX = 64;
-    /// Shells, commands and transfers by SSH; as many connections may be logged in.
+    /// Concurrent SSH shells, commands and transfers; also the limit on authenticated connections.
     SSH_SESSIONS_MAX = 16;
-    /// SSH clients that have not logged in yet; a new one displaces one of them.
+    /// Unauthenticated SSH connections; at the limit, a new connection evicts an existing one.
     SSH_STRANGERS_MAX = 32;
-    /// Key exchanges and signatures that are computed at a time; the other jobs are left to others.
+    /// Concurrent SSH key exchange and signature jobs; leaves job slots for other subsystems.
     SSH_JOBS_MAX = 2;
-    /// Files that SFTP has open; the other operations on files are left to commands.
+    /// Files open over SFTP at a time; leaves file operation slots for shell commands.
     SSH_OPEN_FILES_MAX = 2;
 }
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
@@ -68,25 +68,25 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION_BYTES: usize = 768 * 1024;
 
 counters! {
-    /// What became of SSH clients.
+    /// SSH server counters.
     struct SshCounters: "ssh" {
         /// Connections that were accepted.
         connections,
         /// Clients that logged in.
         logins,
-        /// Keys that were not authorised, and wrong signatures.
+        /// Login attempts with an unauthorised key or an invalid signature.
         keys_refused,
-        /// Connections that ended because the client broke the protocol or shares no algorithm.
+        /// Connections closed because of a protocol violation or failed algorithm negotiation.
         protocol_errors,
-        /// Connections and transfers that ended because the client was silent.
+        /// Connections and transfers that timed out waiting for the client.
         timed_out,
-        /// Clients that made room for a new one.
+        /// Clients evicted to make room for a new connection or session.
         displaced,
         /// Sessions that were started.
         sessions,
-        /// Connections and sessions for which there was no room or no memory.
+        /// Connections and sessions refused for lack of a free slot or memory.
         refused,
-        /// Key exchanges after the first of a connection.
+        /// Key re-exchanges on established connections.
         rekeys,
     }
 }

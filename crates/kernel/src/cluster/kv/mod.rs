@@ -70,15 +70,15 @@ use server::RedisServer;
 use shards::RecoveredReplicas;
 
 limits! {
-    /// Boots of nodes whose entries are known by their labels. The one that was silent longest makes room.
+    /// Proposers (node boots) in the deduplication table; the least recently used one is evicted.
     DATABASE_ORIGINS_MAX = 128;
-    /// Bytes of entries that wait for the log, for the time in which nobody leads.
+    /// Bytes of pending writes that are buffered, for example while there is no leader.
     DATABASE_WRITE_BYTES_MAX = 8 << 20;
-    /// Bytes of the followers' system entries that a leader holds while its log is busy: four of the longest.
+    /// Bytes of forwarded system entries that a leader buffers while its log is busy; fits four of maximum size.
     DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
-    /// Commands that wait for the leader, several for each console.
+    /// Admin requests waiting for the leader; allows several per console.
     DATABASE_ORDERS_MAX = 8;
-    /// Entries of sampled requests whose way to the disks is recorded; others are missing in their traces.
+    /// Log entries whose replication is traced at a time; further entries are omitted from their traces.
     DATABASE_TRACKS_MAX = 64;
 }
 

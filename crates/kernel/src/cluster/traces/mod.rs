@@ -18,9 +18,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport, PeerState};
 
 limits! {
-    /// Traced writes of other nodes, and as many entries, that are on their way here.
+    /// Trace contexts buffered for incoming writes; incoming log entries have a limit of the same size.
     TRACE_CONTEXTS_MAX = 64;
-    /// Concurrent questions to other nodes about a trace: one for each HTTP worker and console.
+    /// Concurrent trace queries to other nodes: one per HTTP worker and console.
     TRACE_QUESTIONS_MAX = 8;
 }
 

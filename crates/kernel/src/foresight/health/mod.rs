@@ -21,16 +21,16 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 limits! {
-    /// Signals that are watched, 250 bytes each: one for each container, and those of disks, cards and the node.
+    /// Monitored signals, 250 bytes each: one per container, plus those of disks, NICs and the node.
     WATCHES_MAX = 208;
-    /// Warnings of failures that are remembered.
+    /// Failure warnings retained in the history.
     WARNINGS_MAX = 64;
 }
 
 counters! {
-    /// What became of predictions of failures.
+    /// Failure prediction counters.
     pub struct Counters: "health" {
-        /// Warnings of failures that have begun.
+        /// Failure warnings raised.
         warnings,
         /// Active failure warnings.
         warnings_active: usize,

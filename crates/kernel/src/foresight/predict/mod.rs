@@ -20,9 +20,9 @@ use rayos_base::time::{Duration, Instant};
 limits! {
     /// Resources that are forecast.
     RESOURCES_MAX = 32;
-    /// Samples of a resource on each scale: 21 minutes, and 5 days.
+    /// Samples retained per resource and time scale, covering 21 minutes and 5 days.
     FORECAST_SAMPLES = 256;
-    /// Anomalies that are remembered.
+    /// Anomalies retained in the history.
     ANOMALIES_MAX = 64;
 }
 
@@ -56,9 +56,9 @@ impl Scale {
 }
 
 counters! {
-    /// What forecasting has done.
+    /// Forecasting counters.
     pub struct Counters: "predict" {
-        /// Times that all resources were sampled for forecasts.
+        /// Sampling rounds over all forecast resources.
         samples,
         /// Samples that were far from their forecast.
         anomalies,

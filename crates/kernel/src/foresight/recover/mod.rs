@@ -24,9 +24,9 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 limits! {
-    /// Attempts to recover from one trouble, before it is left to a person.
+    /// Recovery attempts per incident before it is escalated to an operator.
     ATTEMPTS_MAX = 3;
-    /// Attempts to recover that are remembered.
+    /// Recovery attempts retained in the history.
     RECOVERIES_MAX = 64;
 }
 
@@ -37,15 +37,15 @@ const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_
 const QUIET_PERIOD: Duration = Duration::from_secs(300);
 
 counters! {
-    /// What became of attempts to recover.
+    /// Recovery counters.
     pub struct Counters: "recover" {
-        /// Strategies that were run.
+        /// Recovery actions started.
         attempts,
-        /// Strategies that did not have their effect.
+        /// Recovery actions that failed or had no observable effect.
         failed,
-        /// Warnings that ended after a strategy.
+        /// Warnings that cleared after a recovery action.
         cleared,
-        /// Troubles that were left to a person.
+        /// Incidents escalated to an operator.
         given_up,
     }
 }

@@ -32,7 +32,7 @@ use rayos_tcp::ServicePorts;
 limits! {
     /// Load balancers of a node.
     BALANCERS_MAX = 8;
-    /// Clients of all UDP load balancers; the one that was silent longest makes room.
+    /// Client flows across all UDP load balancers; the longest-idle flow is evicted.
     UDP_FLOWS_MAX = 256;
 }
 
@@ -44,13 +44,13 @@ const BACKLOG: usize = 1024;
 const ACCEPTS_PER_STEP: usize = 256;
 
 counters! {
-    /// What became of the connections to a load balancer.
+    /// Connection counters of a load balancer.
     pub struct Counters: "balancer" {
         /// Connections to a load balancer.
         connections,
-        /// Connections that the first back end did not take, and another one did.
+        /// Connections accepted by another back end after the first one failed.
         redispatched,
-        /// Connections that no back end took.
+        /// Connections that no back end accepted.
         refused,
     }
 }

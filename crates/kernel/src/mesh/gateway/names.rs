@@ -18,13 +18,13 @@ const DNS_PORT: u16 = 53;
 const TTL_SECS: u32 = 5;
 
 counters! {
-    /// What became of DNS queries.
+    /// Mesh DNS counters.
     pub struct Counters: "mesh_dns" {
         /// DNS queries for names in the mesh.
         answered,
         /// DNS queries for other domains.
         refused,
-        /// Datagrams that were no DNS query.
+        /// Datagrams that were not valid DNS queries.
         malformed,
     }
 }

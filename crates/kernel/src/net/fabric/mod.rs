@@ -64,17 +64,17 @@ limits! {
     SWITCH_PORTS_MAX = 16;
     /// VLANs of a virtual network.
     VLANS_MAX = 16;
-    /// Hardware addresses that a switch learns at one port; frames for others are flooded.
+    /// MAC addresses that a switch learns per port; frames for unlearned addresses are flooded.
     PORT_ADDRESSES_MAX = 1024;
-    /// Packets that wait in queues; also the buffers for frames that come from no card.
+    /// Queued packets; also the number of buffers for frames that do not come from a NIC.
     PACKET_BUFFERS_MAX = 512;
-    /// Flows whose verdict is cached; packets of others are decided one by one.
+    /// Flows with a cached verdict; packets of other flows take the slow path.
     CACHED_FLOWS_MAX = 1024;
     /// Routed and translated connections; fewer on machines with little memory.
     ROUTED_CONNECTIONS_MAX = 8192;
-    /// Ports of the node that lead into virtual networks.
+    /// Port forwards from the node into virtual networks.
     PORT_FORWARDS_MAX = 64;
-    /// Other machines in an overlay.
+    /// Peers per overlay network.
     OVERLAY_PEERS_MAX = 64;
 }
 
@@ -86,17 +86,17 @@ pub const POOL: usize = NICS;
 const _: () = assert!(NICS + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
 
 counters! {
-    /// What the data path has done.
+    /// Data path counters.
     struct PathCounters: "netio" {
         /// Frames that entered the data path.
         frames,
-        /// Batches taken from cards.
+        /// Batches of frames received from NICs.
         batches,
-        /// Verdicts that were not in the cache.
+        /// Verdicts computed after a flow cache miss.
         decisions,
         /// Frames sent to all ports of a VLAN.
         flooded,
-        /// Bytes copied: for flooding, mirrors and segments, and to and from virtual machines.
+        /// Bytes copied for flooding, mirroring, segmentation and virtual machine I/O.
         copied_bytes,
     }
 }

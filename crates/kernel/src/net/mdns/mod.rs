@@ -32,15 +32,15 @@ const CONFLICT_BACKOFF: Duration = Duration::from_secs(5);
 const LEGACY_TTL_SECS: u32 = 10;
 
 counters! {
-    /// What multicast DNS has done.
+    /// Multicast DNS counters.
     pub struct Counters: "mdns" {
         /// Probes for the node's name.
         probes,
         /// Answers and announcements of the node's name.
         answers,
-        /// Times that another host had the name.
+        /// Name conflicts with another host.
         conflicts,
-        /// Messages that could not be read.
+        /// Messages that could not be parsed.
         malformed,
     }
 }

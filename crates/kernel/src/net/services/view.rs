@@ -3,12 +3,12 @@
 use super::TestService;
 
 counters! {
-    /// What a service has done since boot.
+    /// Counters of a test service since boot.
     #[derive(Copy)]
     pub struct ServiceCounters: "service" {
         /// Connections to a test service.
         connections,
-        /// Connections to a test service that found all places taken.
+        /// Connections to a test service that were refused or evicted because all slots were in use.
         connections_refused,
         /// Bytes that a test service has received.
         received_bytes,
@@ -16,7 +16,7 @@ counters! {
         sent_bytes,
         /// Datagrams that a test service has received.
         datagrams,
-        /// Datagrams that were not answered because the answer could start a storm.
+        /// Datagrams from well-known ports, ignored because a reply could cause a packet loop.
         datagrams_ignored,
     }
 }

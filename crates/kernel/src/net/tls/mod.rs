@@ -34,11 +34,11 @@ use rayos_socket::stream::StreamId;
 use rayos_tls::Config;
 
 limits! {
-    /// Memory of all TLS connections; twice as much as TCP has for its buffers.
+    /// Memory for all TLS connections, also capped at twice the TCP buffer memory.
     TLS_BYTES_MAX = 64 << 20;
-    /// Handshakes that are with the workers at the same time; other jobs must find room, too.
+    /// Concurrent handshake jobs, limited to leave worker capacity for other jobs.
     TLS_JOBS_MAX = 8;
-    /// Bytes that are decrypted in a tick, and that are encrypted before each connection gets only a small share.
+    /// Bytes per tick in each direction, after which decryption pauses and encryption is throttled.
     TLS_BYTES_A_TICK = 128 * 1024;
 }
 
@@ -48,27 +48,27 @@ const TLS_OWNER: SocketOwner = (TCP_AUDIENCES_MAX - 1) as SocketOwner;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 counters! {
-    /// What became of TLS connections.
+    /// TLS connection statistics.
     pub struct Counters: "tls" {
         /// Completed TLS handshakes.
         handshakes,
         /// Handshakes that resumed a session.
         resumed,
-        /// Handshakes with another node, in which both sides were authenticated.
+        /// Mutually authenticated handshakes with other nodes.
         mutual,
         /// Handshakes that failed.
         failed,
-        /// Failed handshakes that took too long.
+        /// Handshakes that failed by timing out.
         timed_out,
         /// Connections that ended with a TLS error after their handshake.
         broken,
-        /// Connections that were closed because the memory for TLS was used up.
+        /// Connections evicted because the TLS memory limit was reached.
         evicted,
         /// Bytes that were decrypted.
         received_bytes,
         /// Bytes that were encrypted.
         sent_bytes,
-        /// Times from the start of a connection to the end of its handshake.
+        /// Time from the start of a connection to the completion of its handshake.
         handshake_time: Histogram,
     }
 }

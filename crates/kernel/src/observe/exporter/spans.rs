@@ -24,15 +24,15 @@ const BATCH_SPANS: u64 = 256;
 const BATCH_BYTES: usize = 64 * 1024;
 
 counters! {
-    /// What became of spans that the collector should have.
+    /// Span export statistics.
     pub struct SpanCounters: "otlp_spans" {
-        /// Spans that the collector has taken.
+        /// Spans accepted by the collector.
         delivered,
-        /// Spans that the collector does not want.
+        /// Spans rejected by the collector.
         refused,
-        /// Spans that newer ones pushed out of memory before the collector had taken them.
+        /// Spans overwritten by newer ones before they could be delivered.
         dropped,
-        /// Batches that were not taken and are sent again.
+        /// Batches retried after a failed delivery.
         retried,
     }
 }

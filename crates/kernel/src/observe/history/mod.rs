@@ -19,11 +19,11 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 limits! {
-    /// Series of measurements that are remembered, 3 KiB each; 32 cores, 4 disks and 8 network ports fit.
+    /// Metric series in the history, at 3 KiB each; enough for 32 cores, 4 disks and 8 network ports.
     HISTORY_SERIES_MAX = 128;
-    /// Seconds of which each is remembered: what an operator has just done shows.
+    /// Five minutes of 1-second samples, enough to show the effect of an operator's recent action.
     HISTORY_SECONDS = 300;
-    /// Rows of ten seconds: an hour, in which a load comes and goes.
+    /// One hour of 10-second samples.
     HISTORY_TENS = 360;
 }
 

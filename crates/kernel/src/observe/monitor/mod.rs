@@ -31,13 +31,13 @@ use sinks::AlertSinks;
 use watcher::{AlertEvaluator, RuleOrigin};
 
 limits! {
-    /// Rules for alerts, the shipped ones included.
+    /// Alert rules, including the built-in ones.
     ALERT_RULES_MAX = 35;
-    /// Measurements that rules follow: one rule for every limit and service, and some for disks and cores.
+    /// Series tracked by alert rules: one for each limit and service, plus some for disks and cores.
     ALERT_SERIES_MAX = 512;
-    /// Events that `monitor history` remembers.
+    /// Alert events retained for `monitor history`.
     ALERT_EVENTS_MAX = 1024;
-    /// Alerts that wait until the webhook's receiver takes them.
+    /// Alert notifications queued for delivery to the webhook.
     ALERT_NOTICES_MAX = 64;
 }
 

@@ -17,13 +17,13 @@ use rayos_base::time::Instant;
 use rayos_http::{PostBody, Url};
 
 counters! {
-    /// What has happened to alerts since boot.
+    /// Alert statistics since boot.
     pub struct AlertCounters: "alerts" {
-        /// Alerts that have begun to fire.
+        /// Alerts that started firing.
         fired,
-        /// Alerts that became critical because nobody had acknowledged them.
+        /// Alerts escalated to critical because they were not acknowledged.
         escalated,
-        /// Alerts that are over.
+        /// Alerts that were resolved.
         resolved,
     }
 }

@@ -20,13 +20,13 @@ pub struct AlertNotice {
 }
 
 counters! {
-    /// What became of notices.
+    /// Webhook delivery statistics.
     pub struct WebhookCounters: "webhook" {
-        /// Notices that the receiver has taken.
+        /// Notifications accepted by the webhook receiver.
         delivered,
-        /// Attempts that failed and were or will be repeated.
+        /// Failed delivery attempts that were or will be retried.
         retried,
-        /// Notices that the receiver does not want.
+        /// Notifications permanently rejected by the webhook receiver.
         refused,
     }
 }

@@ -25,9 +25,9 @@ use rayos_base::time::{Duration, Instant};
 use tree::{CallNode, CallTree};
 
 limits! {
-    /// Profiles in memory: three hours, if one of 20 s is kept after the other.
+    /// Profiles kept in memory; about three hours of consecutive 20-second profiles.
     PROFILES_MAX = 512;
-    /// Different calls of one profile; a busy node has some hundred.
+    /// Call tree nodes per profile; a busy machine needs a few hundred.
     PROFILE_NODES_MAX = 8 * 1024;
 }
 

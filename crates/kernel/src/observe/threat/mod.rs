@@ -32,11 +32,11 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
 limits! {
-    /// Threats and responses that `threat events` shows; the audit trail has older ones.
+    /// Threats and responses retained for `threat events`; older ones remain in the audit trail.
     THREAT_EVENTS_MAX = 128;
-    /// Responses that are in force; automatic ones take three quarters at most.
+    /// Active threat responses, of which at most three quarters may be automatic.
     THREAT_ACTIONS_MAX = 64;
-    /// Addresses that are never locked out, because they have shown the token.
+    /// Addresses exempt from blocking because an operator has authenticated from them.
     THREAT_OPERATORS_MAX = 64;
 }
 
@@ -53,17 +53,17 @@ const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
 
 counters! {
-    /// What the threat monitor has done.
+    /// Threat monitor statistics.
     pub struct Counters: "threat" {
-        /// Threats that were recognised.
+        /// Threats detected.
         detected,
-        /// Threats that somebody should look at.
+        /// Threat events that need an operator's attention.
         alerts,
-        /// Responses that a suspect notices, such as a block.
+        /// Responses that affect the suspect, such as a block.
         actions,
-        /// Automatic responses that a limit has prevented.
+        /// Automatic responses suppressed by a safety limit.
         withheld,
-        /// Port scans that were not reported, because there were too many.
+        /// Port scans not reported because of rate limiting.
         unreported,
     }
 }

@@ -9,7 +9,7 @@ use rayos_base::evidence::Suspect;
 use rayos_base::time::{Duration, Instant};
 
 limits! {
-    /// Suspects whose mistakes are counted; as many again for packets, whose sources can be forged.
+    /// Suspects with tracked violations; a second table of this size tracks spoofable packet sources.
     THREAT_TALLIES_MAX = 128;
 }
 

@@ -45,14 +45,14 @@ words! {
     }
     Verb {
         Boot = "boot",
-        /// A line was typed. Its commands get entries of their own.
+        /// A command line was entered; each of its commands gets a separate entry.
         Type = "type",
         Run = "run",
         /// The kernel carried out a command's request.
         Perform = "perform",
-        /// A client sent a token, or should have.
+        /// A client presented a token, or omitted a required one.
         LogIn = "log-in",
-        /// An address was blocked for a while.
+        /// An address was temporarily blocked.
         ShutOut = "shut-out",
         /// An operation on a device.
         Use = "use",
@@ -61,9 +61,9 @@ words! {
         Tpm = "tpm",
         Anchor = "anchor",
         Verify = "verify",
-        /// The violation of a requirement started or ended.
+        /// A compliance violation started or ended.
         Comply = "comply",
-        /// The trail continues the one of an earlier boot.
+        /// The audit trail was linked to the trail of an earlier boot.
         Join = "join",
         /// A response to a threat.
         Respond = "respond",

@@ -10,7 +10,7 @@ use rayos_base::digest::{Digest, Hex};
 use rayos_base::fixed::Text;
 
 limits! {
-    /// Names of images; as many as containers.
+    /// Image names; equal to the maximum number of containers.
     IMAGES_MAX = 128;
 }
 

@@ -82,7 +82,7 @@ use rayos_base::time::Instant;
 use rayos_tcp::ServicePorts;
 
 limits! {
-    /// Containers of a node, whatever their state.
+    /// Containers per node, in any state.
     CONTAINERS_MAX = 128;
 }
 
@@ -116,15 +116,15 @@ const VOLUME_HEAP_DIVISOR: u64 = 32;
 const RESERVE_DIVISOR: u64 = 4;
 
 counters! {
-    /// What became of containers.
+    /// Container life cycle and request counters.
     pub struct Counters: "containers" {
         /// Containers that were started, restarts included.
         started,
         /// Programs that ended with an error.
         failed,
-        /// Slices of programs that cores have run.
+        /// Program time slices executed.
         slices,
-        /// Attempts of probes that failed.
+        /// Failed probe attempts.
         probes_failed,
         /// Outgoing connections that were not allowed.
         connections_denied,
@@ -132,7 +132,7 @@ counters! {
         refused,
         /// HTTP requests that handlers have answered.
         requests_answered,
-        /// HTTP requests to handlers that were refused, or whose program failed.
+        /// HTTP handler requests that were refused or whose program failed.
         requests_failed,
     }
 }

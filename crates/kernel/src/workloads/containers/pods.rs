@@ -20,9 +20,9 @@ use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 
 limits! {
-    /// Pods of a node; full ones hold all of its containers.
+    /// Pods per node; this many full pods reach the node's container limit.
     PODS_MAX = 32;
-    /// Containers of a pod: a server and its sidecars.
+    /// Containers per pod; enough for a server and its sidecars.
     POD_CONTAINERS_MAX = 4;
 }
 

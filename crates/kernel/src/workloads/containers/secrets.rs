@@ -23,7 +23,7 @@ use rayos_base::report::Report;
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 
 limits! {
-    /// Secrets for containers; they share 64 KiB on the disk with the settings.
+    /// Container secrets; they share 64 KiB of disk space with the container settings.
     CONTAINER_SECRETS_MAX = 32;
 }
 

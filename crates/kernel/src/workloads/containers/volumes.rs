@@ -15,7 +15,7 @@ use rayos_fat::files::Files;
 use rayos_wasi::{Mount, WasiContext};
 
 limits! {
-    /// Volumes that containers use at the same time; their files are in memory.
+    /// Volumes in use by containers at the same time; their files are held in memory.
     CONTAINER_VOLUMES_MAX = 8;
 }
 

@@ -28,9 +28,9 @@ use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 
 limits! {
-    /// Real-time tasks of a node; each has a thread.
+    /// Real-time tasks per node; each has its own thread.
     REAL_TIME_TASKS_MAX = 48;
-    /// Missed deadlines that are kept with their causes.
+    /// Recent deadline misses retained, with their causes.
     MISSES_KEPT = 64;
 }
 
@@ -52,11 +52,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const COLLECT_EVERY: Duration = Duration::from_millis(250);
 
 counters! {
-    /// What became of real-time tasks.
+    /// Real-time admission and deadline counters.
     pub struct Counters: "rt" {
-        /// Tasks and changes that passed admission.
+        /// New or changed tasks accepted by admission control.
         admitted,
-        /// Tasks and changes that admission refused.
+        /// New or changed tasks rejected by admission control.
         refused,
         /// Deadlines that were missed.
         misses,

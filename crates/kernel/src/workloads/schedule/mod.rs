@@ -24,12 +24,12 @@ pub use moves::{drain_this_node, has_replicas_here, movable_count};
 pub use subsystem::{ENTRY, Scheduler};
 
 limits! {
-    /// Services of the scheduler; each can have a group of its own.
+    /// Services managed by the scheduler; each can have its own placement group.
     SCHEDULED_SERVICES_MAX = 128;
-    /// Scheduled containers of the whole cluster, those that are being replaced included.
+    /// Scheduled containers in the whole cluster, including those being replaced.
     REPLICAS_MAX = 512;
-    /// Replicas of a service in the mesh, which has 32 instances for it; an update needs the other two.
+    /// Replicas per mesh service; the mesh allows 32 instances, and updates need two spare.
     SERVED_REPLICAS_MAX = 30;
-    /// Bytes of the options of a service; every plan contains them.
+    /// Size of a service's options in bytes; they are included in every plan.
     SERVICE_OPTIONS_BYTES_MAX = 2048;
 }

@@ -50,13 +50,13 @@ const PLANNING: JobOptions = JobOptions {
 };
 
 counters! {
-    /// What the scheduler of this node has done.
+    /// Scheduler counters of this node.
     pub struct Counters: "schedule" {
         /// Plans that this node has proposed.
         plans,
         /// Reports that this node has sent.
         reports,
-        /// Reports and plans that the store has refused.
+        /// Report and plan writes rejected by the replicated store.
         writes_failed,
         /// Containers that have migrated to this node.
         migrations,

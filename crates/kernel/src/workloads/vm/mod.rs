@@ -61,7 +61,7 @@ use rayos_peer::bulk::BulkId;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 
 limits! {
-    /// Virtual machines of a node, whatever their state.
+    /// Virtual machines per node, in any state.
     GUESTS_MAX = 64;
 }
 

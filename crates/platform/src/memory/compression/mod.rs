@@ -17,17 +17,17 @@ const STORED_BYTES_MAX: usize = PAGE_BYTES / 8 * 7;
 pub type PageBytes = [u8; PAGE_BYTES];
 
 counters! {
-    /// What became of pages.
+    /// Page compression counters.
     pub struct Counters: "compress" {
         /// Pages that were compressed.
         compressed,
-        /// Compressed pages that were read back.
+        /// Pages that were decompressed.
         restored,
-        /// Pages that were left alone because they did not shrink by an eighth.
+        /// Pages left uncompressed because they did not shrink by at least an eighth.
         incompressible,
         /// Times that a workload had to wait while pages were compressed.
         stalls,
-        /// Programs that were ended because their pages no longer fitted into memory.
+        /// Programs terminated because their pages no longer fit in memory.
         out_of_memory,
     }
 }

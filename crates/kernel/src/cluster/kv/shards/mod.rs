@@ -52,26 +52,26 @@ use rayos_redis::sharding::{FIRST_SHARD, ShardId, TransactionId};
 use rayos_wal::Durable;
 
 limits! {
-    /// Shards besides the first one; a transaction can use all of them.
+    /// Shards in addition to the first; a transaction can span all of them.
     SHARDS_MAX = 16;
-    /// Nodes that have a shard: one of them may fail.
+    /// Replicas per shard; tolerates the failure of one node.
     SHARD_REPLICAS = 3;
-    /// Requests of this node's clients that are under way in a split store.
+    /// In-flight requests from this node's clients to a sharded store.
     SHARD_REQUESTS_MAX = 1024;
-    /// Open transactions of a node; as many again can be committing for MULTI.
+    /// Open interactive transactions per node; MULTI commits have a separate limit of the same size.
     DTXN_MAX = 128;
     /// Bytes of the keys and values of an open transaction.
     DTXN_BYTES_MAX = 32 * 1024;
-    /// Ended transactions that `dtxn log` shows.
+    /// Finished transactions retained for `dtxn log`.
     DTXN_LOG_MAX = 256;
 }
 
 counters! {
-    /// What this node has done for the split store.
+    /// This node's counters for the sharded store.
     pub struct Counters: "shards" {
         /// Requests of clients that were routed to shards.
         requests,
-        /// Requests that were refused because too many were under way.
+        /// Requests refused because too many were in flight.
         refused,
         /// Attempts that were repeated because keys were locked or moving.
         retries,
@@ -81,13 +81,13 @@ counters! {
         committed,
         /// Transactions that this node has aborted.
         aborted,
-        /// Prepared transactions that were ended without their coordinator.
+        /// Prepared transactions resolved without their coordinator.
         recovered,
-        /// Transfers of slots that this node has completed.
+        /// Slot transfers completed by this node.
         transfers,
-        /// Idle replicas that were copied to free the log.
+        /// Idle replicas whose records were rewritten so that the log could be truncated.
         images,
-        /// Messages that were unreadable or found no room.
+        /// Messages dropped because they were malformed or could not be queued.
         dropped,
     }
 }

@@ -38,11 +38,11 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 counters! {
-    /// What became of records and audit entries that the server should have.
+    /// Syslog export statistics for log records and audit entries.
     pub struct SyslogCounters: "syslog" {
-        /// Messages that were sent; nobody confirms that they arrive.
+        /// Messages sent to the syslog server, which does not acknowledge delivery.
         sent,
-        /// Messages that newer ones pushed out of memory before they were sent.
+        /// Messages overwritten by newer ones before they could be sent.
         dropped,
     }
 }

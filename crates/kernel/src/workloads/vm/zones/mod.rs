@@ -24,11 +24,11 @@ use rayos_base::time::{Duration, Instant};
 limits! {
     /// Zones of virtual machines.
     ZONES_MAX = 16;
-    /// Rules about capabilities and quotas, of all zones and machines.
+    /// Capability and quota rules across all zones and VMs.
     ZONE_RULES_MAX = 256;
-    /// Packet rules of all zones and machines; each machine checks only those that it inherits.
+    /// Packet filter rules across all zones and VMs; each VM checks only those it inherits.
     ZONE_FILTERS_MAX = 2048;
-    /// Changes of rules that wait for paused machines; one that has missed some reads all rules anew.
+    /// Rule changes queued for paused VMs; a VM that misses any reloads all its rules.
     ZONE_BROADCASTS_MAX = 512;
 }
 
