@@ -22,7 +22,7 @@ impl Caller {
     }
 
     /// Sets the trace context.
-    pub const fn with_cause(self, cause: Option<TraceContext>) -> Self {
+    pub const fn with_trace_context(self, cause: Option<TraceContext>) -> Self {
         Self { cause, ..self }
     }
 

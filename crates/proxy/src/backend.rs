@@ -194,7 +194,7 @@ impl Backend {
     }
 
     /// Records that a connection has ended.
-    pub fn on_end(&mut self) {
+    pub fn on_connection_closed(&mut self) {
         invariant!(self.open > 0, "a connection of a back end has ended twice");
         self.open = self.open.saturating_sub(1);
         if self.admin_state == AdminState::Draining && self.open == 0 {

@@ -432,7 +432,7 @@ mod tests {
             assert_ne!(group.choose(at(1), 0, &[]), Some(id));
         }
         for id in open {
-            group.get(id).expect("it is there").on_end();
+            group.get(id).expect("it is there").on_connection_closed();
         }
         assert_eq!(group.backends()[0].state(at(1)), BackendState::Offline);
         assert_eq!(group.remove(end(1)), Ok(()));

@@ -38,7 +38,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("bulk", |it| accepted(bulk::stream::BulkHeader::parse(it))),
     ("notary", |it| {
-        accepted(notary::bootstrap::Introduction::parse(it))
+        accepted(notary::bootstrap::KeyAnnouncement::parse(it))
     }),
     ("overlay", |it| {
         accepted(postcard::from_bytes::<overlays::Announcement>(it))

@@ -279,7 +279,7 @@ impl Api {
             true => Caller::read_only(subject),
             false => Caller::new(subject),
         }
-        .with_cause(request.cause))
+        .with_trace_context(request.cause))
     }
 
     fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> HttpAction {

@@ -142,7 +142,7 @@ impl Delivery {
                 .connect(address, &rules.tls_mode, None, streams)
         };
         let Ok(server) = idle.map_or_else(connect, Ok) else {
-            service.group.get(backend)?.on_end();
+            service.group.get(backend)?.on_connection_closed();
             return None;
         };
         Some(Self {
@@ -216,7 +216,7 @@ impl Delivery {
         let Some(backend) = service.group.get(self.backend) else {
             return;
         };
-        backend.on_end();
+        backend.on_connection_closed();
         if let Progress::Answered { .. } = progress {
             backend.counters.requests += 1;
             backend.counters.latency.add(now.since(self.since));

@@ -104,7 +104,7 @@ impl Session {
                 && let Some(backend) = service.group.get(upstream.backend)
             {
                 backend.counters.received_bytes += down as u64;
-                backend.on_end();
+                backend.on_connection_closed();
             }
             match keeps_server {
                 true => cx.idle.put(cx.now, key, upstream.server, streams),

@@ -273,7 +273,7 @@ impl Session {
             }
             Err(ConnectError::Full) => {
                 service.counters.errors += 1;
-                service.group.get(backend)?.on_end();
+                service.group.get(backend)?.on_connection_closed();
                 self.reject(MeshRejection(
                     StatusCode::UNAVAILABLE,
                     "this node has no connection left",
@@ -408,7 +408,7 @@ impl Session {
                 drop_server(upstream, streams);
                 service.counters.errors += 1;
                 let group = &mut service.group;
-                group.get(upstream.backend)?.on_end();
+                group.get(upstream.backend)?.on_connection_closed();
                 group.on_failure(now, upstream.backend, "no answer in time");
                 self.reject(MeshRejection(
                     StatusCode::GATEWAY_TIMEOUT,
@@ -424,7 +424,7 @@ impl Session {
             self.service(cx.registry)?
                 .group
                 .get(upstream.backend)?
-                .on_end();
+                .on_connection_closed();
             self.pending.as_mut()?.sent = 0;
             self.stage = GatewayStage::Choosing;
         } else {
@@ -441,7 +441,7 @@ impl Session {
         };
         if let Some(backend) = service.group.get(id) {
             backend.counters.refused += 1;
-            backend.on_end();
+            backend.on_connection_closed();
         }
         service.group.on_failure(cx.now, id, why);
         let Some(pending) = &mut self.pending else {
@@ -483,7 +483,7 @@ impl Session {
         drop_server(upstream, streams);
         let service = self.service(cx.registry);
         if let Some(backend) = service.and_then(|it| it.group.get(upstream.backend)) {
-            backend.on_end();
+            backend.on_connection_closed();
         }
     }
 

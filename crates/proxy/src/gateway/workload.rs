@@ -36,7 +36,9 @@ pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
     };
     let chosen = group.choose(now, client, &[]);
     let backend = chosen.and_then(|id| group.get(id));
-    backend.map(|backend| backend.on_end()).is_some()
+    backend
+        .map(|backend| backend.on_connection_closed())
+        .is_some()
 }
 
 #[cfg(test)]

@@ -10,4 +10,4 @@ pub use checker::Checker;
 pub use faults::Fault;
 pub use host::DhcpHost;
 pub use link::{Link, StaticHost};
-pub use server::{DhcpReply, DhcpServer, Offered};
+pub use server::{Binding, DhcpReply, DhcpServer};

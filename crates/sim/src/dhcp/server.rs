@@ -31,13 +31,11 @@ pub struct DhcpServer {
 
 /// An address leased or offered to a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Offered {
+pub struct Binding {
     pub address: Ipv4Addr,
     /// `None` for an offer that has not been requested yet.
     pub until: Option<Instant>,
 }
-
-type Binding = Offered;
 
 /// A message on its way to a client.
 pub struct DhcpReply {
@@ -66,7 +64,7 @@ impl DhcpServer {
     }
 
     /// The binding of the client with that identifier.
-    pub fn binding(&self, client_id: &[u8]) -> Option<Offered> {
+    pub fn binding(&self, client_id: &[u8]) -> Option<Binding> {
         self.bindings.get(client_id).copied()
     }
 

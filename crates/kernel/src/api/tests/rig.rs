@@ -106,7 +106,7 @@ impl Rig {
     }
 
     fn step_shell(&mut self, index: usize) {
-        let caller = self.api.caller(index).with_cause(None);
+        let caller = self.api.caller(index).with_trace_context(None);
         let shell = &mut self.shells[index];
         let Some(console) = self.api.console(index) else {
             *shell = FakeShell::default();

@@ -21,14 +21,14 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's key, and the ledger that it proposes or belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Introduction {
+pub struct KeyAnnouncement {
     pub key: PublicKey,
     pub ledger: Option<Digest>,
     /// Set if the ledger already exists. Such a message is a response and gets no reply.
     pub founders: Option<LedgerMembers>,
 }
 
-impl Introduction {
+impl KeyAnnouncement {
     pub fn matches(message: &[u8]) -> bool {
         message.first() == Some(&VERSION)
     }
@@ -61,7 +61,7 @@ impl Introduction {
 pub struct LedgerBootstrap {
     own: LedgerMember,
     founders: Option<u8>,
-    known: BTreeMap<u8, (Introduction, Instant)>,
+    known: BTreeMap<u8, (KeyAnnouncement, Instant)>,
     /// Name of the existing ledger to join.
     wanted: Option<[u8; NAME_BYTES]>,
     due: Instant,
@@ -78,7 +78,7 @@ impl LedgerBootstrap {
         }
     }
 
-    pub fn on_introduction(&mut self, now: Instant, node: u8, introduction: Introduction) {
+    pub fn on_introduction(&mut self, now: Instant, node: u8, introduction: KeyAnnouncement) {
         if self.known.len() < BFT_MEMBERS_MAX || self.known.contains_key(&node) {
             self.known.insert(node, (introduction, now));
         }
@@ -132,7 +132,7 @@ impl LedgerBootstrap {
     }
 
     /// The introduction to broadcast, if one is due.
-    pub fn step(&mut self, now: Instant) -> Option<Introduction> {
+    pub fn step(&mut self, now: Instant) -> Option<KeyAnnouncement> {
         self.known
             .retain(|_, (_, seen_at)| now.since(*seen_at) < PEER_TIMEOUT);
         if now < self.next_deadline() {
@@ -142,7 +142,7 @@ impl LedgerBootstrap {
             + self
                 .foreign_ledger()
                 .map_or(ANNOUNCE_INTERVAL, |_| SLOW_ANNOUNCE_INTERVAL);
-        Some(Introduction {
+        Some(KeyAnnouncement {
             key: self.own.key,
             ledger: self.members().map(|members| *members.digest()),
             founders: None,

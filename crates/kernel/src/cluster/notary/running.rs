@@ -1,6 +1,6 @@
 //! A running ledger, and the callers waiting for it.
 
-use super::bootstrap::Introduction;
+use super::bootstrap::KeyAnnouncement;
 use super::document::NotaryDocument;
 use super::keys::Ed25519Keyring;
 use super::record::NotaryRecord;
@@ -133,14 +133,14 @@ impl RunningLedger {
 
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
         while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
-            if !Introduction::matches(message) {
+            if !KeyAnnouncement::matches(message) {
                 // Decode errors are counted.
                 let _ = self.consensus.receive(now, from, message);
                 if self.workers == 0 {
                     self.consensus.bft.verify_inline();
                 }
-            } else if Introduction::parse(message).is_ok_and(|it| it.founders.is_none()) {
-                let response = Introduction {
+            } else if KeyAnnouncement::parse(message).is_ok_and(|it| it.founders.is_none()) {
+                let response = KeyAnnouncement {
                     key: self.own.key,
                     ledger: Some(*self.founders().digest()),
                     founders: Some(self.founders().clone()),

@@ -1,7 +1,7 @@
 //! The notary's tick and registry entry.
 
 use super::audit_heads::AuditHeads;
-use super::bootstrap::{Introduction, LedgerBootstrap};
+use super::bootstrap::{KeyAnnouncement, LedgerBootstrap};
 use super::record::NotaryRecord;
 use super::running::RunningLedger;
 use super::sealing::{self, NotaryKey};
@@ -291,7 +291,7 @@ fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
 /// Sends this node's key to all peers and receives theirs.
 fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster: &mut Cluster) {
     while let Some((node, message)) = cluster.take(ClusterChannel::Notary) {
-        if let Ok(introduction) = Introduction::parse(message) {
+        if let Ok(introduction) = KeyAnnouncement::parse(message) {
             bootstrap.on_introduction(now, node, introduction);
         }
     }

@@ -3,7 +3,7 @@
 use super::inject::FILE_TIMEOUT;
 use super::signals::{CATEGORIES, Signal};
 use super::trend::ONE;
-use super::watch::{Severity, Watch};
+use super::watch::{Severity, SignalTracker};
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
@@ -43,7 +43,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             .watches
             .iter()
             .filter(|it| it.key.signal.category() == category);
-        let state = match watches.clone().map(Watch::severity).max() {
+        let state = match watches.clone().map(SignalTracker::severity).max() {
             None if health.watches.is_empty() => Value::Unknown,
             None => ABSENT.into(),
             Some(worst) => worst.map_or("ok", Severity::name).into(),

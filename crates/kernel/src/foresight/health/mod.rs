@@ -13,7 +13,7 @@ pub mod trend;
 pub mod watch;
 mod weights;
 
-use self::watch::{Severity, SignalReading, Watch, WatchKey};
+use self::watch::{Severity, SignalReading, SignalTracker, WatchKey};
 use super::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -46,7 +46,7 @@ pub struct Warning {
 
 #[derive(Default)]
 pub struct Health {
-    pub watches: Vec<Watch>,
+    pub watches: Vec<SignalTracker>,
     pub history: VecDeque<Warning>,
     pub counters: Counters,
     refused: u64,
@@ -58,7 +58,7 @@ impl Health {
         &mut self,
         now: Instant,
         readings: Vec<(WatchKey, SignalReading)>,
-        notify: &mut dyn FnMut(&Watch),
+        notify: &mut dyn FnMut(&SignalTracker),
     ) {
         for (key, measure) in readings {
             let known = self.watches.iter().position(|it| it.key == key);
@@ -67,7 +67,7 @@ impl Health {
                 continue;
             }
             let index = known.unwrap_or_else(|| {
-                self.watches.push(Watch::new(key));
+                self.watches.push(SignalTracker::new(key));
                 self.watches.len() - 1
             });
             let watch = &mut self.watches[index];
@@ -94,18 +94,18 @@ impl Health {
                 .watches
                 .iter()
                 .find(|it| it.key == warning.key && it.is_warning());
-            match watch.and_then(Watch::severity) {
+            match watch.and_then(SignalTracker::severity) {
                 Some(severity) => warning.worst = warning.worst.max(severity),
                 None => warning.ended = Some(now),
             }
         }
     }
 
-    pub fn warnings(&self) -> impl Iterator<Item = &Watch> {
+    pub fn warnings(&self) -> impl Iterator<Item = &SignalTracker> {
         self.watches.iter().filter(|it| it.is_warning())
     }
 
-    pub fn watch(&self, key: &WatchKey) -> Option<&Watch> {
+    pub fn watch(&self, key: &WatchKey) -> Option<&SignalTracker> {
         self.watches.iter().find(|it| it.key == *key)
     }
 

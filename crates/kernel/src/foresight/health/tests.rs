@@ -1,7 +1,7 @@
 //! Tests failure prediction on readings with a known outcome.
 
 use super::signals::{CATEGORIES, Signal};
-use super::watch::{Severity, SignalReading, Watch, WatchKey};
+use super::watch::{Severity, SignalReading, SignalTracker, WatchKey};
 use super::{Health, WATCHES_MAX};
 use crate::foresight::PERIOD;
 use rayos_base::fixed::Text;
@@ -24,7 +24,7 @@ fn watched(
     count: u64,
     measure: impl Fn(u64) -> SignalReading,
 ) -> Vec<Option<Severity>> {
-    let mut watch = Watch::new(key(signal));
+    let mut watch = SignalTracker::new(key(signal));
     let push = |sample| {
         watch.push(at(sample), measure(sample));
         watch.severity()

@@ -77,7 +77,7 @@ impl Severity {
     }
 }
 
-pub struct Watch {
+pub struct SignalTracker {
     pub key: WatchKey,
     pub trend: Trend,
     /// In the signal's own unit.
@@ -92,7 +92,7 @@ pub struct Watch {
     accumulated: u64,
 }
 
-impl Watch {
+impl SignalTracker {
     pub fn new(key: WatchKey) -> Self {
         Self {
             key,
@@ -259,7 +259,7 @@ impl fmt::Display for WatchKey {
     }
 }
 
-impl fmt::Display for Watch {
+impl fmt::Display for SignalTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: risk of {}", self.key, self.key.signal.kind())?;
         if let Some(left) = self.time_left().filter(|_| !self.has_failed()) {

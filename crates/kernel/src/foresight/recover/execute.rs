@@ -5,7 +5,7 @@ use crate::config::foresight::RecoveryStrategy;
 use crate::foresight::Foresight;
 use crate::foresight::health::Health;
 use crate::foresight::health::signals::Signal;
-use crate::foresight::health::watch::Watch;
+use crate::foresight::health::watch::SignalTracker;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
@@ -88,13 +88,13 @@ impl Foresight {
 /// Chooses the target of a strategy for a warning; `None` if there is no culprit.
 fn target(
     strategy: RecoveryStrategy,
-    watch: &Watch,
+    watch: &SignalTracker,
     health: &Health,
     cx: &KernelContext,
 ) -> Option<Name> {
     match (strategy, watch.key.signal) {
         (RecoveryStrategy::RestartContainer | RecoveryStrategy::ShedLoad, Signal::Memory) => {
-            let growth = |it: &Watch| i128::from(it.trend.rise()) * i128::from(it.limit);
+            let growth = |it: &SignalTracker| i128::from(it.trend.rise()) * i128::from(it.limit);
             let containers = health
                 .watches
                 .iter()

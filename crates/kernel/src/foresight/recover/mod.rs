@@ -13,7 +13,7 @@ mod tests;
 use self::table::{cool_down, remedies};
 use super::health::Health;
 use super::health::trend::ONE;
-use super::health::watch::{Severity, Watch, WatchKey};
+use super::health::watch::{Severity, SignalTracker, WatchKey};
 use super::push_bounded;
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::workloads::name::Name;
@@ -93,7 +93,7 @@ pub enum Decision {
 }
 
 /// The target of a strategy for a warning, if its precondition holds.
-pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &Watch) -> Option<Name> + 'a;
+pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &SignalTracker) -> Option<Name> + 'a;
 
 pub struct Recovery {
     pub automatic: StrategySet,
@@ -160,7 +160,7 @@ impl Recovery {
         for incident in &mut self.incidents {
             let watch = health.watch(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
-            let is_warning = watch.is_some_and(Watch::is_warning);
+            let is_warning = watch.is_some_and(SignalTracker::is_warning);
             // Keep the incident open while the level is high, because its restriction may be all that stops the level
             // from rising.
             if is_warning || incident.has_restricted && level > ONE / 2 {
@@ -191,7 +191,7 @@ impl Recovery {
         &mut self,
         now: Instant,
         index: usize,
-        watch: &Watch,
+        watch: &SignalTracker,
         select_target: &mut TargetSelector<'_>,
     ) -> Option<Decision> {
         let (incident, all) = (&self.incidents[index], remedies(watch.key.signal));

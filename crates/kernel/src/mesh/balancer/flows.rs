@@ -202,7 +202,7 @@ impl Flow {
             .balancer(balancers)
             .and_then(|it| it.group.get(self.backend))
         {
-            backend.on_end();
+            backend.on_connection_closed();
         }
     }
 }

@@ -115,7 +115,7 @@ impl Session {
             }
             // The limit is local, so another back end would not help.
             Err(ConnectError::Full) => {
-                group.get(backend)?.on_end();
+                group.get(backend)?.on_connection_closed();
                 balancer.counters.refused += 1;
                 return Some(self.end(streams));
             }
@@ -134,7 +134,7 @@ impl Session {
         if streams.state(self.client) == StreamState::Closed {
             streams.abort(server);
             streams.release(server);
-            balancer.group.get(backend)?.on_end();
+            balancer.group.get(backend)?.on_connection_closed();
             return Some(self.end(streams));
         }
         let deadline = since + CONNECT_TIMEOUT;
@@ -173,7 +173,7 @@ impl Session {
     fn try_another(&mut self, now: Instant, id: BackendId, why: &str, balancer: &mut Balancer) {
         if let Some(backend) = balancer.group.get(id) {
             backend.counters.refused += 1;
-            backend.on_end();
+            backend.on_connection_closed();
         }
         balancer.group.on_failure(now, id, why);
         self.tried.push(id);
@@ -232,14 +232,14 @@ impl Session {
                 SessionPoll::Wait(idle_until)
             }
             PipeState::Open => {
-                backend.on_end();
+                backend.on_connection_closed();
                 self.abort(streams)
             }
             PipeState::Ended | PipeState::Broken => {
                 let has_failed =
                     progress.state == PipeState::Broken && streams.failure(server).is_some();
                 backend.counters.broken += u64::from(has_failed);
-                backend.on_end();
+                backend.on_connection_closed();
                 streams.release(server);
                 streams.release(self.client);
                 SessionPoll::Done

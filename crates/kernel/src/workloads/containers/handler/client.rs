@@ -28,7 +28,7 @@ const BUSY: HttpError = HttpError {
 };
 
 #[derive(Serialize, Deserialize)]
-pub struct HandlerClient {
+pub struct HandlerConnection {
     /// Slot in the WASI connection table.
     pub slot: usize,
     pub options: ResponseOptions,
@@ -53,7 +53,7 @@ enum Stage {
     Response(usize),
 }
 
-impl HandlerClient {
+impl HandlerConnection {
     pub fn new(slot: usize, now: Instant, body_bytes_max: usize) -> Self {
         Self {
             slot,

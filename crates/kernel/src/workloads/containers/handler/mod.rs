@@ -8,7 +8,7 @@
 pub mod cgi;
 mod client;
 
-use self::client::HandlerClient;
+use self::client::HandlerConnection;
 use super::program::{EngineInstance, SliceOutcome, slice};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -33,7 +33,7 @@ const TIMED_OUT: HttpError = HttpError {
     message: "the program did not answer in 10 s",
 };
 
-pub type HandlerClients = VecDeque<HandlerClient>;
+pub type HandlerClients = VecDeque<HandlerConnection>;
 
 pub struct HttpHandler {
     /// `None` only while the instance is being replaced.
@@ -47,7 +47,7 @@ pub struct HttpHandler {
     /// A migration is pending, so no new request is started.
     pub is_held: bool,
     /// The client whose request is running, and its deadline.
-    current: Option<(HandlerClient, Instant)>,
+    current: Option<(HandlerConnection, Instant)>,
     date: DateLine,
     buffer_bytes: usize,
 }
@@ -59,8 +59,8 @@ fn expect_instance(instance: &mut Option<Box<dyn EngineInstance>>) -> &mut dyn E
     }
 }
 
-fn waiting_bytes(clients: &VecDeque<HandlerClient>) -> usize {
-    clients.iter().map(HandlerClient::buffered_bytes).sum()
+fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
+    clients.iter().map(HandlerConnection::buffered_bytes).sum()
 }
 
 impl HttpHandler {
@@ -93,7 +93,7 @@ impl HttpHandler {
         for waiting in &mut wasi.connections.waiting {
             let new = waiting
                 .drain(..)
-                .map(|slot| HandlerClient::new(slot, now, self.buffer_bytes / 2));
+                .map(|slot| HandlerConnection::new(slot, now, self.buffer_bytes / 2));
             self.clients.extend(new);
         }
     }
@@ -197,7 +197,7 @@ impl HttpHandler {
     }
 
     fn blocked_until(&self, until: Option<Instant>) -> SliceOutcome {
-        let deadlines = self.clients.iter().filter_map(HandlerClient::deadline);
+        let deadlines = self.clients.iter().filter_map(HandlerConnection::deadline);
         SliceOutcome::Blocked(deadlines.chain(until).min())
     }
 
