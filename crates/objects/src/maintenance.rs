@@ -29,7 +29,7 @@ impl ObjectNode {
         let mut scrub_at = self.now() + SCRUB_INTERVAL;
         loop {
             self.broadcast_heartbeat();
-            self.sleep(HEARTBEAT_INTERVAL).await;
+            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
             if self.now() >= scrub_at {
                 scrub_at = scrub_at + SCRUB_INTERVAL;
                 self.state().own.unscrubbed = ShardSet::ALL;
@@ -73,7 +73,8 @@ impl ObjectNode {
             operation,
         );
         matches!(
-            self.until(self.now() + ROUND_TIMEOUT, || receiver.try_recv())
+            self.tasks
+                .timeout(ROUND_TIMEOUT, || receiver.try_recv())
                 .await,
             Some(Ok(Ok(_)))
         )
@@ -81,7 +82,7 @@ impl ObjectNode {
 
     pub(crate) async fn report_misses(self) {
         loop {
-            self.sleep(HEARTBEAT_INTERVAL).await;
+            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
             for node in self.map().nodes.keys().filter(|it| **it != self.number) {
                 let missed = take(&mut self.state().peer(*node).missed);
                 if missed.count() > 0 && !self.notify(*node, ChunkOperation::CatchUp(missed)).await
@@ -95,7 +96,7 @@ impl ObjectNode {
     /// Registers this node and plans moves. Errors are ignored, since the next iteration retries.
     pub(crate) async fn maintain_map(self) {
         while self.refresh().await.is_err() {
-            self.sleep(HEARTBEAT_INTERVAL).await;
+            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
         }
         self.state().fence = Some(self.map().epoch);
         let mut planned = 0;
@@ -109,7 +110,7 @@ impl ObjectNode {
             {
                 planned = epoch;
             }
-            self.sleep(HEARTBEAT_INTERVAL).await;
+            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
@@ -188,7 +189,7 @@ impl ObjectNode {
             let current =
                 Some(self.state()).map(|it| (it.catalog_version, it.counters.copied, it.is_leader));
             if version == current && self.state().open_writers.is_empty() {
-                self.sleep(COLLECT_INTERVAL).await;
+                self.tasks.sleep(COLLECT_INTERVAL).await;
                 continue;
             }
             let node = self.clone();
@@ -197,7 +198,7 @@ impl ObjectNode {
                 .await
                 .is_ok();
             let space = self.look_up(SpaceMap::of).await;
-            self.sleep(COLLECT_INTERVAL).await;
+            self.tasks.sleep(COLLECT_INTERVAL).await;
             let Ok(SpaceMap { free, arena, .. }) = space else {
                 version = None;
                 continue;

@@ -8,19 +8,17 @@ use crate::catalog::{self, Catalog, CatalogSwap, MAP};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
 use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
-use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_SHARDS, ObjectStoreCounters};
+use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_SHARDS, DISTSTORE_TRANSFERS_MAX, ObjectStoreCounters};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{RefCell, RefMut};
-use core::future::poll_fn;
 use core::mem::take;
 use core::ops::Range;
-use core::task::Poll;
 use rayos_base::oneshot::{Receiver, Sender, channel};
-use rayos_base::task::{LocalBoxFuture, LocalSet};
+use rayos_base::task::{ExecutorHandle, LocalSemaphore, LocalSet};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
@@ -46,29 +44,12 @@ pub enum ReplicaIoKind {
     Discard,
 }
 
-/// A semaphore whose permits are `Rc` clones.
-#[derive(Default)]
-pub struct Permits(Rc<()>);
-
-impl Permits {
-    pub fn used(&self) -> usize {
-        Rc::strong_count(&self.0) - 1
-    }
-
-    pub(crate) fn take(&self, max: usize) -> Option<Rc<()>> {
-        (self.used() < max).then(|| self.0.clone())
-    }
-}
-
 #[derive(Default)]
 pub struct ObjectNodeState {
     // Inputs from the kernel.
-    pub now: Instant,
     pub wall_secs: u64,
     pub is_leader: bool,
     pub has_memory: bool,
-    /// A task may be able to make progress.
-    pub needs_poll: bool,
     // Work for the kernel.
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
     pub swaps: Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>,
@@ -82,11 +63,11 @@ pub struct ObjectNodeState {
     pub damaged: BTreeMap<u64, Instant>,
     /// Shards that were compared without one of their replicas.
     pub partly_compared: ShardSet,
-    pub served: Permits,
+    pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
     // Client state.
-    pub reads: Permits,
-    pub writes: Permits,
-    pub allocations: Permits,
+    pub reads: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    pub writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    pub allocations: LocalSemaphore<1>,
     pub used_at: Instant,
     /// Volume ID and serial of each write acknowledged before it reached a majority.
     pub unreplicated: Vec<(u64, u64)>,
@@ -98,8 +79,7 @@ pub struct ObjectNodeState {
     pub catalog_version: u64,
     pub counters: ObjectStoreCounters,
     serial: u64,
-    spawned: Vec<LocalBoxFuture<'static>>,
-    wake_at: Instant,
+    tasks: ExecutorHandle,
 }
 
 impl ObjectNodeState {
@@ -116,7 +96,7 @@ impl ObjectNodeState {
     pub(crate) fn peer(&mut self, node: u8) -> &mut ReplicaPeer {
         self.peers
             .entry(node)
-            .or_insert_with(|| ReplicaPeer::new(self.now))
+            .or_insert_with(|| ReplicaPeer::new(self.tasks.now()))
     }
 
     pub(crate) fn send(&mut self, node: u8, message: ReplicaMessage) -> bool {
@@ -128,6 +108,7 @@ impl ObjectNodeState {
 #[derive(Clone)]
 pub struct ObjectNode {
     pub number: u8,
+    pub tasks: ExecutorHandle,
     shared: Rc<(RefCell<ObjectNodeState>, RefCell<Rc<PlacementMap>>)>,
 }
 
@@ -146,7 +127,7 @@ impl ObjectNode {
     }
 
     pub fn now(&self) -> Instant {
-        self.state().now
+        self.tasks.now()
     }
 
     pub(crate) fn member(&self) -> Option<ShardMember> {
@@ -176,53 +157,18 @@ impl ObjectNode {
     }
 
     pub fn spawn<T: 'static>(&self, work: impl AsyncFnOnce(Self) -> T + 'static) -> Receiver<T> {
-        let ((sender, receiver), node, mut state) = (channel(), self.clone(), self.state());
-        state
-            .spawned
-            .push(Box::pin(async move { sender.send(work(node).await) }));
-        state.needs_poll = true;
+        let ((sender, receiver), node) = (channel(), self.clone());
+        let task = async move { sender.send(work(node).await) };
+        self.tasks.spawn(Box::pin(task));
         receiver
-    }
-
-    /// Waits until `check` returns a value; `None` at the deadline.
-    pub(crate) async fn until<T>(
-        &self,
-        deadline: Instant,
-        mut check: impl FnMut() -> Option<T>,
-    ) -> Option<T> {
-        poll_fn(|_| {
-            let found = check();
-            self.poll(found.is_some(), deadline).map(|()| found)
-        })
-        .await
-    }
-
-    fn poll(&self, is_found: bool, deadline: Instant) -> Poll<()> {
-        let mut state = self.state();
-        if is_found || state.now >= deadline {
-            state.needs_poll = true;
-            return Poll::Ready(());
-        }
-        state.wake_at = state.wake_at.min(deadline);
-        Poll::Pending
-    }
-
-    pub(crate) async fn sleep(&self, time: Duration) {
-        self.until(self.now() + time, || None::<()>).await;
-    }
-
-    /// Returns `None` if the sender was dropped.
-    pub(crate) async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
-        self.until(Instant::FAR_FUTURE, || receiver.try_recv())
-            .await?
-            .ok()
     }
 
     pub(crate) async fn wait_result<T>(
         &self,
         receiver: Receiver<ObjectStoreResult<T>>,
     ) -> ObjectStoreResult<T> {
-        self.wait(receiver)
+        self.tasks
+            .wait(receiver)
             .await
             .ok_or(ObjectStoreError::NoCatalog)?
     }
@@ -237,7 +183,9 @@ impl ObjectNode {
         if is_back {
             state.own.stale = ShardSet::ALL;
         }
-        state.needs_poll |= message.is_some();
+        if message.is_some() {
+            self.tasks.notify();
+        }
         match message {
             Some(ReplicaMessage::Heartbeat(heartbeat)) => {
                 let peer = state.peer(from);
@@ -261,11 +209,7 @@ impl ObjectNode {
                 }
             }
             Some(ReplicaMessage::Request(call, request)) => {
-                let Some(slot) = state
-                    .served
-                    .take(DISTSTORE_SERVED_MAX)
-                    .filter(|_| has_memory)
-                else {
+                let Some(slot) = state.served.try_acquire().filter(|_| has_memory) else {
                     state.counters.refused += 1;
                     state.send(
                         from,
@@ -302,14 +246,17 @@ impl ObjectStoreEngine {
             stored: ShardSet::ALL,
             ..ReplicaHeartbeat::default()
         };
+        let tasks = LocalSet::default();
+        tasks.handle().set_now(now);
         let state = ObjectNodeState {
-            now,
+            tasks: tasks.handle().clone(),
             own,
             has_memory: true,
             ..ObjectNodeState::default()
         };
         let node = ObjectNode {
             number,
+            tasks: tasks.handle().clone(),
             shared: Rc::new((state.into(), map_of(catalog)?.into())),
         };
         node.spawn(ObjectNode::send_heartbeats);
@@ -318,31 +265,24 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::maintain_shards);
         node.spawn(ObjectNode::repair_damage);
         node.spawn(ObjectNode::collect_garbage);
-        Some(Self {
-            node,
-            tasks: LocalSet::default(),
-        })
+        Some(Self { node, tasks })
     }
 
     /// `version` changes with the catalog.
     pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
-        let mut state = self.node.state();
-        (state.now, state.catalog_version) = (now, version);
-        drop(state);
+        self.node.tasks.set_now(now);
+        self.node.state().catalog_version = version;
         for _ in 0..PASSES_MAX {
-            let mut state = self.node.state();
-            (state.needs_poll, state.wake_at) = (false, Instant::FAR_FUTURE);
-            state.spawned.drain(..).for_each(|it| self.tasks.spawn(it));
-            drop(state);
-            let before = self.tasks.count();
             self.tasks.poll_all();
             let lookups = take(&mut self.node.state().lookups);
-            self.node.state().needs_poll |= self.tasks.count() < before || !lookups.is_empty();
+            if !lookups.is_empty() {
+                self.node.tasks.notify();
+            }
             if let Some(catalog) = catalog {
                 lookups.into_iter().for_each(|read| read(catalog));
             }
-            if !self.node.state().needs_poll {
+            if !self.node.tasks.is_notified() {
                 return;
             }
         }
@@ -363,19 +303,11 @@ impl ObjectStoreEngine {
     }
 
     pub fn next_deadline(&self) -> Instant {
-        let state = self.node.state();
-        if state.needs_poll {
+        let tasks = &self.node.tasks;
+        if tasks.is_notified() {
             Instant::ZERO
         } else {
-            state.wake_at
+            tasks.next_deadline().unwrap_or(Instant::FAR_FUTURE)
         }
-    }
-}
-
-impl Drop for ObjectStoreEngine {
-    /// Breaks the reference cycle between the node and its tasks.
-    fn drop(&mut self) {
-        let spawned = take(&mut self.node.state().spawned);
-        spawned.into_iter().for_each(|it| self.tasks.spawn(it));
     }
 }

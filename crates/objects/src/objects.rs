@@ -197,9 +197,8 @@ impl ObjectWriter {
         node.state().open_writers.push(Rc::downgrade(&field));
         // Serialise allocations: only one of several concurrent ones would succeed.
         let _permit = node
-            .until(node.now() + REQUEST_TIMEOUT, || {
-                node.state().allocations.take(1)
-            })
+            .tasks
+            .timeout(REQUEST_TIMEOUT, || node.state().allocations.try_acquire())
             .await;
         let (name, lookup_field) = (field.clone(), field.clone());
         let allocate = move |edit: &mut CatalogEdit<'_>| {

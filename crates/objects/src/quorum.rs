@@ -4,7 +4,6 @@
 //! the replicas differ; then it writes the newest version back before returning.
 //! Invariant: the responses that form a quorum come from one round, and so from one epoch.
 
-use crate::DISTSTORE_TRANSFERS_MAX;
 use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardPlacement};
@@ -16,6 +15,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::task::SemaphorePermit;
 use rayos_base::time::{Duration, Instant};
 
 /// Later responses are ignored. Calls to a node that falls silent end sooner.
@@ -94,7 +94,8 @@ impl QuorumRound {
                 return false;
             }
             let Some(at) = node
-                .until(deadline, first_ready)
+                .tasks
+                .timeout_at(deadline, first_ready)
                 .await
                 .filter(|_| node.now() < deadline)
             else {
@@ -211,7 +212,7 @@ impl QuorumRound {
             true => return Err(ObjectStoreError::NoQuorum),
             false => self.node.state().counters.retries += 1,
         }
-        self.node.sleep(RETRY_AFTER).await;
+        self.node.tasks.sleep(RETRY_AFTER).await;
         Ok(())
     }
 }
@@ -240,16 +241,14 @@ impl ObjectNode {
         receiver
     }
 
-    pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<Rc<()>> {
-        let slot = self.until(self.now() + REQUEST_TIMEOUT, || {
+    pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<SemaphorePermit> {
+        let slot = self.tasks.timeout(REQUEST_TIMEOUT, || {
             let mut state = self.state();
-            state.used_at = state.now;
-            if is_write {
-                &state.writes
-            } else {
-                &state.reads
+            state.used_at = self.now();
+            match is_write {
+                true => state.writes.try_acquire(),
+                false => state.reads.try_acquire(),
             }
-            .take(DISTSTORE_TRANSFERS_MAX)
         });
         slot.await.ok_or(ObjectStoreError::NoQuorum)
     }

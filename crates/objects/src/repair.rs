@@ -31,7 +31,7 @@ impl ObjectNode {
     pub(crate) async fn maintain_shards(self) {
         let (mut epoch, mut failures) = (0, 0);
         loop {
-            self.sleep(POLL_INTERVAL.doubled(failures)).await;
+            self.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
             self.resume_comparisons();
             let (own, now_epoch) = (self.state().own, self.map().epoch);
             let has_work = own.stale.count() + own.unscrubbed.count() > 0
@@ -160,7 +160,7 @@ impl ObjectNode {
                 && self.sync_stripe(own, stripe.clone(), checks_data).await != Some(true)
             {
                 tries += 1;
-                self.sleep(Duration::from_millis(50)).await;
+                self.tasks.sleep(Duration::from_millis(50)).await;
             }
             is_whole &= tries < TRIES;
             // While clients are active, sleep so that repair takes at most half of the time.
@@ -170,7 +170,7 @@ impl ObjectNode {
                 .keys()
                 .any(|it| self.heartbeat_of(*it).is_some_and(|it| it.has_users))
             {
-                self.sleep(self.now().since(started_at)).await;
+                self.tasks.sleep(self.now().since(started_at)).await;
             }
         }
         is_whole
@@ -213,7 +213,7 @@ impl ObjectNode {
                 .iter()
                 .map(|&chunk| self.spawn(async move |node| node.copy(own, chunk, false).await));
             for copy in copies.collect::<Vec<_>>() {
-                is_whole &= self.wait(copy).await.flatten().is_some();
+                is_whole &= self.tasks.wait(copy).await.flatten().is_some();
             }
         }
         Some(is_whole)
@@ -272,7 +272,8 @@ impl ObjectNode {
             ChunkOperation::Write
         };
         let newest = round.take_newest(span)?;
-        self.wait(self.call(own, round.map.epoch, write(span, newest)))
+        self.tasks
+            .wait(self.call(own, round.map.epoch, write(span, newest)))
             .await?
             .ok()?;
         self.state().counters.copied += 1;
@@ -311,7 +312,7 @@ impl ObjectNode {
                 });
             match due.zip(self.member()) {
                 Some((chunk, own)) => drop(self.copy(own, chunk, true).await),
-                None => self.sleep(POLL_INTERVAL).await,
+                None => self.tasks.sleep(POLL_INTERVAL).await,
             }
         }
     }

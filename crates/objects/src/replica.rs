@@ -128,7 +128,8 @@ impl ObjectNode {
             (is_disjoint && locks.len() < LOCKS_MAX)
                 .then(|| locks.push((chunks.clone(), Rc::downgrade(&held))))
         };
-        self.until(self.now() + ROUND_TIMEOUT, is_free)
+        self.tasks
+            .timeout(ROUND_TIMEOUT, is_free)
             .await
             .ok_or(ChunkError::Unavailable)?;
         let mut state = self.state();
@@ -213,6 +214,9 @@ impl ObjectNode {
             operation,
         };
         self.state().disk_requests.push_back((request, sender));
-        self.wait(receiver).await.ok_or(ChunkError::Unavailable)?
+        self.tasks
+            .wait(receiver)
+            .await
+            .ok_or(ChunkError::Unavailable)?
     }
 }

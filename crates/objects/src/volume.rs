@@ -100,7 +100,8 @@ impl ObjectNode {
                 .all(|it| it.0 != id || it.1 > mark)
                 .then_some(())
         };
-        self.until(self.now() + REQUEST_TIMEOUT, is_replicated)
+        self.tasks
+            .timeout(REQUEST_TIMEOUT, is_replicated)
             .await
             .ok_or(ObjectStoreError::NoQuorum)
     }
@@ -168,7 +169,8 @@ impl ObjectNode {
                 .filter(|it| it.boot == boot)
                 .map(drop)
         };
-        self.until(self.now() + REQUEST_TIMEOUT, is_recorded)
+        self.tasks
+            .timeout(REQUEST_TIMEOUT, is_recorded)
             .await
             .ok_or(ObjectStoreError::NoCatalog)?;
         let mut writes = Vec::new();

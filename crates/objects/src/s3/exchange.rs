@@ -89,7 +89,7 @@ impl S3Exchange {
             socket.is_stalled = left > 0 && !socket.has_ended;
             (!socket.is_stalled).then_some(())
         };
-        self.node.until(deadline, drain).await;
+        self.node.tasks.timeout_at(deadline, drain).await;
         self.keeps_alive()
     }
 
@@ -117,7 +117,8 @@ impl S3Exchange {
         while self.node.now() < deadline {
             if let Some(found) = self
                 .node
-                .until(deadline, || check(&mut self.socket.borrow_mut()))
+                .tasks
+                .timeout_at(deadline, || check(&mut self.socket.borrow_mut()))
                 .await
             {
                 return Ok(found);

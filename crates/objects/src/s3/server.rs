@@ -99,7 +99,7 @@ impl Connection {
         let (mut socket, mut state) = (self.socket.borrow_mut(), node.state());
         (socket.has_ended, socket.is_gone) = (true, true);
         state.counters.s3_evicted += 1;
-        state.needs_poll = true;
+        node.tasks.notify();
     }
 }
 
@@ -117,7 +117,7 @@ impl S3Server {
                 |it: &S3Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
             if sockets().filter(|it| shares_quota(&it.borrow())).count() < quota {
                 socket.borrow_mut().is_admitted = true;
-                node.state().needs_poll = true;
+                node.tasks.notify();
             }
         }
     }
@@ -133,7 +133,9 @@ impl S3Server {
             let end = it.end.try_recv();
             match end {
                 None => {
-                    node.state().needs_poll |= it.socket.borrow_mut().pump(now, it.stream, streams)
+                    if it.socket.borrow_mut().pump(now, it.stream, streams) {
+                        node.tasks.notify();
+                    }
                 }
                 Some(Ok(true)) => streams.park(it.stream, PORT),
                 Some(_) => {

@@ -167,10 +167,11 @@ impl Run {
                         _ if prng.one_in(2) => user.put(key).await,
                         _ => user.get(key).await,
                     };
-                    node.sleep(Duration::from_millis(
-                        prng.below([500, 500, 300, 1000][role]),
-                    ))
-                    .await;
+                    node.tasks
+                        .sleep(Duration::from_millis(
+                            prng.below([500, 500, 300, 1000][role]),
+                        ))
+                        .await;
                 }
             });
         }

@@ -96,7 +96,7 @@ impl ReplicaVolume {
             };
             let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
             else {
-                state.needs_poll = true;
+                node.tasks.notify();
                 continue;
             };
             let operation = match operation {

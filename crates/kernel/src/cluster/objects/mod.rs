@@ -221,7 +221,7 @@ impl Running {
                 Some(Err(SystemError::Full)) => Err(ObjectStoreError::CatalogFull),
                 _ => Err(ObjectStoreError::NoCatalog),
             });
-            node.state().needs_poll = true;
+            node.tasks.notify();
         }
         self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
         self.serve_s3(cx);
@@ -272,7 +272,7 @@ impl Running {
         let (node, distributed) = (&self.engine.node, &mut volumes.distributed);
         for done in distributed.replica_done.drain(..) {
             local.on_done(done);
-            node.state().needs_poll = true;
+            node.tasks.notify();
         }
         for request in distributed.requests.drain(..) {
             let receiver = start_request(node, &request);

@@ -9,14 +9,13 @@ use super::{
     Counters, NodeReport, ProposalId, ShardMessage, ShardOutcome, ShardReport, ShardsConfig,
 };
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Ref, RefCell, RefMut};
-use core::future::poll_fn;
-use core::task::Poll;
+use rayos_base::oneshot::{Sender, channel};
 use rayos_base::prng::Prng;
-use rayos_base::task::{poll_once, until};
+use rayos_base::task::{ExecutorHandle, poll_once, until};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
@@ -45,10 +44,7 @@ pub struct ShardHub {
     pub(super) transactions: TransactionTable,
     pub(super) outcomes: VecDeque<ShardOutcome>,
     pub(super) reserved_bytes: usize,
-    /// The running task, and the runnable ones.
-    pub(super) task: u64,
-    pub(super) ready: Vec<u64>,
-    timers: BTreeSet<(Instant, u64)>,
+    tasks: ExecutorHandle,
     /// Each shard's term and leader, and when they were last reported.
     leaders: BTreeMap<ShardId, (u64, u8, Instant)>,
     origin: Member,
@@ -68,7 +64,7 @@ struct PendingCall {
     deadline: Instant,
     /// Term and time of the last transmission.
     sent: Option<(u64, Instant)>,
-    result: Option<Result<Received, Failure>>,
+    reply: Sender<Result<Received, Failure>>,
 }
 
 enum CallKind {
@@ -116,13 +112,15 @@ impl ShardHub {
     }
 
     pub(super) fn on_response(&mut self, origin: u64, id: CallId, received: Received) {
-        if let Some(call) = self
-            .calls
-            .get_mut(&id)
-            .filter(|_| origin == self.origin.identity)
-        {
-            call.result.get_or_insert(Ok(received));
-            self.ready.push(call.task);
+        if origin == self.origin.identity {
+            self.complete_call(id, Ok(received));
+        }
+    }
+
+    fn complete_call(&mut self, id: CallId, result: Result<Received, Failure>) {
+        if let Some(call) = self.calls.remove(&id) {
+            call.reply.send(result);
+            self.tasks.wake(call.task);
         }
     }
 
@@ -150,23 +148,19 @@ impl ShardHub {
             let leader_and_term = self
                 .leader(shard)
                 .zip(self.leaders.get(&shard).map(|it| it.0));
-            let Some(call) = self
-                .calls
-                .get_mut(&(shard, number))
-                .filter(|it| it.result.is_none())
-            else {
+            let Some(call) = self.calls.get_mut(&(shard, number)) else {
                 continue;
             };
             let is_gone = self.directory.is_deleted(shard);
             if is_gone || self.now >= call.deadline {
-                call.result = Some(Err(match call.kind {
+                let failure = match call.kind {
                     CallKind::Operation { is_read: false, .. } if call.sent.is_some() => {
                         Failure::Unknown
                     }
                     _ if is_gone => Failure::Busy,
                     _ => Failure::NoLeader,
-                }));
-                self.ready.push(call.task);
+                };
+                self.complete_call((shard, number), Err(failure));
             } else if let Some((leader, term)) = leader_and_term
                 && call.sent.is_none_or(|(sent_term, at)| {
                     sent_term != term || self.now >= at + RESEND_PERIOD
@@ -206,17 +200,9 @@ impl ShardHub {
         }
     }
 
-    pub(super) fn take_ready(&mut self) -> Vec<u64> {
-        while self.timers.first().is_some_and(|(at, _)| *at <= self.now) {
-            self.ready
-                .extend(self.timers.pop_first().map(|(_, task)| task));
-        }
-        core::mem::take(&mut self.ready)
-    }
-
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        match self.ready.is_empty() && self.outcomes.is_empty() {
-            true => self.timers.first().map(|(at, _)| *at),
+        match self.outcomes.is_empty() {
+            true => self.tasks.next_deadline(),
             false => Some(self.now),
         }
     }
@@ -227,7 +213,7 @@ impl ShardHub {
 pub struct HubHandle(Rc<RefCell<ShardHub>>);
 
 impl HubHandle {
-    pub fn new(config: ShardsConfig, mut prng: Prng) -> Self {
+    pub fn new(config: ShardsConfig, mut prng: Prng, tasks: ExecutorHandle) -> Self {
         Self(Rc::new(RefCell::new(ShardHub {
             directory: Rc::default(),
             counters: Counters::default(),
@@ -246,9 +232,7 @@ impl HubHandle {
             transactions: TransactionTable::default(),
             outcomes: VecDeque::new(),
             reserved_bytes: 0,
-            task: 0,
-            ready: Vec::new(),
-            timers: BTreeSet::new(),
+            tasks,
             leaders: BTreeMap::new(),
             calls: BTreeMap::new(),
             last_call: 0,
@@ -283,10 +267,9 @@ impl HubHandle {
             return Err(Failure::Busy);
         }
         let micros = 200 + self.random() % waited.as_micros().clamp(1000, 30_000);
-        let timer = (self.now() + Duration::from_micros(micros), self.view().task);
         self.hub().counters.retries += 1;
-        self.hub().timers.insert(timer);
-        until(|| self.now() >= timer.0).await;
+        let tasks = self.view().tasks.clone();
+        tasks.sleep(Duration::from_micros(micros)).await;
         Ok(())
     }
 
@@ -407,23 +390,18 @@ impl HubHandle {
         let hub = &mut *self.hub();
         hub.last_call += 1;
         let id = (shard, hub.last_call);
+        let (reply, receiver) = channel();
         hub.calls.insert(
             id,
             PendingCall {
-                task: hub.task,
+                task: hub.tasks.current_id(),
                 kind,
                 deadline: hub.now + TIMEOUT,
                 sent: None,
-                result: None,
+                reply,
             },
         );
         hub.due.push(id);
-        poll_fn(move |_| {
-            let calls = &mut self.hub().calls;
-            let result = calls.get_mut(&id).and_then(|call| call.result.take());
-            result
-                .inspect(|_| drop(calls.remove(&id)))
-                .map_or(Poll::Pending, Poll::Ready)
-        })
+        async { receiver.await.expect("a call is removed with a result") }
     }
 }

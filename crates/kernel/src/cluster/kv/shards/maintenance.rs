@@ -5,7 +5,6 @@ use super::{NodeReport, Replica, ShardHub, ShardMessage, ShardReport, ShardTick,
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
     Member, MemberRole, MembershipChange, NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup,
@@ -243,7 +242,6 @@ impl Shards {
     /// On a leader, deletes expired keys and resolves transactions that their coordinator has abandoned.
     fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
         let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
-        let mut tasks: Vec<LocalBoxFuture<'static>> = Vec::new();
         for (&shard, group) in &self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             let Some(transactions) = replica.state.transactions().filter(|_| replica.is_leader())
@@ -258,10 +256,11 @@ impl Shards {
                 is_due
             };
             for (id, (primary, _)) in transactions.prepared.iter().filter(|it| is_due(*it.0)) {
-                tasks.push(Box::pin(self.handle.clone().recover(shard, *id, *primary)));
+                self.tasks
+                    .spawn(Box::pin(self.handle.clone().recover(shard, *id, *primary)));
             }
             for (id, others) in transactions.committed.iter().filter(|it| is_due(*it.0)) {
-                tasks.push(Box::pin(self.handle.clone().complete(
+                self.tasks.spawn(Box::pin(self.handle.clone().complete(
                     shard,
                     *id,
                     others.clone(),
@@ -280,13 +279,10 @@ impl Shards {
                         ..ShardWork::default()
                     },
                 );
-                tasks.push(Box::pin(async move {
+                self.tasks.spawn(Box::pin(async move {
                     drop(handle.call(shard, &ShardOperation::Run(work)).await)
                 }));
             }
-        }
-        for task in tasks {
-            self.spawn(task);
         }
     }
 }

@@ -158,6 +158,7 @@ pub struct Shards {
 impl Shards {
     pub fn new(config: ShardsConfig, recovered: RecoveredReplicas) -> Self {
         let mut prng = Prng::new(config.seed);
+        let tasks = LocalSet::default();
         Self {
             config,
             address: None,
@@ -170,8 +171,8 @@ impl Shards {
             directory_version: 0,
             corrupt: Vec::new(),
             write_cursor: 0,
-            handle: HubHandle::new(config, Prng::new(prng.next_u64())),
-            tasks: LocalSet::default(),
+            handle: HubHandle::new(config, Prng::new(prng.next_u64()), tasks.handle().clone()),
+            tasks,
             control_task: 0,
             outbox: ShardOutbox::new(config.me.node.0, config.buffer_bytes),
             unfinished: BTreeMap::new(),
@@ -268,10 +269,7 @@ impl Shards {
     }
 
     fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> u64 {
-        let id = self.tasks.next_id();
-        self.tasks.spawn(Box::pin(task));
-        self.handle.hub().ready.push(id);
-        id
+        self.tasks.spawn(Box::pin(task))
     }
 
     /// Processes a bundle from another node's `send`.
@@ -337,6 +335,7 @@ impl Shards {
     pub fn step(&mut self, tick: ShardTick, first: &mut Replica, clients: &mut RedisClients) {
         let now = tick.now;
         self.handle.hub().now = now;
+        self.tasks.handle().set_now(now);
         self.follow_directory(tick, first);
         let mut has_won = false;
         let apply_from = core::mem::take(&mut self.apply_from);
@@ -369,7 +368,7 @@ impl Shards {
         let slice_end = clients.slice_end();
         for round in 0..ROUNDS {
             self.deliver_loopback(now);
-            self.run_tasks();
+            self.tasks.poll_ready();
             self.handle.hub().send_calls(&mut self.outbox);
             if (self.deliver_loopback(now) || round == 0) && tick.is_clock_usable {
                 self.serve(tick, first, clients, slice_end);
@@ -387,14 +386,6 @@ impl Shards {
             self.on_message(now, self.config.me.node.0, message);
         }
         has_any
-    }
-
-    fn run_tasks(&mut self) {
-        let ready = self.handle.hub().take_ready();
-        for number in ready {
-            self.handle.hub().task = number;
-            self.tasks.poll(number);
-        }
     }
 
     fn serve(
