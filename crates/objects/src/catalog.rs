@@ -17,15 +17,17 @@ use crate::DISTSTORE_SHARDS;
 use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
-use crate::node::{ObjectNode, REQUEST_TIMEOUT};
+use crate::node::REQUEST_TIMEOUT;
 use crate::objects::ObjectRecord;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
 use core::ops::Range;
-use rayos_base::oneshot::channel;
+use rayos_base::oneshot::{Sender, channel};
+use rayos_base::task::ExecutorHandle;
 pub use rayos_redis::state::value::Hash as Catalog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -244,17 +246,47 @@ impl CatalogEdit<'_> {
 
 type Editor = dyn Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()>;
 
-impl ObjectNode {
+type Lookup = Box<dyn FnOnce(&Catalog)>;
+
+/// Queues the reads and changes of the catalog, which belongs to the engine's caller.
+#[derive(Default)]
+pub struct CatalogClient {
+    /// Changes for the caller to submit to the replicated store.
+    pub swaps: RefCell<Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>>,
+    pub(crate) version: Cell<u64>,
+    lookups: RefCell<Vec<Lookup>>,
+    tasks: ExecutorHandle,
+}
+
+impl CatalogClient {
+    pub(crate) fn new(tasks: &ExecutorHandle) -> Self {
+        Self {
+            tasks: tasks.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Runs the queued reads; they fail if there is no catalog.
+    pub(crate) fn serve_lookups(&self, catalog: Option<&Catalog>) {
+        for read in self.lookups.take() {
+            self.tasks.notify();
+            if let Some(catalog) = catalog {
+                read(catalog);
+            }
+        }
+    }
+
     /// Reads this node's catalog, which has all changes that were made through this node.
     pub(crate) async fn look_up<T: 'static>(
         &self,
         read: impl FnOnce(&Catalog) -> ObjectStoreResult<T> + 'static,
     ) -> ObjectStoreResult<T> {
         let (sender, receiver) = channel();
-        self.state()
-            .lookups
+        self.lookups
+            .borrow_mut()
             .push(Box::new(|catalog| sender.send(read(catalog))));
-        self.wait_result(receiver).await
+        let result = self.tasks.wait(receiver).await;
+        result.ok_or(ObjectStoreError::NoCatalog)?
     }
 
     /// Brings the local catalog up to date with the changes of all other nodes.
@@ -264,8 +296,9 @@ impl ObjectNode {
 
     async fn swap(&self, swap: CatalogSwap) -> ObjectStoreResult<bool> {
         let (sender, receiver) = channel();
-        self.state().swaps.push((swap, sender));
-        self.wait_result(receiver).await
+        self.swaps.borrow_mut().push((swap, sender));
+        let result = self.tasks.wait(receiver).await;
+        result.ok_or(ObjectStoreError::NoCatalog)?
     }
 
     /// Runs a transaction. On `NoCatalog`, it may still have been committed.
@@ -277,8 +310,8 @@ impl ObjectNode {
     }
 
     async fn commit(&self, editor: Rc<Editor>) -> ObjectStoreResult<()> {
-        let deadline = self.now() + REQUEST_TIMEOUT;
-        while self.now() < deadline {
+        let deadline = self.tasks.now() + REQUEST_TIMEOUT;
+        while self.tasks.now() < deadline {
             let editor = editor.clone();
             let swap = self.look_up(move |catalog| {
                 let mut edit = CatalogEdit {

@@ -4,8 +4,8 @@
 //! each range, and its [`map`] records which nodes hold it. The data bypasses Raft: it is written to a majority of its
 //! replicas (`quorum`), so a dead node requires neither an election nor a new map.
 //!
-//! Operations are async methods of [`node::ObjectNode`]. [`node::ObjectStoreEngine`] polls them, and its caller does
-//! the disk, network and catalog I/O. [`s3::S3Server`] serves the objects over S3.
+//! Operations are async methods of [`node::ObjectNode`] and its components. [`node::ObjectStoreEngine`] polls them, and
+//! its caller does the disk, network and catalog I/O. [`s3::S3Server`] serves the objects over S3.
 //!
 //! ```
 //! use rayos_objects::{error::ObjectStoreResult, node::ObjectNode, objects::ObjectName};
@@ -45,8 +45,10 @@ mod tests;
 mod volume;
 
 pub use chunk::StampedBlocks;
+pub use maintenance::PlacementPlanner;
 pub use map::PlacementMap;
 pub use objects::ObjectRecord;
+pub use volume::{EarlyWrites, VolumeClient};
 
 /// The table of the system keyspace that holds the catalog.
 pub const CATALOG: &str = "diststore";

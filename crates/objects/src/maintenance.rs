@@ -41,10 +41,11 @@ impl ObjectNode {
         let (map, now, state) = (self.map(), self.now(), &mut *self.state());
         state.own.damaged = ShardSet::default();
         state
+            .replica
             .damaged
             .keys()
             .for_each(|it| state.own.damaged.set(shard_of(*it), true));
-        state.own.has_users = now < state.used_at + Duration::from_secs(1);
+        state.own.has_users = now < state.transfers.used_at + Duration::from_secs(1);
         for node in map.nodes.keys().filter(|it| **it != self.number) {
             state.peer(*node);
         }
@@ -72,12 +73,8 @@ impl ObjectNode {
             self.map().epoch,
             operation,
         );
-        matches!(
-            self.tasks
-                .timeout(ROUND_TIMEOUT, || receiver.try_recv())
-                .await,
-            Some(Ok(Ok(_)))
-        )
+        let response = self.tasks.timeout(ROUND_TIMEOUT, || receiver.try_recv());
+        matches!(response.await, Some(Ok(Ok(_))))
     }
 
     pub(crate) async fn report_misses(self) {
@@ -92,17 +89,24 @@ impl ObjectNode {
             }
         }
     }
+}
 
+/// Keeps the nodes and moves in the map up to date.
+pub struct PlacementPlanner<'a> {
+    pub(crate) node: &'a ObjectNode,
+}
+
+impl PlacementPlanner<'_> {
     /// Registers this node and plans moves. Errors are ignored, since the next iteration retries.
     pub(crate) async fn maintain_map(self) {
-        while self.refresh().await.is_err() {
-            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
+        while self.node.catalog.refresh().await.is_err() {
+            self.node.tasks.sleep(HEARTBEAT_INTERVAL).await;
         }
-        self.state().fence = Some(self.map().epoch);
+        self.node.state().replica.fence = Some(self.node.map().epoch);
         let mut planned = 0;
         loop {
             let _ = self.register().await;
-            let (epoch, is_leader) = (self.map().epoch, self.state().is_leader);
+            let (epoch, is_leader) = (self.node.map().epoch, self.node.state().is_leader);
             // Any node could plan; the leader does, because it reaches a majority.
             if is_leader
                 && (epoch != planned || !self.liveness_changes(OUT_AFTER).is_empty())
@@ -110,38 +114,39 @@ impl ObjectNode {
             {
                 planned = epoch;
             }
-            self.tasks.sleep(HEARTBEAT_INTERVAL).await;
+            self.node.tasks.sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
     async fn register(&self) -> ObjectStoreResult<()> {
-        let (number, own, map) = (self.number, self.state().own, self.map());
+        let (number, own, map) = (self.node.number, self.node.state().own, self.node.map());
         let known = map.nodes.get(&number);
         let is_wanted = own.disk.filter(|disk| match known {
             Some(it) => (it.disk, it.boot) != (disk.id, own.boot),
             None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
         });
         let Some(disk) = is_wanted else { return Ok(()) };
-        self.edit_map(move |map| {
+        let edit = self.node.catalog.edit_map(move |map| {
             if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                 let record = map.nodes.entry(number).or_default();
                 (record.disk, record.boot) = (disk.id, own.boot);
             }
             Ok(())
-        })
-        .await
+        });
+        edit.await
     }
 
     /// The nodes to mark out (`true`) or back in.
     fn liveness_changes(&self, timeout: Duration) -> Vec<(u8, bool)> {
-        let (map, now) = (self.map(), self.now());
+        let (map, now) = (self.node.map(), self.node.now());
         let liveness_changes = map.nodes.iter().filter_map(|(&node, record)| {
             let is_writable = self
+                .node
                 .heartbeat_of(node)
                 .and_then(|it| it.disk)
                 .is_some_and(|it| it.is_writable);
-            let is_overdue =
-                node == self.number || now >= self.state().peer(node).writable_at + timeout;
+            let is_overdue = node == self.node.number
+                || now >= self.node.state().peer(node).writable_at + timeout;
             (record.is_out == is_writable && (is_writable || is_overdue))
                 .then_some((node, !is_writable))
         });
@@ -151,19 +156,19 @@ impl ObjectNode {
     /// Marks out the nodes that have been down for `timeout`, and starts moves.
     pub async fn plan(&self, timeout: Duration) -> ObjectStoreResult<()> {
         let liveness_changes = self.liveness_changes(timeout);
-        self.edit_map(move |map| {
+        let edit = self.node.catalog.edit_map(move |map| {
             for (node, is_out) in &liveness_changes {
                 map.nodes.entry(*node).and_modify(|it| it.is_out = *is_out);
             }
             map.plan();
             Ok(())
-        })
-        .await
+        });
+        edit.await
     }
 
     pub async fn drain(&self, node: u8, is_drained: bool) -> ObjectStoreResult<()> {
-        self.refresh().await?;
-        self.edit_map(move |map| {
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit_map(move |map| {
             map.nodes
                 .get_mut(&node)
                 .ok_or(ObjectStoreError::NoNode)?
@@ -177,28 +182,38 @@ impl ObjectNode {
             (!is_drained || others >= map.replicas)
                 .then_some(())
                 .ok_or(ObjectStoreError::TooFewNodes)
-        })
-        .await
+        });
+        edit.await
     }
+}
 
-    pub(crate) async fn collect_garbage(self) {
+/// Frees the chunks and records that nothing references.
+#[derive(Clone)]
+pub(crate) struct GarbageCollector {
+    pub(crate) node: ObjectNode,
+}
+
+impl GarbageCollector {
+    pub(crate) async fn run(self) {
         // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {
             // An aborted writer and a late copy of a deleted chunk leave garbage without changing the catalog.
+            let latest = self.node.catalog.version.get();
             let current =
-                Some(self.state()).map(|it| (it.catalog_version, it.counters.copied, it.is_leader));
-            if version == current && self.state().open_writers.is_empty() {
-                self.tasks.sleep(COLLECT_INTERVAL).await;
+                Some(self.node.state()).map(|it| (latest, it.counters.copied, it.is_leader));
+            if version == current && self.node.state().writers.fields.is_empty() {
+                self.node.tasks.sleep(COLLECT_INTERVAL).await;
                 continue;
             }
-            let node = self.clone();
-            let mut is_done = self
-                .edit(move |edit| node.remove_orphans(edit))
-                .await
-                .is_ok();
-            let space = self.look_up(SpaceMap::of).await;
-            self.tasks.sleep(COLLECT_INTERVAL).await;
+            let collector = self.clone();
+            let edit = self
+                .node
+                .catalog
+                .edit(move |it| collector.remove_orphans(it));
+            let mut is_done = edit.await.is_ok();
+            let space = self.node.catalog.look_up(SpaceMap::of).await;
+            self.node.tasks.sleep(COLLECT_INTERVAL).await;
             let Ok(SpaceMap { free, arena, .. }) = space else {
                 version = None;
                 continue;
@@ -211,6 +226,8 @@ impl ObjectNode {
                 let bounds = (range.start, range.end);
                 let is_clean = known.binary_search(&bounds).is_ok()
                     || self
+                        .node
+                        .replica()
                         .discard(range, &|map| map.arena == arena)
                         .await
                         .is_some();
@@ -223,14 +240,15 @@ impl ObjectNode {
 
     /// Removes the records of writers that are gone, of parts without an upload, and of uploads without a bucket.
     fn remove_orphans(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
-        let (catalog, map, mut state) = (edit.catalog, self.map(), self.state());
-        state.open_writers.retain(|it| it.strong_count() > 0);
+        let (catalog, map, mut state) = (edit.catalog, self.node.map(), self.node.state());
+        state.writers.fields.retain(|it| it.strong_count() > 0);
         let is_orphan = |field: &&str| {
             let mut segments = field.splitn(3, '/');
             match (segments.next(), segments.next(), segments.next()) {
                 (Some("w"), Some(node), _) => match node.parse().unwrap_or(0) {
-                    node if node == self.number => state
-                        .open_writers
+                    node if node == self.node.number => state
+                        .writers
+                        .fields
                         .iter()
                         .filter_map(Weak::upgrade)
                         .all(|it| *it != *field),

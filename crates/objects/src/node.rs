@@ -4,21 +4,25 @@
 //! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, CatalogSwap, MAP};
+use crate::catalog::{self, Catalog, CatalogClient, MAP};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
+use crate::objects::OpenWriters;
 use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
-use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_SHARDS, DISTSTORE_TRANSFERS_MAX, ObjectStoreCounters};
+use crate::quorum::{QuorumClient, Transfers};
+use crate::repair::Repairer;
+use crate::replica::{LocalReplica, LocalReplicaState};
+use crate::volume::{EarlyWrites, VolumeClient};
+use crate::{DISTSTORE_SHARDS, ObjectStoreCounters};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::rc::{Rc, Weak};
-use alloc::string::String;
+use alloc::collections::BTreeMap;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{RefCell, RefMut};
-use core::mem::take;
 use core::ops::Range;
 use rayos_base::oneshot::{Receiver, Sender, channel};
-use rayos_base::task::{ExecutorHandle, LocalSemaphore, LocalSet};
+use rayos_base::task::{ExecutorHandle, LocalSet};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
@@ -27,7 +31,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
-type Lookup = Box<dyn FnOnce(&Catalog)>;
 pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
 
 /// An I/O request for the node's local volume.
@@ -46,37 +49,15 @@ pub enum ReplicaIoKind {
 
 #[derive(Default)]
 pub struct ObjectNodeState {
-    // Inputs from the kernel.
     pub wall_secs: u64,
     pub is_leader: bool,
     pub has_memory: bool,
-    // Work for the kernel.
-    pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
-    pub swaps: Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
-    // Replica state.
     pub own: ReplicaHeartbeat,
-    /// The highest epoch seen; `None` after boot until the catalog is refreshed.
-    pub fence: Option<u64>,
-    pub locks: Vec<(Range<u64>, Weak<()>)>,
-    /// Damaged chunks, each with its earliest repair time.
-    pub damaged: BTreeMap<u64, Instant>,
-    /// Shards that were compared without one of their replicas.
-    pub partly_compared: ShardSet,
-    pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
-    // Client state.
-    pub reads: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
-    pub writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
-    pub allocations: LocalSemaphore<1>,
-    pub used_at: Instant,
-    /// Volume ID and serial of each write acknowledged before it reached a majority.
-    pub unreplicated: Vec<(u64, u64)>,
-    /// Volumes on which such a write has failed.
-    pub failed_volumes: BTreeSet<u64>,
-    /// The catalog's records of data that is still being written.
-    pub open_writers: Vec<Weak<String>>,
-    pub lookups: Vec<Lookup>,
-    pub catalog_version: u64,
+    pub replica: LocalReplicaState,
+    pub(crate) transfers: Transfers,
+    pub early_writes: EarlyWrites,
+    pub(crate) writers: OpenWriters,
     pub counters: ObjectStoreCounters,
     serial: u64,
     tasks: ExecutorHandle,
@@ -105,10 +86,12 @@ impl ObjectNodeState {
     }
 }
 
+/// What the components of a node share: the map, the peers and the executor.
 #[derive(Clone)]
 pub struct ObjectNode {
     pub number: u8,
     pub tasks: ExecutorHandle,
+    pub catalog: Rc<CatalogClient>,
     shared: Rc<(RefCell<ObjectNodeState>, RefCell<Rc<PlacementMap>>)>,
 }
 
@@ -118,6 +101,22 @@ pub struct ObjectStoreEngine {
 }
 
 impl ObjectNode {
+    pub const fn volumes(&self) -> VolumeClient<'_> {
+        VolumeClient { node: self }
+    }
+
+    pub const fn planner(&self) -> PlacementPlanner<'_> {
+        PlacementPlanner { node: self }
+    }
+
+    pub(crate) const fn quorum(&self) -> QuorumClient<'_> {
+        QuorumClient { node: self }
+    }
+
+    pub(crate) const fn replica(&self) -> LocalReplica<'_> {
+        LocalReplica { node: self }
+    }
+
     pub fn state(&self) -> RefMut<'_, ObjectNodeState> {
         self.shared.0.borrow_mut()
     }
@@ -209,7 +208,7 @@ impl ObjectNode {
                 }
             }
             Some(ReplicaMessage::Request(call, request)) => {
-                let Some(slot) = state.served.try_acquire().filter(|_| has_memory) else {
+                let Some(slot) = state.replica.served.try_acquire().filter(|_| has_memory) else {
                     state.counters.refused += 1;
                     state.send(
                         from,
@@ -219,7 +218,7 @@ impl ObjectNode {
                 };
                 drop(state);
                 self.spawn(async move |node| {
-                    let response = node.serve(request).await;
+                    let response = node.replica().serve(request).await;
                     node.state()
                         .send(from, ReplicaMessage::Response(call, response));
                     drop(slot);
@@ -257,14 +256,15 @@ impl ObjectStoreEngine {
         let node = ObjectNode {
             number,
             tasks: tasks.handle().clone(),
+            catalog: Rc::new(CatalogClient::new(tasks.handle())),
             shared: Rc::new((state.into(), map_of(catalog)?.into())),
         };
         node.spawn(ObjectNode::send_heartbeats);
-        node.spawn(ObjectNode::maintain_map);
+        node.spawn(async |node| node.planner().maintain_map().await);
         node.spawn(ObjectNode::report_misses);
-        node.spawn(ObjectNode::maintain_shards);
-        node.spawn(ObjectNode::repair_damage);
-        node.spawn(ObjectNode::collect_garbage);
+        node.spawn(async |node| Repairer { node }.maintain_shards().await);
+        node.spawn(async |node| Repairer { node }.repair_damage().await);
+        node.spawn(async |node| GarbageCollector { node }.run().await);
         Some(Self { node, tasks })
     }
 
@@ -272,16 +272,10 @@ impl ObjectStoreEngine {
     pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);
-        self.node.state().catalog_version = version;
+        self.node.catalog.version.set(version);
         for _ in 0..PASSES_MAX {
             self.tasks.poll_all();
-            let lookups = take(&mut self.node.state().lookups);
-            if !lookups.is_empty() {
-                self.node.tasks.notify();
-            }
-            if let Some(catalog) = catalog {
-                lookups.into_iter().for_each(|read| read(catalog));
-            }
+            self.node.catalog.serve_lookups(catalog);
             if !self.node.tasks.is_notified() {
                 return;
             }
@@ -296,7 +290,7 @@ impl ObjectStoreEngine {
         );
         if id == known.id && epoch > known.epoch {
             self.node.shared.1.replace(map_of(catalog)?);
-            let fence = &mut self.node.state().fence;
+            let fence = &mut self.node.state().replica.fence;
             *fence = fence.map(|it| it.max(epoch));
         }
         (id == known.id && epoch >= known.epoch).then_some(())

@@ -10,13 +10,14 @@ use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::ReadSource;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
+use rayos_base::task::LocalSemaphore;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// Chunks that a reader fetches ahead.
@@ -56,6 +57,13 @@ pub struct ObjectWriter {
     /// Writes in flight; each yields whether all replicas acknowledged it.
     writes: VecDeque<Receiver<ObjectStoreResult<bool>>>,
     is_replicated: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct OpenWriters {
+    /// The catalog's records of data that is still being written.
+    pub fields: Vec<Weak<String>>,
+    allocations: LocalSemaphore<1>,
 }
 
 pub struct ObjectReader {
@@ -194,11 +202,13 @@ impl ListingPage<'_> {
 impl ObjectWriter {
     pub(crate) async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
         let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
-        node.state().open_writers.push(Rc::downgrade(&field));
+        node.state().writers.fields.push(Rc::downgrade(&field));
         // Serialise allocations: only one of several concurrent ones would succeed.
         let _permit = node
             .tasks
-            .timeout(REQUEST_TIMEOUT, || node.state().allocations.try_acquire())
+            .timeout(REQUEST_TIMEOUT, || {
+                node.state().writers.allocations.try_acquire()
+            })
             .await;
         let (name, lookup_field) = (field.clone(), field.clone());
         let allocate = move |edit: &mut CatalogEdit<'_>| {
@@ -208,8 +218,9 @@ impl ObjectWriter {
                 Ok(())
             })
         };
-        node.edit(allocate).await?;
+        node.catalog.edit(allocate).await?;
         let extents = node
+            .catalog
             .look_up(move |catalog| catalog::get::<Vec<ChunkExtent>>(catalog, &lookup_field))
             .await?;
         let extent = extents
@@ -232,7 +243,7 @@ impl ObjectWriter {
     }
 
     pub async fn write(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
-        let slot = self.node.transfer_slot(true).await?;
+        let slot = self.node.quorum().transfer_slot(true).await?;
         let span = ChunkSpan {
             chunk: self.extent.first + self.written / CHUNK_BYTES as u64,
             first: 0,
@@ -246,9 +257,10 @@ impl ObjectWriter {
         );
         self.writes.push_back(self.node.spawn(async move |node| {
             let result = node
+                .quorum()
                 .replicate(span, &blocks, &|_| Ok(()), &mut || false)
                 .await;
-            node.count_write(result.is_ok(), span);
+            node.quorum().count_write(result.is_ok(), span);
             let mut round = result?;
             round.finish().await;
             drop((slot, field));
@@ -293,7 +305,7 @@ impl ObjectWriter {
             edit.remove(&self.field);
             name(&self.node, edit, &object)
         };
-        node.edit(publish).await.map(|()| published)
+        node.catalog.edit(publish).await.map(|()| published)
     }
 }
 
@@ -329,7 +341,9 @@ impl ObjectReader {
                 count: (skipped + length).div_ceil(BLOCK_BYTES),
             };
             self.reads.push_back((
-                self.node.read(span, ReadSource::Epoch(extent.epoch)),
+                self.node
+                    .quorum()
+                    .read(span, ReadSource::Epoch(extent.epoch)),
                 skipped..skipped + length,
             ));
             self.bytes.start += length as u64;
@@ -348,7 +362,8 @@ impl ObjectNode {
     /// Stores an object that is in memory, and creates its bucket if need be.
     pub async fn put(&self, name: ObjectName, data: &[u8]) -> ObjectStoreResult<ObjectRecord> {
         let (bucket, wall_secs) = (name.clone(), self.state().wall_secs);
-        self.edit(move |edit| bucket.create_bucket(edit, wall_secs))
+        self.catalog
+            .edit(move |edit| bucket.create_bucket(edit, wall_secs))
             .await?;
         let mut writer = ObjectWriter::begin(self, data.len() as u64).await?;
         for chunk in data.chunks(CHUNK_BYTES) {
@@ -363,7 +378,9 @@ impl ObjectNode {
     }
 
     pub async fn find(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {
-        self.look_up(move |catalog| name.find(catalog)).await
+        self.catalog
+            .look_up(move |catalog| name.find(catalog))
+            .await
     }
 
     /// Reads up to `bytes_max` bytes from the start of an object.

@@ -4,6 +4,7 @@
 //! the replicas differ; then it writes the newest version back before returning.
 //! Invariant: the responses that form a quorum come from one round, and so from one epoch.
 
+use crate::DISTSTORE_TRANSFERS_MAX;
 use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardPlacement};
@@ -15,7 +16,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::task::SemaphorePermit;
+use rayos_base::task::{LocalSemaphore, SemaphorePermit};
 use rayos_base::time::{Duration, Instant};
 
 /// Later responses are ignored. Calls to a node that falls silent end sooner.
@@ -35,7 +36,7 @@ pub(crate) struct QuorumRound {
 
 /// How many replicas a read needs.
 #[derive(Clone, Copy)]
-pub enum ReadSource {
+pub(crate) enum ReadSource {
     Majority,
     Any,
     /// Any replica with blocks of this epoch; object data is immutable.
@@ -126,7 +127,11 @@ impl QuorumRound {
             .moving
             .is_some_and(|it| Some(it.to) != self.node.member());
         if is_one_silent || is_one_new {
-            self.node.state().partly_compared.set(self.shard, true);
+            self.node
+                .state()
+                .replica
+                .partly_compared
+                .set(self.shard, true);
         }
     }
 
@@ -231,7 +236,7 @@ impl ObjectNode {
             operation,
         };
         if Some(member) == self.member() {
-            return self.spawn(async move |node| node.serve(request).await);
+            return self.spawn(async move |node| node.replica().serve(request).await);
         }
         let ((sender, receiver), is_up, mut state) = (channel(), self.is_up(member), self.state());
         let call = state.unique_id();
@@ -240,14 +245,29 @@ impl ObjectNode {
         }
         receiver
     }
+}
 
+/// The chunk transfers of this node's clients.
+#[derive(Default)]
+pub(crate) struct Transfers {
+    reads: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    pub used_at: Instant,
+}
+
+/// Reads and writes chunks, repeating rounds until one has a quorum.
+pub(crate) struct QuorumClient<'a> {
+    pub(crate) node: &'a ObjectNode,
+}
+
+impl QuorumClient<'_> {
     pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<SemaphorePermit> {
-        let slot = self.tasks.timeout(REQUEST_TIMEOUT, || {
-            let mut state = self.state();
-            state.used_at = self.now();
+        let slot = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
+            let mut state = self.node.state();
+            state.transfers.used_at = self.node.now();
             match is_write {
-                true => state.writes.try_acquire(),
-                false => state.reads.try_acquire(),
+                true => state.transfers.writes.try_acquire(),
+                false => state.transfers.reads.try_acquire(),
             }
         });
         slot.await.ok_or(ObjectStoreError::NoQuorum)
@@ -262,9 +282,9 @@ impl ObjectNode {
         permits: &dyn Fn(&PlacementMap) -> ObjectStoreResult<()>,
         on_first: &mut dyn FnMut() -> bool,
     ) -> ObjectStoreResult<QuorumRound> {
-        let mut deadline = self.now() + REQUEST_TIMEOUT;
+        let mut deadline = self.node.now() + REQUEST_TIMEOUT;
         loop {
-            let mut round = QuorumRound::new(self, span.chunk);
+            let mut round = QuorumRound::new(self.node, span.chunk);
             permits(&round.map)?;
             round.send_to_all(&|_| ChunkOperation::Write(span, blocks.clone()));
             if round.collect(&|it| !it.responses.is_empty()).await && on_first() {
@@ -278,17 +298,17 @@ impl ObjectNode {
         }
     }
 
-    pub fn read(
+    pub(crate) fn read(
         &self,
         span: ChunkSpan,
         source: ReadSource,
     ) -> Receiver<ObjectStoreResult<StampedBlocks>> {
-        self.spawn(async move |node| {
-            let _slot = node.transfer_slot(false).await?;
+        self.node.spawn(async move |node| {
+            let _slot = node.quorum().transfer_slot(false).await?;
             let result = match source {
-                ReadSource::Majority => node.read_majority(span).await,
-                ReadSource::Any => node.read_one(span, None).await,
-                ReadSource::Epoch(epoch) => node.read_one(span, Some(epoch)).await,
+                ReadSource::Majority => node.quorum().read_majority(span).await,
+                ReadSource::Any => node.quorum().read_one(span, None).await,
+                ReadSource::Epoch(epoch) => node.quorum().read_one(span, Some(epoch)).await,
             };
             match &result {
                 Ok(blocks) => node.state().counters.read_bytes += blocks.data.len() as u64,
@@ -299,10 +319,10 @@ impl ObjectNode {
     }
 
     async fn read_majority(&self, span: ChunkSpan) -> ObjectStoreResult<StampedBlocks> {
-        let (deadline, mut is_first) = (self.now() + REQUEST_TIMEOUT, true);
+        let (deadline, mut is_first) = (self.node.now() + REQUEST_TIMEOUT, true);
         loop {
             // Usually the replicas agree, and one copy of the data is enough.
-            let mut round = QuorumRound::new(self, span.chunk);
+            let mut round = QuorumRound::new(self.node, span.chunk);
             let source = round
                 .sources()
                 .first()
@@ -342,11 +362,11 @@ impl ObjectNode {
         span: ChunkSpan,
         epoch: Option<u64>,
     ) -> ObjectStoreResult<StampedBlocks> {
-        let deadline = self.now() + REQUEST_TIMEOUT;
+        let deadline = self.node.now() + REQUEST_TIMEOUT;
         loop {
-            let (all, mut lacking) = (QuorumRound::new(self, span.chunk), 0);
+            let (all, mut lacking) = (QuorumRound::new(self.node, span.chunk), 0);
             for source in all.sources() {
-                let mut round = QuorumRound::new(self, span.chunk);
+                let mut round = QuorumRound::new(self.node, span.chunk);
                 round.send(
                     source,
                     ChunkOperation::Read {
@@ -367,7 +387,7 @@ impl ObjectNode {
                     None => lacking += usize::from(round.errors == [ChunkError::Damaged]),
                 }
             }
-            if lacking == all.shard().members.len() && all.map.epoch == self.map().epoch {
+            if lacking == all.shard().members.len() && all.map.epoch == self.node.map().epoch {
                 return Err(ObjectStoreError::Lost);
             }
             all.retry(deadline).await?;
@@ -375,7 +395,7 @@ impl ObjectNode {
     }
 
     pub(crate) fn count_write(&self, is_done: bool, span: ChunkSpan) {
-        let counters = &mut self.state().counters;
+        let counters = &mut self.node.state().counters;
         match is_done {
             true => counters.written_bytes += (span.count * BLOCK_BYTES) as u64,
             false => counters.failed += 1,

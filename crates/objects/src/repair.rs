@@ -27,13 +27,18 @@ const TRIES: usize = 3;
 /// Maximum number of times the retry delay doubles while shards cannot be repaired.
 const BACKOFF_MAX: u32 = 4;
 
-impl ObjectNode {
+/// Copies missing and damaged chunks from other replicas.
+pub(crate) struct Repairer {
+    pub(crate) node: ObjectNode,
+}
+
+impl Repairer {
     pub(crate) async fn maintain_shards(self) {
         let (mut epoch, mut failures) = (0, 0);
         loop {
-            self.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
+            self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
             self.resume_comparisons();
-            let (own, now_epoch) = (self.state().own, self.map().epoch);
+            let (own, now_epoch) = (self.node.state().own, self.node.map().epoch);
             let has_work = own.stale.count() + own.unscrubbed.count() > 0
                 || epoch != now_epoch
                 || self.has_archived();
@@ -42,7 +47,7 @@ impl ObjectNode {
                     Some(true) => (now_epoch, 0),
                     _ => (0, BACKOFF_MAX.min(failures + 1)),
                 };
-                let own = &mut self.state().own;
+                let own = &mut self.node.state().own;
                 own.stale.add(take(&mut own.syncing));
             }
         }
@@ -50,21 +55,21 @@ impl ObjectNode {
 
     /// A late write or repair can bring back a shard that was dropped.
     fn has_archived(&self) -> bool {
-        let (map, stored) = (self.map(), self.state().own.stored);
+        let (map, stored) = (self.node.map(), self.node.state().own.stored);
         let mut shards = map.shards.iter().enumerate();
-        shards.any(|(index, shard)| stored.contains(index) && !shard.is_on(self.number))
+        shards.any(|(index, shard)| stored.contains(index) && !shard.is_on(self.node.number))
     }
 
     /// Repeats the comparisons that omitted a replica, if all are up now.
     fn resume_comparisons(&self) {
-        let (map, partly) = (self.map(), self.state().partly_compared);
+        let (map, partly) = (self.node.map(), self.node.state().replica.partly_compared);
         for (index, shard) in map.shards.iter().enumerate() {
             if partly.contains(index)
                 && shard.moving.is_none()
-                && shard.members.iter().all(|it| self.is_writable(*it))
+                && shard.members.iter().all(|it| self.node.is_writable(*it))
             {
-                let mut state = self.state();
-                state.partly_compared.set(index, false);
+                let mut state = self.node.state();
+                state.replica.partly_compared.set(index, false);
                 state.own.stale.set(index, true);
             }
         }
@@ -73,19 +78,19 @@ impl ObjectNode {
     /// Syncs, scrubs or drops each shard as needed; returns whether all work is done.
     async fn visit_shards(&self) -> Option<bool> {
         // Order matters: the extent list must be read after the sets of shards to check.
-        let (map, member, before) = (self.map(), self.member()?, self.state().own);
-        self.state().own.syncing = before.stale;
-        self.state().own.stale = Default::default();
-        self.refresh().await.ok()?;
-        let space = self.look_up(SpaceMap::of).await.ok()?;
+        let (map, member, before) = (self.node.map(), self.node.member()?, self.node.state().own);
+        self.node.state().own.syncing = before.stale;
+        self.node.state().own.stale = Default::default();
+        self.node.catalog.refresh().await.ok()?;
+        let space = self.node.catalog.look_up(SpaceMap::of).await.ok()?;
         let (mut moved, mut commit_at, mut is_done) =
-            (Vec::new(), self.now() + COMMIT_INTERVAL, true);
+            (Vec::new(), self.node.now() + COMMIT_INTERVAL, true);
         for (index, shard) in map.shards.iter().enumerate() {
             let (moving, scrubs) = (
                 shard.moving.filter(|it| it.to == member),
                 before.unscrubbed.contains(index),
             );
-            let visited = match shard.is_on(self.number) {
+            let visited = match shard.is_on(self.node.number) {
                 false => self.drop_shard(index, &space.used).await,
                 true if moving.is_some() || scrubs => {
                     self.sync_shard(member, index, &space.used, scrubs).await
@@ -99,21 +104,21 @@ impl ObjectNode {
             is_done &= visited;
             if visited {
                 moved.extend(moving.map(|it| (index, it)));
-                let own = &mut self.state().own;
+                let own = &mut self.node.state().own;
                 own.syncing.set(index, false);
                 own.unscrubbed
                     .set(index, own.unscrubbed.contains(index) && !scrubs);
             }
-            if self.now() >= commit_at {
+            if self.node.now() >= commit_at {
                 self.finish_moves(take(&mut moved)).await?;
-                commit_at = self.now() + COMMIT_INTERVAL;
+                commit_at = self.node.now() + COMMIT_INTERVAL;
             }
         }
         self.finish_moves(moved).await.map(|()| is_done)
     }
 
     async fn finish_moves(&self, moved: Vec<(usize, ReplicaMove)>) -> Option<()> {
-        let edit = self.edit_map(move |map| {
+        let edit = self.node.catalog.edit_map(move |map| {
             for (index, moving) in &moved {
                 if map.shards[*index].moving == Some(*moving) {
                     map.shards[*index].finish_move();
@@ -125,20 +130,20 @@ impl ObjectNode {
     }
 
     async fn drop_shard(&self, shard: usize, used: &[Range<u64>]) -> bool {
-        if self.state().own.stored.contains(shard) {
+        if self.node.state().own.stored.contains(shard) {
             for stripe in stripes(used, shard) {
                 if self
-                    .discard(stripe, &|map| !map.shards[shard].is_on(self.number))
+                    .node
+                    .replica()
+                    .discard(stripe, &|map| !map.shards[shard].is_on(self.node.number))
                     .await
                     .is_none()
                 {
                     return false;
                 }
             }
-            self.state()
-                .own
-                .stored
-                .set(shard, self.map().shards[shard].is_on(self.number));
+            let is_back = self.node.map().shards[shard].is_on(self.node.number);
+            self.node.state().own.stored.set(shard, is_back);
         }
         true
     }
@@ -152,25 +157,27 @@ impl ObjectNode {
     ) -> bool {
         let mut is_whole = true;
         for stripe in stripes(ranges, shard) {
-            if !self.map().shards[shard].intersects_quorums(&|it| self.is_up(it)) {
+            if !self.node.map().shards[shard].intersects_quorums(&|it| self.node.is_up(it)) {
                 return false;
             }
-            let (started_at, mut tries) = (self.now(), 0);
+            let (started_at, mut tries) = (self.node.now(), 0);
             while tries < TRIES
                 && self.sync_stripe(own, stripe.clone(), checks_data).await != Some(true)
             {
                 tries += 1;
-                self.tasks.sleep(Duration::from_millis(50)).await;
+                self.node.tasks.sleep(Duration::from_millis(50)).await;
             }
             is_whole &= tries < TRIES;
             // While clients are active, sleep so that repair takes at most half of the time.
             if self
+                .node
                 .map()
                 .nodes
                 .keys()
-                .any(|it| self.heartbeat_of(*it).is_some_and(|it| it.has_users))
+                .any(|it| self.node.heartbeat_of(*it).is_some_and(|it| it.has_users))
             {
-                self.tasks.sleep(self.now().since(started_at)).await;
+                let elapsed = self.node.now().since(started_at);
+                self.node.tasks.sleep(elapsed).await;
             }
         }
         is_whole
@@ -182,7 +189,7 @@ impl ObjectNode {
         chunks: Range<u64>,
         checks_data: bool,
     ) -> Option<bool> {
-        let mut round = QuorumRound::new(self, chunks.start);
+        let mut round = QuorumRound::new(&self.node, chunks.start);
         round.send_to_all(&|it| ChunkOperation::Digest {
             chunks: chunks.clone(),
             checks_data: checks_data && it == own,
@@ -209,11 +216,12 @@ impl ObjectNode {
         // `repair_damage` replaces damaged chunks.
         let mut is_whole = digests.iter().all(Option::is_some);
         for group in different.chunks(COPIES) {
-            let copies = group
-                .iter()
-                .map(|&chunk| self.spawn(async move |node| node.copy(own, chunk, false).await));
+            let copies = group.iter().map(|&chunk| {
+                self.node
+                    .spawn(async move |node| Self { node }.copy(own, chunk, false).await)
+            });
             for copy in copies.collect::<Vec<_>>() {
-                is_whole &= self.tasks.wait(copy).await.flatten().is_some();
+                is_whole &= self.node.tasks.wait(copy).await.flatten().is_some();
             }
         }
         Some(is_whole)
@@ -221,7 +229,7 @@ impl ObjectNode {
 
     /// Fetches the blocks of a chunk that are newer on other replicas.
     async fn copy(&self, own: ShardMember, chunk: u64, replaces: bool) -> Option<()> {
-        let mut round = QuorumRound::new(self, chunk);
+        let mut round = QuorumRound::new(&self.node, chunk);
         round.send_to_all(&|_| ChunkOperation::Read {
             span: ChunkSpan::whole(chunk),
             with_data: false,
@@ -272,11 +280,9 @@ impl ObjectNode {
             ChunkOperation::Write
         };
         let newest = round.take_newest(span)?;
-        self.tasks
-            .wait(self.call(own, round.map.epoch, write(span, newest)))
-            .await?
-            .ok()?;
-        self.state().counters.copied += 1;
+        let response = self.node.call(own, round.map.epoch, write(span, newest));
+        self.node.tasks.wait(response).await?.ok()?;
+        self.node.state().counters.copied += 1;
         Some(())
     }
 
@@ -287,9 +293,12 @@ impl ObjectNode {
         let epoch = responses
             .filter_map(|(_, it)| Some(it.blocks.stamps.first()?.epoch))
             .max()?;
-        self.refresh().await.ok()?;
-        let object = self.look_up(move |catalog| object_at(catalog, chunk));
-        let (object, map) = (object.await.ok()?, self.map());
+        self.node.catalog.refresh().await.ok()?;
+        let object = self
+            .node
+            .catalog
+            .look_up(move |catalog| object_at(catalog, chunk));
+        let (object, map) = (object.await.ok()?, self.node.map());
         let mut volumes = map.volumes.values();
         Some(match object {
             Some(extent) => extent.epoch == epoch,
@@ -300,9 +309,11 @@ impl ObjectNode {
 
     pub(crate) async fn repair_damage(self) {
         loop {
-            let now = self.now();
+            let now = self.node.now();
             let due = self
+                .node
                 .state()
+                .replica
                 .damaged
                 .iter_mut()
                 .find(|(_, at)| **at <= now)
@@ -310,9 +321,9 @@ impl ObjectNode {
                     *at = now + ROUND_TIMEOUT;
                     *chunk
                 });
-            match due.zip(self.member()) {
+            match due.zip(self.node.member()) {
                 Some((chunk, own)) => drop(self.copy(own, chunk, true).await),
-                None => self.tasks.sleep(POLL_INTERVAL).await,
+                None => self.node.tasks.sleep(POLL_INTERVAL).await,
             }
         }
     }

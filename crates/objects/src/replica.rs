@@ -3,19 +3,22 @@
 //! Invariants: only durable data is returned; once a request has touched a chunk, none from an older epoch does; a
 //! damaged chunk serves no request until it is replaced.
 
-use crate::DISTSTORE_DAMAGED_MAX;
 use crate::chunk::{
     BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_BLOCKS, StampedBlocks, is_stripe, shard_of,
 };
 use crate::map::{PlacementMap, ShardSet};
-use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind};
+use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
 use crate::peer::{ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ChunkResponse};
 use crate::quorum::ROUND_TIMEOUT;
-use alloc::rc::Rc;
+use crate::{DISTSTORE_DAMAGED_MAX, DISTSTORE_SERVED_MAX};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
+use core::cell::RefMut;
 use core::ops::Range;
 use rayos_base::oneshot::channel;
-use rayos_base::time::Duration;
+use rayos_base::task::LocalSemaphore;
+use rayos_base::time::{Duration, Instant};
 
 /// Maximum number of concurrent disk requests; each holds a chunk in memory.
 pub const LOCKS_MAX: usize = 12;
@@ -29,21 +32,36 @@ struct Lock {
     disk: u32,
 }
 
-impl ObjectNode {
-    pub(crate) async fn serve(
-        &self,
-        ChunkRequest {
-            epoch,
-            disk,
-            operation,
-        }: ChunkRequest,
-    ) -> ChunkResponse {
-        let lock = |chunk: u64| self.lock(chunk..chunk + 1, epoch, disk);
+#[derive(Default)]
+pub struct LocalReplicaState {
+    pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
+    /// Damaged chunks, each with its earliest repair time.
+    pub damaged: BTreeMap<u64, Instant>,
+    pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
+    /// The highest epoch seen; `None` after boot until the catalog is refreshed.
+    pub(crate) fence: Option<u64>,
+    /// Shards that were compared without one of their replicas.
+    pub(crate) partly_compared: ShardSet,
+    locks: Vec<(Range<u64>, Weak<()>)>,
+}
+
+/// Serves chunk requests from this node's disk.
+pub(crate) struct LocalReplica<'a> {
+    pub(crate) node: &'a ObjectNode,
+}
+
+impl LocalReplica<'_> {
+    fn state(&self) -> RefMut<'_, LocalReplicaState> {
+        RefMut::map(self.node.state(), |it| &mut it.replica)
+    }
+
+    pub(crate) async fn serve(&self, request: ChunkRequest) -> ChunkResponse {
+        let lock = |chunk: u64| self.lock(chunk..chunk + 1, request.epoch, request.disk);
         let fits = |span: ChunkSpan, blocks: &StampedBlocks| {
             span.is_valid() && blocks.stamps.len() == span.count && blocks.has_data()
         };
         let mut contents = ChunkContents::default();
-        match operation {
+        match request.operation {
             ChunkOperation::Read { span, with_data } if span.is_valid() => {
                 contents.blocks = self
                     .load_checked(&lock(span.chunk).await?, span, with_data)
@@ -66,7 +84,7 @@ impl ObjectNode {
                     self.store(&lock, span.chunk, blocks.emit(CHUNK_BLOCKS))
                         .await?;
                     self.state().damaged.remove(&span.chunk);
-                    self.state().counters.repaired += 1;
+                    self.node.state().counters.repaired += 1;
                 }
             }
             ChunkOperation::Digest {
@@ -78,14 +96,14 @@ impl ObjectNode {
                         .load_checked(&lock(chunk).await?, ChunkSpan::whole(chunk), checks_data)
                         .await;
                     contents.digests.push(loaded.ok().map(|it| it.digest()));
-                    self.state().counters.scrubbed += u64::from(checks_data);
+                    self.node.state().counters.scrubbed += u64::from(checks_data);
                 }
             }
-            ChunkOperation::CatchUp(shards) => self.state().own.stale.add(shards),
+            ChunkOperation::CatchUp(shards) => self.node.state().own.stale.add(shards),
             ChunkOperation::Scrub => {
-                self.state().own.unscrubbed = ShardSet::ALL;
+                self.node.state().own.unscrubbed = ShardSet::ALL;
                 // Let the requester see the change immediately.
-                self.broadcast_heartbeat();
+                self.node.broadcast_heartbeat();
             }
             _ => return Err(ChunkError::Malformed),
         }
@@ -98,9 +116,9 @@ impl ObjectNode {
         chunks: Range<u64>,
         agrees: &dyn Fn(&PlacementMap) -> bool,
     ) -> Option<()> {
-        let map = Some(self.map()).filter(|it| agrees(it))?;
+        let map = Some(self.node.map()).filter(|it| agrees(it))?;
         let lock = self
-            .lock(chunks.clone(), map.epoch, self.member()?.disk)
+            .lock(chunks.clone(), map.epoch, self.node.member()?.disk)
             .await
             .ok()?;
         self.disk_io(
@@ -128,10 +146,8 @@ impl ObjectNode {
             (is_disjoint && locks.len() < LOCKS_MAX)
                 .then(|| locks.push((chunks.clone(), Rc::downgrade(&held))))
         };
-        self.tasks
-            .timeout(ROUND_TIMEOUT, is_free)
-            .await
-            .ok_or(ChunkError::Unavailable)?;
+        let locked = self.node.tasks.timeout(ROUND_TIMEOUT, is_free);
+        locked.await.ok_or(ChunkError::Unavailable)?;
         let mut state = self.state();
         let fence = state.fence.as_mut().ok_or(ChunkError::Unavailable)?;
         *fence = epoch.max(*fence);
@@ -180,8 +196,8 @@ impl ObjectNode {
     }
 
     fn on_damage(&self, chunk: u64) -> ChunkError {
-        let (due, mut state) = (self.now() + REPAIR_AFTER, self.state());
-        state.counters.damaged += 1;
+        self.node.state().counters.damaged += 1;
+        let (due, mut state) = (self.node.now() + REPAIR_AFTER, self.state());
         if state.damaged.len() < DISTSTORE_DAMAGED_MAX {
             state.damaged.insert(chunk, due);
         }
@@ -189,7 +205,7 @@ impl ObjectNode {
     }
 
     async fn store(&self, lock: &Lock, chunk: u64, bytes: Vec<u8>) -> Result<(), ChunkError> {
-        self.state().own.stored.set(shard_of(chunk), true);
+        self.node.state().own.stored.set(shard_of(chunk), true);
         self.disk_io(
             lock,
             chunk,
@@ -214,9 +230,7 @@ impl ObjectNode {
             operation,
         };
         self.state().disk_requests.push_back((request, sender));
-        self.tasks
-            .wait(receiver)
-            .await
-            .ok_or(ChunkError::Unavailable)?
+        let result = self.node.tasks.wait(receiver).await;
+        result.ok_or(ChunkError::Unavailable)?
     }
 }

@@ -8,6 +8,7 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::{QuorumRound, ReadSource};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -16,11 +17,24 @@ use rayos_base::oneshot::{Sender, channel};
 /// Repairs visit every chunk of a volume, written or not.
 const BYTES_MAX: u64 = 64 << 30;
 
-impl ObjectNode {
-    pub async fn create_volume(&self, name: String, bytes: u64) -> ObjectStoreResult<()> {
-        let writer = self.number;
-        self.refresh().await?;
-        self.edit(move |edit| {
+/// Writes that were acknowledged before they reached a majority.
+#[derive(Default)]
+pub struct EarlyWrites {
+    /// Volume ID and serial of those still in flight.
+    pub unreplicated: Vec<(u64, u64)>,
+    failed_volumes: BTreeSet<u64>,
+}
+
+/// Creates, reads and writes distributed volumes.
+pub struct VolumeClient<'a> {
+    pub(crate) node: &'a ObjectNode,
+}
+
+impl VolumeClient<'_> {
+    pub async fn create(&self, name: String, bytes: u64) -> ObjectStoreResult<()> {
+        let writer = self.node.number;
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit(move |edit| {
             edit.change_map(&mut |edit, map| {
                 if !(1..=BYTES_MAX).contains(&bytes) {
                     return Err(ObjectStoreError::BadSize);
@@ -40,15 +54,15 @@ impl ObjectNode {
                     .insert(name.clone(), volume)
                     .map_or(Ok(()), |_| Err(ObjectStoreError::Exists))
             })
-        })
-        .await
+        });
+        edit.await
     }
 
     /// Only the volume's writer may delete it, as only that node knows whether a VM uses it.
-    pub async fn delete_volume(&self, name: String) -> ObjectStoreResult<()> {
-        let number = self.number;
-        self.refresh().await?;
-        self.edit_map(move |map| {
+    pub async fn delete(&self, name: String) -> ObjectStoreResult<()> {
+        let number = self.node.number;
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit_map(move |map| {
             let volume = map
                 .volumes
                 .remove(&name)
@@ -56,14 +70,14 @@ impl ObjectNode {
             (volume.writer == number)
                 .then_some(())
                 .ok_or(ObjectStoreError::NotAttached)
-        })
-        .await
+        });
+        edit.await
     }
 
-    pub async fn attach_volume(&self, name: String) -> ObjectStoreResult<()> {
-        let number = self.number;
-        self.refresh().await?;
-        self.edit_map(move |map| {
+    pub async fn attach(&self, name: String) -> ObjectStoreResult<()> {
+        let number = self.node.number;
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit_map(move |map| {
             let volume = map
                 .volumes
                 .get_mut(&name)
@@ -75,40 +89,35 @@ impl ObjectNode {
                 .get(&number)
                 .map(drop)
                 .ok_or(ObjectStoreError::NoNode)
-        })
-        .await
+        });
+        edit.await
     }
 
     pub async fn set_consistency(&self, name: String, level: Consistency) -> ObjectStoreResult<()> {
-        self.refresh().await?;
-        self.edit_map(move |map| {
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit_map(move |map| {
             map.volumes
                 .get_mut(&name)
                 .map(|it| it.consistency = level)
                 .ok_or(ObjectStoreError::NoVolume)
-        })
-        .await
+        });
+        edit.await
     }
 
     /// Waits until all writes acknowledged so far have reached a majority.
     async fn wait_replicated(&self, id: u64) -> ObjectStoreResult<()> {
-        let mark = self.state().next_serial();
-        let is_replicated = || {
-            self.state()
-                .unreplicated
-                .iter()
-                .all(|it| it.0 != id || it.1 > mark)
-                .then_some(())
-        };
-        self.tasks
-            .timeout(REQUEST_TIMEOUT, is_replicated)
-            .await
-            .ok_or(ObjectStoreError::NoQuorum)
+        let mark = self.node.state().next_serial();
+        let replicated = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
+            let writes = &self.node.state().early_writes.unreplicated;
+            let is_pending = writes.iter().any(|it| it.0 == id && it.1 <= mark);
+            (!is_pending).then_some(())
+        });
+        replicated.await.ok_or(ObjectStoreError::NoQuorum)
     }
 
-    pub async fn flush_volume(&self, id: u64) -> ObjectStoreResult<()> {
+    pub async fn flush(&self, id: u64) -> ObjectStoreResult<()> {
         self.wait_replicated(id).await?;
-        let has_failed = self.state().failed_volumes.remove(&id);
+        let has_failed = self.node.state().early_writes.failed_volumes.remove(&id);
         if has_failed {
             Err(ObjectStoreError::Lost)
         } else {
@@ -116,8 +125,12 @@ impl ObjectNode {
         }
     }
 
+    fn find(&self, id: u64) -> ObjectStoreResult<ReplicatedVolume> {
+        self.node.map().volume(id).ok_or(ObjectStoreError::NoVolume)
+    }
+
     async fn begin_io(&self, id: u64) -> ObjectStoreResult<ReplicatedVolume> {
-        let volume = self.map().volume(id).ok_or(ObjectStoreError::NoVolume)?;
+        let volume = self.find(id)?;
         if volume.consistency != Consistency::Eventual {
             self.wait_replicated(id).await?;
         }
@@ -125,7 +138,7 @@ impl ObjectNode {
     }
 
     /// The caller has checked that the blocks are within the volume.
-    pub async fn read_volume(&self, id: u64, blocks: Range<u64>) -> ObjectStoreResult<Vec<u8>> {
+    pub async fn read(&self, id: u64, blocks: Range<u64>) -> ObjectStoreResult<Vec<u8>> {
         let ReplicatedVolume {
             extent,
             consistency,
@@ -137,11 +150,11 @@ impl ObjectNode {
             ReadSource::Majority
         };
         let reads: Vec<_> = ChunkSpan::split(extent.first, blocks)
-            .map(|span| self.read(span, source))
+            .map(|span| self.node.quorum().read(span, source))
             .collect();
         let mut all = Vec::new();
         for read in reads {
-            let StampedBlocks { stamps, mut data } = self.wait_result(read).await?;
+            let StampedBlocks { stamps, mut data } = self.node.wait_result(read).await?;
             let blocks = stamps.iter().zip(data.chunks_mut(BLOCK_BYTES));
             blocks
                 .filter(|(stamp, _)| stamp.epoch < extent.epoch)
@@ -149,39 +162,30 @@ impl ObjectNode {
             all.append(&mut data);
         }
         // If the volume was deleted meanwhile, its chunks may have a new owner.
-        self.map()
-            .volume(id)
-            .map(|_| all)
-            .ok_or(ObjectStoreError::NoVolume)
+        self.find(id).map(|_| all)
     }
 
-    pub async fn write_volume(
+    pub async fn write(
         &self,
         id: u64,
         blocks: Range<u64>,
         mut data: &[u8],
     ) -> ObjectStoreResult<()> {
-        let (volume, boot) = (self.begin_io(id).await?, self.state().own.boot);
-        let is_recorded = || {
-            self.map()
-                .nodes
-                .get(&self.number)
-                .filter(|it| it.boot == boot)
-                .map(drop)
-        };
-        self.tasks
-            .timeout(REQUEST_TIMEOUT, is_recorded)
-            .await
-            .ok_or(ObjectStoreError::NoCatalog)?;
+        let (volume, boot) = (self.begin_io(id).await?, self.node.state().own.boot);
+        let recorded = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
+            (self.node.map().nodes.get(&self.node.number)?.boot == boot).then_some(())
+        });
+        recorded.await.ok_or(ObjectStoreError::NoCatalog)?;
         let mut writes = Vec::new();
         for span in ChunkSpan::split(volume.extent.first, blocks) {
-            let (slot, (sender, receiver)) = (self.transfer_slot(true).await?, channel());
+            let (slot, (sender, receiver)) =
+                (self.node.quorum().transfer_slot(true).await?, channel());
             let part = data
                 .split_off(..span.count * BLOCK_BYTES)
                 .unwrap_or_default()
                 .to_vec();
-            self.spawn(async move |node| {
-                if let Ok(mut round) = node.write_span(volume, span, part, sender).await {
+            self.node.spawn(async move |node| {
+                if let Ok(mut round) = node.volumes().write_span(volume, span, part, sender).await {
                     round.finish().await;
                 }
                 drop(slot);
@@ -189,7 +193,7 @@ impl ObjectNode {
             writes.push(receiver);
         }
         for write in writes {
-            self.wait_result(write).await?;
+            self.node.wait_result(write).await?;
         }
         Ok(())
     }
@@ -201,31 +205,36 @@ impl ObjectNode {
         data: Vec<u8>,
         sender: Sender<ObjectStoreResult<()>>,
     ) -> ObjectStoreResult<QuorumRound> {
-        let blocks = StampedBlocks::stamped(self.map().epoch, self.state().next_serial(), data);
+        let blocks =
+            StampedBlocks::stamped(self.node.map().epoch, self.node.state().next_serial(), data);
         let permits = |map: &PlacementMap| {
             let now = map.volume(volume.id).ok_or(ObjectStoreError::NoVolume)?;
             // If the volume was attached elsewhere in between, the stamps may be too low to win.
-            ((now.writer, now.attached_epoch) == (self.number, volume.attached_epoch))
+            ((now.writer, now.attached_epoch) == (self.node.number, volume.attached_epoch))
                 .then_some(())
                 .ok_or(ObjectStoreError::NotAttached)
         };
         let mut early = None;
         let mut on_first = || {
             if volume.consistency != Consistency::Strong && early.is_none() {
-                early = Some((volume.id, self.state().next_serial()));
-                self.state().unreplicated.extend(early);
+                early = Some((volume.id, self.node.state().next_serial()));
+                self.node.state().early_writes.unreplicated.extend(early);
                 sender.send_replace(Ok(()));
             }
             early.is_some()
         };
-        let result = self.replicate(span, &blocks, &permits, &mut on_first).await;
-        self.count_write(result.is_ok(), span);
+        let quorum = self.node.quorum();
+        let result = quorum
+            .replicate(span, &blocks, &permits, &mut on_first)
+            .await;
+        quorum.count_write(result.is_ok(), span);
         match early {
             Some(write) => {
-                self.state().unreplicated.retain(|it| *it != write);
-                self.state()
-                    .failed_volumes
-                    .extend(result.is_err().then_some(volume.id));
+                let writes = &mut self.node.state().early_writes;
+                writes.unreplicated.retain(|it| *it != write);
+                if result.is_err() {
+                    writes.failed_volumes.insert(volume.id);
+                }
             }
             None => sender.send(result.as_ref().map(drop).map_err(|it| *it)),
         }

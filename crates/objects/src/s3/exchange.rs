@@ -248,6 +248,7 @@ impl S3Exchange {
         let request = self.request.clone();
         let xml = self
             .node
+            .catalog
             .look_up(move |catalog| query(&request, catalog))
             .await?;
         self.send_xml(200, xml).await
@@ -268,6 +269,7 @@ impl S3Exchange {
         let xml = Rc::<Cell<XmlWriter>>::default();
         let (node, request, result) = (self.node.clone(), self.request.clone(), xml.clone());
         self.node
+            .catalog
             .edit(move |edit| mutate(&node, &request, &body, edit).map(|it| result.set(it)))
             .await?;
         self.send_xml(

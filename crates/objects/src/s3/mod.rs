@@ -66,6 +66,7 @@ impl S3Exchange {
         let field = ["k/", signed.access_key].concat();
         let secret = self
             .node
+            .catalog
             .look_up(move |it| crate::catalog::get::<alloc::string::String>(it, &field))
             .await?;
         signed.check(&self.request, &secret.ok_or(ObjectStoreError::NoAccessKey)?)
@@ -80,7 +81,7 @@ impl S3Exchange {
         let level = request.header("x-rayos-consistency").unwrap_or("strong");
         let is_read = matches!(&*request.method, "GET" | "HEAD");
         if Consistency::parse(level).ok_or(MALFORMED)? == Consistency::Strong || !is_read {
-            self.node.refresh().await?;
+            self.node.catalog.refresh().await?;
             // The key may have been revoked in the meantime.
             self.verify(&signed).await?;
         }

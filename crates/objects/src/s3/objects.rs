@@ -161,6 +161,7 @@ impl S3Exchange {
     pub(crate) async fn put(&mut self, publish: Publish) -> S3Result {
         let (request, name) = (self.request.clone(), self.request.name.clone());
         self.node
+            .catalog
             .look_up(move |catalog| name.check_bucket(catalog))
             .await?;
         let is_copy = request.header(COPY_SOURCE).is_some();

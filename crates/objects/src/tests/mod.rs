@@ -16,23 +16,26 @@ use std::collections::BTreeSet;
 
 fn sim_with_volume(hosts: usize) -> (Simulation, u64) {
     let mut sim = Simulation::new(1, hosts, &PlacementMap::new(1, 3, CHUNKS));
-    sim.run_on(0, async |node| {
-        node.create_volume("disk".into(), 32 << 20).await
-    })
-    .unwrap();
-    let id = sim.node(0).map().volumes["disk"].id;
+    let id = create(&mut sim, "disk", 32 << 20).unwrap();
     (sim, id)
+}
+
+fn create(sim: &mut Simulation, name: &'static str, bytes: u64) -> Result<u64, ObjectStoreError> {
+    sim.run_on(0, async move |node| {
+        node.volumes().create(name.into(), bytes).await
+    })?;
+    Ok(sim.node(0).map().volumes[name].id)
 }
 
 fn write(sim: &mut Simulation, host: usize, id: u64, byte: u8) -> Result<(), ObjectStoreError> {
     sim.run_on(host, async move |node| {
-        node.write_volume(id, 0..1, &[byte; BLOCK_BYTES]).await
+        node.volumes().write(id, 0..1, &[byte; BLOCK_BYTES]).await
     })
 }
 
 fn read(sim: &mut Simulation, host: usize, id: u64) -> Result<u8, ObjectStoreError> {
     sim.run_on(host, async move |node| {
-        Ok(node.read_volume(id, 0..1).await?[0])
+        Ok(node.volumes().read(id, 0..1).await?[0])
     })
 }
 
@@ -81,7 +84,7 @@ fn each_level_does_what_it_promises_without_a_majority() {
     ] {
         let (mut sim, id) = sim_with_volume(3);
         sim.run_on(0, async move |node| {
-            node.set_consistency("disk".into(), level).await
+            node.volumes().set_consistency("disk".into(), level).await
         })
         .unwrap();
         sim.cuts.extend([(0, 1), (0, 2)]);
@@ -100,15 +103,15 @@ fn each_level_does_what_it_promises_without_a_majority() {
 fn a_former_writer_is_fenced_even_if_the_volume_comes_back_to_it() {
     let (mut sim, id) = sim_with_volume(3);
     sim.hosts[0].is_cut_from_store = true;
-    sim.run_on(1, async |node| node.attach_volume("disk".into()).await)
+    sim.run_on(1, async |node| node.volumes().attach("disk".into()).await)
         .unwrap();
     assert_eq!(write(&mut sim, 1, id, 1), Ok(()));
     let late = sim
         .node(0)
-        .spawn(async move |node| node.write_volume(id, 0..1, &[2; BLOCK_BYTES]).await);
+        .spawn(async move |node| node.volumes().write(id, 0..1, &[2; BLOCK_BYTES]).await);
     sim.run_for(1000);
     sim.hosts[0].is_cut_from_store = false;
-    sim.run_on(0, async |node| node.attach_volume("disk".into()).await)
+    sim.run_on(0, async |node| node.volumes().attach("disk".into()).await)
         .unwrap();
     sim.run_for(1000);
     assert_eq!(
@@ -169,7 +172,7 @@ fn deleted_and_unfinished_data_is_freed_also_on_a_node_that_was_away() {
     .unwrap();
     sim.run_for(100);
     sim.crash(2);
-    sim.run_on(0, async |node| node.delete_volume("disk".into()).await)
+    sim.run_on(0, async |node| node.volumes().delete("disk".into()).await)
         .unwrap();
     sim.run_for(20_000);
     sim.boot(2);
@@ -207,7 +210,7 @@ fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_compari
     let (mut sim, id) = sim_with_volume(3);
     sim.cuts.extend([(0, 1), (0, 2)]);
     let write =
-        async move |node: node::ObjectNode| node.write_volume(id, 0..1, &[7; BLOCK_BYTES]).await;
+        async move |node: node::ObjectNode| node.volumes().write(id, 0..1, &[7; BLOCK_BYTES]).await;
     let _unanswered = sim.node(0).spawn(write);
     sim.run_for(100);
     sim.crash(0);
@@ -225,14 +228,12 @@ fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_compari
 #[test]
 fn a_damaged_object_is_not_repaired_from_a_previous_owners_data() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, 1));
-    let create = async |node: node::ObjectNode| node.create_volume("disk".into(), 1).await;
-    sim.run_on(0, create).unwrap();
-    let id = sim.node(0).map().volumes["disk"].id;
+    let id = create(&mut sim, "disk", 1).unwrap();
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
     sim.run_for(100);
     sim.crash(2);
     let replace = async |node: node::ObjectNode| {
-        node.delete_volume("disk".into()).await?;
+        node.volumes().delete("disk".into()).await?;
         node.put(ObjectName::parse("bucket/key"), b"text").await
     };
     sim.run_on(0, replace).unwrap();
@@ -259,18 +260,13 @@ fn an_object_of_an_older_kernel_is_not_assumed_replicated() {
 fn a_new_volume_does_not_expose_a_previous_owners_data() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, 1));
     for _ in 0..2 {
-        sim.run_on(0, async |node| node.create_volume("disk".into(), 1).await)
-            .unwrap();
-        assert_eq!(
-            sim.run_on(0, async |node| node.create_volume("more".into(), 1).await),
-            Err(ObjectStoreError::Full)
-        );
-        let id = sim.node(0).map().volumes["disk"].id;
+        let id = create(&mut sim, "disk", 1).unwrap();
+        assert_eq!(create(&mut sim, "more", 1), Err(ObjectStoreError::Full));
         assert_eq!(
             (read(&mut sim, 0, id), write(&mut sim, 0, id, 7)),
             (Ok(0), Ok(()))
         );
-        sim.run_on(0, async |node| node.delete_volume("disk".into()).await)
+        sim.run_on(0, async |node| node.volumes().delete("disk".into()).await)
             .unwrap();
     }
 }
@@ -314,21 +310,8 @@ fn random_fragments_do_no_harm() {
     let (mut sim, id) = sim_with_volume(3);
     for _ in 0..20_000 {
         let length = sim.prng.below(40) as u8;
-        let mut fragment = vec![
-            0,
-            0,
-            0,
-            0,
-            length + sim.prng.below(3) as u8,
-            0,
-            0,
-            0,
-            0,
-            0,
-            0,
-            0,
-            1,
-        ];
+        let declared = length + sim.prng.below(3) as u8;
+        let mut fragment = vec![0, 0, 0, 0, declared, 0, 0, 0, 0, 0, 0, 0, 1];
         fragment
             .extend((0..length).map(|_| [0, 0, 1, 1, 2, 3, 17, 255][sim.prng.below(8) as usize]));
         sim.node(0).receive(sim.now, 1, &fragment);

@@ -57,7 +57,8 @@ impl User {
             .iter()
             .for_each(|it| self.history.borrow_mut().begin_write(*it, value));
         self.node
-            .write_volume(
+            .volumes()
+            .write(
                 volume.id,
                 first..first + 2,
                 &value.to_le_bytes().repeat(BLOCK_BYTES / 4),
@@ -67,11 +68,11 @@ impl User {
         // flush.
         match volume.consistency {
             Consistency::Strong => {}
-            Consistency::Causal => drop(self.node.read_volume(volume.id, 300..301).await?),
-            Consistency::Eventual => self.node.flush_volume(volume.id).await?,
+            Consistency::Causal => drop(self.node.volumes().read(volume.id, 300..301).await?),
+            Consistency::Eventual => self.node.volumes().flush(volume.id).await?,
         }
         let end = self.now();
-        self.node.flush_volume(volume.id).await?;
+        self.node.volumes().flush(volume.id).await?;
         registers
             .iter()
             .for_each(|it| self.history.borrow_mut().record(*it, value, value, end));
@@ -88,7 +89,11 @@ impl User {
                 .ok_or(ObjectStoreError::NoVolume)?,
             self.now(),
         );
-        let data = self.node.read_volume(volume.id, first..first + 2).await?;
+        let data = self
+            .node
+            .volumes()
+            .read(volume.id, first..first + 2)
+            .await?;
         let may_be_old = volume.consistency == Consistency::Eventual && !is_healed;
         let (start, end) = if may_be_old {
             (0, u64::MAX)
@@ -119,7 +124,7 @@ impl User {
 
     async fn get(&self, key: u64) -> ObjectStoreResult<()> {
         let start = self.now();
-        self.node.refresh().await?;
+        self.node.catalog.refresh().await?;
         let value = match self
             .node
             .find(ObjectName::parse(&format!("bucket/{key}")))
@@ -231,14 +236,15 @@ impl Run {
             }
             12 | 13 => drop(
                 sim.node(host)
-                    .spawn(async |node| node.plan(Duration::ZERO).await),
+                    .spawn(async |node| node.planner().plan(Duration::ZERO).await),
             ),
             choice @ 14..18 => drop(
                 sim.node(host)
-                    .spawn(async move |node| node.drain(other as u8, choice < 16).await),
+                    .spawn(async move |node| node.planner().drain(other as u8, choice < 16).await),
             ),
             choice => drop(sim.node(host).spawn(async move |node| {
-                node.attach_volume(VOLUMES[choice as usize % 2].into())
+                node.volumes()
+                    .attach(VOLUMES[choice as usize % 2].into())
                     .await
             })),
         }
@@ -306,11 +312,15 @@ pub(crate) fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];
     sim.run_on(0, async move |node| {
         for name in VOLUMES {
-            node.create_volume(name.into(), 20 * CHUNK_BYTES as u64)
+            node.volumes()
+                .create(name.into(), 20 * CHUNK_BYTES as u64)
                 .await
                 .unwrap();
         }
-        node.set_consistency(VOLUMES[1].into(), weak).await.unwrap();
+        node.volumes()
+            .set_consistency(VOLUMES[1].into(), weak)
+            .await
+            .unwrap();
     });
     (sim.bug, sim.is_lossy) = (bug, true);
     let mut run = Run {

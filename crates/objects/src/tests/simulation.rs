@@ -214,9 +214,9 @@ impl Simulation {
             .position(|it| it.engine.is_some() && !it.is_cut_from_store)
             == Some(host);
         match self.bug {
-            Some(Bug::AcceptsOldEpochs) => state.fence = Some(0),
+            Some(Bug::AcceptsOldEpochs) => state.replica.fence = Some(0),
             Some(Bug::NeverCatchesUp) => state.own.stale = ShardSet::default(),
-            Some(Bug::FlushesNothing) => state.unreplicated.clear(),
+            Some(Bug::FlushesNothing) => state.early_writes.unreplicated.clear(),
             _ => {}
         }
         drop(state);
@@ -234,7 +234,7 @@ impl Simulation {
             .unwrap()
             .step(self.now, *applied as u64, Some(catalog));
         let mut state = node.state();
-        for (request, reply) in take(&mut state.disk_requests) {
+        for (request, reply) in take(&mut state.replica.disk_requests) {
             let millis_max = if self.hosts[host].is_disk_stuck {
                 3_600_000
             } else if self.is_lossy && self.prng.one_in(50) {
@@ -246,7 +246,7 @@ impl Simulation {
                 reply.send(sim.use_disk(host, request))
             });
         }
-        for (swap, reply) in take(&mut state.swaps) {
+        for (swap, reply) in node.catalog.swaps.take() {
             self.schedule(host, 10, move |sim| {
                 let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
                 let (result, length) = (

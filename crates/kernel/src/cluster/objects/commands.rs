@@ -207,7 +207,7 @@ fn attach(
 ) -> Result<CommandOutcome, Failure> {
     let (name, number) = (argument(call, 0), node(cx)?.number);
     run(cx, async move |node| {
-        node.attach_volume(name.clone()).await?;
+        node.volumes().attach(name.clone()).await?;
         Ok(format!("attached {name} to node {number}"))
     })
 }
@@ -225,7 +225,7 @@ fn consistency(
 ) -> Result<CommandOutcome, Failure> {
     let (name, level) = (argument(call, 0), level(call));
     run(cx, async move |node| {
-        node.set_consistency(name.clone(), level).await?;
+        node.volumes().set_consistency(name.clone(), level).await?;
         Ok(format!("{name} has {} consistency", level.name()))
     })
 }
@@ -250,7 +250,7 @@ fn get(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<Comman
     let (name, level) = (object(call)?, level(call));
     run(cx, async move |node| {
         if level == Consistency::Strong {
-            node.refresh().await?;
+            node.catalog.refresh().await?;
         }
         let object = node.find(name).await?;
         let text = printable(&String::from_utf8_lossy(
@@ -321,8 +321,9 @@ fn remove(
     missing: ObjectStoreError,
 ) -> Result<CommandOutcome, Failure> {
     run(cx, async move |node| {
-        node.refresh().await?;
-        node.edit(move |edit| edit.require(&field, missing).map(|()| edit.remove(&field)))
+        node.catalog.refresh().await?;
+        node.catalog
+            .edit(move |edit| edit.require(&field, missing).map(|()| edit.remove(&field)))
             .await?;
         Ok("deleted".into())
     })
@@ -360,12 +361,13 @@ fn grant(
         format!("access_key = {name}\nsecret_key = {secret}"),
     );
     run(cx, async move |node| {
-        node.edit(move |edit| {
-            (!edit.depend_on(&field))
-                .then(|| edit.set(&field, &secret))
-                .ok_or(ObjectStoreError::Exists)
-        })
-        .await?;
+        node.catalog
+            .edit(move |edit| {
+                (!edit.depend_on(&field))
+                    .then(|| edit.set(&field, &secret))
+                    .ok_or(ObjectStoreError::Exists)
+            })
+            .await?;
         Ok(text)
     })
 }
@@ -380,8 +382,8 @@ pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
 }
 
 async fn replan(node: ObjectNode) -> ObjectStoreResult<String> {
-    node.refresh().await?;
-    node.plan(Duration::ZERO).await?;
+    node.catalog.refresh().await?;
+    node.planner().plan(Duration::ZERO).await?;
     Ok(describe_moves(&node))
 }
 
@@ -414,7 +416,8 @@ fn drain(
         call.action.name == "drain",
     );
     run(cx, async move |node| {
-        node.drain(number, is_drained)
+        node.planner()
+            .drain(number, is_drained)
             .await
             .map(|()| describe_moves(&node))
     })

@@ -55,7 +55,7 @@ impl ReplicaVolume {
         }
         let found = found.map(|(volume, pool)| (volume, volume.id ^ pool as u32));
         if core::mem::replace(&mut self.volume, found) != found {
-            node.state().damaged.clear();
+            node.state().replica.damaged.clear();
         }
         node.state().own.disk =
             found
@@ -85,7 +85,7 @@ impl ReplicaVolume {
                     operation,
                 },
                 reply,
-            )) = state.disk_requests.pop_front()
+            )) = state.replica.disk_requests.pop_front()
         {
             has_progress = true;
             let volume = self.volume.filter(|it| it.1 == disk);

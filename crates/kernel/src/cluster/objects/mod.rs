@@ -230,7 +230,7 @@ impl Running {
             self.engine.step(now, version, catalog);
             self.serve_s3(cx);
         }
-        for (swap, reply) in node.state().swaps.drain(..) {
+        for (swap, reply) in node.catalog.swaps.borrow_mut().drain(..) {
             let receiver = cx.get_mut::<Database>().update(update_for(swap));
             self.swaps.push((receiver, reply));
         }
@@ -281,8 +281,8 @@ impl Running {
         for DistributedChange { name, bytes, reply } in distributed.changes.drain(..) {
             node.spawn(async move |node| {
                 let result = match bytes {
-                    Some(bytes) => node.create_volume(name.to_string(), bytes).await,
-                    None => node.delete_volume(name.to_string()).await,
+                    Some(bytes) => node.volumes().create(name.to_string(), bytes).await,
+                    None => node.volumes().delete(name.to_string()).await,
                 };
                 reply.send(result.map_err(Failure::from));
             });
@@ -336,13 +336,13 @@ fn start_request(
     let data = data.map(|it| it.bytes()[..length].to_vec());
     node.spawn(async move |node| {
         if operation == VolumeOperation::Read {
-            return node.read_volume(id, blocks).await;
+            return node.volumes().read(id, blocks).await;
         }
         if let Some(data) = data {
-            node.write_volume(id, blocks, &data).await?;
+            node.volumes().write(id, blocks, &data).await?;
         }
         if operation != (VolumeOperation::Write { is_synced: false }) {
-            node.flush_volume(id).await?;
+            node.volumes().flush(id).await?;
         }
         Ok(Vec::new())
     })
@@ -400,7 +400,7 @@ impl Subsystem for ObjectStore {
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.node()
-            .is_none_or(|it| it.state().unreplicated.is_empty())
+            .is_none_or(|it| it.state().early_writes.unreplicated.is_empty())
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
@@ -409,9 +409,9 @@ impl Subsystem for ObjectStore {
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
         visit(&usage!(DISTSTORE_VOLUMES_MAX, used: map.volumes.len()));
         visit(
-            &usage!(DISTSTORE_SERVED_MAX, used: state.served.used(), refused: state.counters.refused),
+            &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used(), refused: state.counters.refused),
         );
-        visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.damaged.len()));
+        visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.replica.damaged.len()));
         visit(&usage!(S3_REQUESTS_MAX, used: running.server.requests()));
     }
 
