@@ -1,9 +1,12 @@
 //! The Redis protocol: RESP2, RESP3 and inline commands.
 
+mod client;
 mod inline;
 mod reply;
 mod request;
 
+pub use client::RespReplies;
+pub(crate) use client::head;
 pub use reply::{ReplyMark, RespWriter};
 pub use request::{RespError, RespParser, RespRequest};
 

@@ -6,7 +6,8 @@ use crate::clients::RedisClients;
 use crate::commands::{RedisCommand, local};
 use crate::entry::StoreEntry;
 use crate::error::RedisError;
-use crate::sharding::{RespReplies, is_for_first};
+use crate::resp::RespReplies;
+use crate::sharding::is_for_first;
 use crate::state::EntryOutcome;
 use alloc::vec::Vec;
 

@@ -17,6 +17,5 @@ pub use operation::{
 };
 pub(crate) use plan::is_for_first;
 pub use plan::{TransactionPlan, is_global, keys_of, shard_of};
-pub use replies::RespReplies;
 pub(crate) use slots::block_of;
 pub use slots::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, slot_of};

@@ -4,14 +4,14 @@
 //! command needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs
 //! the transaction on them, and sends back the changes.
 
-use super::replies::{ReplyMerge, RespReplies};
+use super::replies::ReplyMerge;
 use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork, block_of};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{self, KeySpec};
 use crate::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey, watched_version};
 use crate::error::RedisError;
-use crate::resp::RespVersion;
+use crate::resp::{RespReplies, RespVersion};
 use crate::state::StoreState;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;

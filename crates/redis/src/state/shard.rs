@@ -10,9 +10,9 @@ use crate::budget::BOUNDED_VERSION;
 use crate::clients::RedisClients;
 use crate::commands;
 use crate::entry::{self, EntryError, EntryStamp, StoreEntry};
+use crate::resp::RespReplies;
 use crate::sharding::{
-    BLOCKS, Blob, RespReplies, ShardDirectory, ShardOperation, ShardResponse, ShardWork,
-    SlotBlockSet, block_of,
+    BLOCKS, Blob, ShardDirectory, ShardOperation, ShardResponse, ShardWork, SlotBlockSet, block_of,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;

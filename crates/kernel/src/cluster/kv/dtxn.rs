@@ -8,7 +8,7 @@ use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
-use rayos_redis::sharding::RespReplies;
+use rayos_redis::resp::RespReplies;
 
 const ID: Argument = required(
     "ID",
