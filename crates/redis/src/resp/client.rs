@@ -1,10 +1,58 @@
 //! The client's side of the protocol: encodes requests and decodes replies.
 
 use crate::number::integer;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+pub fn encode_request(args: &[&[u8]]) -> Vec<u8> {
+    let mut request = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        request.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        request.extend_from_slice(arg);
+        request.extend_from_slice(b"\r\n");
+    }
+    request
+}
+
+/// A decoded RESP2 reply.
+#[derive(PartialEq, Eq, Debug)]
+pub enum RespValue {
+    Status(String),
+    Error { code: String, message: String },
+    Integer(i64),
+    Bulk(Vec<u8>),
+    Null,
+    Array(Vec<Self>),
+}
+
+impl RespValue {
+    /// Decodes one of this crate's own replies; the depth of nesting is not limited.
+    pub fn decode(reply: &[u8]) -> Option<Self> {
+        let (kind, count, rest) = head(reply)?;
+        let line = &reply[1..reply.len() - rest.len() - 2];
+        Some(match (reply[0], kind) {
+            (b':', _) => Self::Integer(integer(line).ok()?),
+            (b'+', _) => Self::Status(String::from_utf8_lossy(line).into()),
+            (b'-', _) => {
+                let line = String::from_utf8_lossy(line);
+                let (code, message) = line.split_once(' ')?;
+                let (code, message) = (code.into(), message.into());
+                Self::Error { code, message }
+            }
+            (_, b'_') => Self::Null,
+            (_, b'*') => {
+                let elements = RespReplies(rest).take(count).map(Self::decode);
+                Self::Array(elements.collect::<Option<_>>()?)
+            }
+            _ => Self::Bulk(RespReplies::text(reply)?.into()),
+        })
+    }
+}
 
 /// An iterator over concatenated RESP replies.
 #[derive(Clone, Copy, Default)]
-pub struct RespReplies<'a>(pub &'a [u8]);
+pub(crate) struct RespReplies<'a>(pub &'a [u8]);
 
 /// The type of a reply, the number in its first line, and what follows that line.
 pub(crate) fn head(reply: &[u8]) -> Option<(u8, usize, &[u8])> {
@@ -21,7 +69,7 @@ impl<'a> RespReplies<'a> {
     }
 
     /// The contents of a bulk string; `None` for any other reply.
-    pub fn text(reply: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn text(reply: &[u8]) -> Option<&[u8]> {
         let (kind, length, rest) = head(reply)?;
         rest.get(..length).filter(|_| kind == b'$')
     }

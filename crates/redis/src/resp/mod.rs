@@ -5,8 +5,8 @@ mod inline;
 mod reply;
 mod request;
 
-pub use client::RespReplies;
-pub(crate) use client::head;
+pub(crate) use client::{RespReplies, head};
+pub use client::{RespValue, encode_request};
 pub use reply::{ReplyMark, RespWriter};
 pub use request::{RespError, RespParser, RespRequest};
 

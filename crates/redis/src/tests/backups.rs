@@ -3,6 +3,7 @@
 use super::snapshots::{restore, snapshot};
 use super::{Rig, readable};
 use crate::clients::RedisClients;
+use crate::resp::encode_request;
 use crate::state::StoreState;
 use std::format;
 use std::string::String;
@@ -10,18 +11,8 @@ use std::vec::Vec;
 
 const CHUNK: usize = 1000;
 
-fn request(args: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        bytes.extend_from_slice(arg);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
-
 fn send(rig: &mut Rig, client: u64, args: &[&[u8]]) -> String {
-    readable(&rig.send(client, &request(args)))
+    readable(&rig.send(client, &encode_request(args)))
 }
 
 /// Uploads and restores a backup. Returns the last reply, or the first error.

@@ -4,7 +4,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
 use rayos_base::wall_clock::TimeSource;
 use rayos_base::wall_time::WallTime;
-use rayos_kernel::cluster::kv::{ApplyError, Database, request};
+use rayos_kernel::cluster::kv::{ApplyError, Database};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};
 use std::panic::resume_unwind;
@@ -77,7 +77,7 @@ fn send(world: &mut World, node: usize, line: &str) -> Receiver<Vec<u8>> {
     let (sender, receiver) = channel();
     assert!(
         database(world, node)
-            .execute(request(&args), None, sender)
+            .execute(rayos_redis::resp::encode_request(&args), None, sender)
             .is_ok()
     );
     world.wake(node);

@@ -10,7 +10,7 @@ use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use core::fmt;
 use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::oneshot::{Receiver, Sender, channel};
@@ -21,6 +21,7 @@ use rayos_block::overwrite;
 use rayos_fat::files::{FileAction, FileRequest, Files};
 use rayos_objects::CATALOG;
 use rayos_raft::{Index, Raft, SnapshotReader};
+use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::state::system::SystemRequest;
 
 /// Long enough for a full store on slow disks.
@@ -221,7 +222,8 @@ fn restore(
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let file_request = files::request(&path, FileAction::Send)?;
     let is_forced = call.text(1).is_some();
-    let name = (u64::from_le_bytes(kernel.seed()) >> 1).to_string();
+    let id = (u64::from_le_bytes(kernel.seed()) >> 1) as i64;
+    let name = id.to_string();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         execute(&mut cx, &[b"DBSIZE"]).await?;
         let keys = cx.with(|kernel, _| kernel.get::<Database>().keys())?;
@@ -255,7 +257,7 @@ fn restore(
         }
         if includes_system {
             let request = SystemRequest::Restore {
-                name: name.parse()?,
+                name: id,
                 bytes: size,
                 // The catalog describes the disks, which are not rolled back.
                 except: CATALOG.into(),
@@ -269,12 +271,11 @@ fn restore(
             return Ok(());
         }
         let size = size.to_string();
-        let keys = execute(
-            &mut cx,
-            &[b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()],
-        )
-        .await?;
-        cx.print_line(format_args!("restored {}", KeyCount(keys.parse()?)));
+        let args = [b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()];
+        let RespValue::Integer(keys) = execute(&mut cx, &args).await? else {
+            return Err("malformed reply".into());
+        };
+        cx.print_line(format_args!("restored {}", KeyCount(keys as usize)));
         Ok(())
     }))
 }
@@ -302,14 +303,12 @@ async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
     }))
 }
 
-/// Executes a command whose reply is a status or an integer.
-async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<String, Failure> {
-    let reply = kv_commands::execute(cx, kv_commands::request(args)).await?;
-    let text = String::from_utf8_lossy(&reply);
-    let text = text.trim_end();
-    match text.strip_prefix('-') {
-        Some(error) => Err(error.strip_prefix("ERR ").unwrap_or(error).into()),
-        None => Ok(text.trim_start_matches([':', '+']).into()),
+/// Executes a command; an error reply becomes a failure.
+async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<RespValue, Failure> {
+    match kv_commands::execute(cx, encode_request(args)).await? {
+        RespValue::Error { code, message } if code == "ERR" => Err(message.into()),
+        RespValue::Error { code, message } => Err(format_args!("{code} {message}").into()),
+        reply => Ok(reply),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
-use rayos_redis::resp::RespReplies;
+use rayos_redis::resp::{RespValue, encode_request};
 
 const ID: Argument = required(
     "ID",
@@ -157,26 +157,18 @@ fn execute(args: &[&str], done: &'static str) -> Result<CommandOutcome, Failure>
         .chain(args)
         .map(|it| it.as_bytes())
         .collect();
-    let request = kv_commands::request(&args);
+    let request = encode_request(&args);
     Ok(CommandOutcome::wait(
         kv_commands::TIMEOUT,
         async move |mut cx| {
-            let reply = kv_commands::execute(&mut cx, request).await?;
-            let text = String::from_utf8_lossy(&reply);
-            match (
-                RespReplies::text(&reply),
-                text.trim_end().split_at_checked(1),
-            ) {
-                (Some(value), _) => {
-                    cx.print_line(format_args!("{}", String::from_utf8_lossy(value)))
-                }
-                (_, Some((":", id))) => cx.print_line(format_args!("{id}")),
-                (_, Some(("+", _))) => cx.print_line(format_args!("{done}")),
-                (_, Some(("-", error))) => {
-                    return Err(error.split_once(' ').map_or(error, |it| it.1).into());
-                }
-                _ => return Err(kv_commands::NO_KEY.into()),
-            }
+            let line = match kv_commands::execute(&mut cx, request).await? {
+                RespValue::Bulk(value) => String::from_utf8_lossy(&value).into(),
+                RespValue::Integer(id) => id.to_string(),
+                RespValue::Status(_) => done.into(),
+                RespValue::Error { message, .. } => return Err(message.into()),
+                RespValue::Null | RespValue::Array(_) => return Err(kv_commands::NO_KEY.into()),
+            };
+            cx.print_line(format_args!("{line}"));
             Ok(())
         },
     ))

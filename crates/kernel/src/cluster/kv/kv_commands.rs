@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
+use rayos_redis::resp::{RespValue, encode_request};
 
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 /// Longer than probing a disk, and than the node's own wait for a leader.
@@ -67,58 +68,37 @@ fn arg<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 
 /// Executes a Redis command and prints the reply.
 fn run(args: &[&[u8]]) -> Result<CommandOutcome, Failure> {
-    let request = request(args);
+    let request = encode_request(args);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let reply = execute(&mut cx, request).await?;
         show(&reply, &mut |line| cx.print_line(format_args!("{line}")))
     }))
 }
 
-/// Encodes a command in RESP.
-pub fn request(args: &[&[u8]]) -> Vec<u8> {
-    let mut request = alloc::format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        request.extend_from_slice(alloc::format!("${}\r\n", arg.len()).as_bytes());
-        request.extend_from_slice(arg);
-        request.extend_from_slice(b"\r\n");
-    }
-    request
-}
-
 /// Executes `request` once the disk is ready, and returns the reply.
-pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Vec<u8>, Failure> {
+pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<RespValue, Failure> {
     cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     let answer = cx.request(|kernel, reply| {
         let cause = kernel.spans.current();
         kernel.get_mut::<Database>().execute(request, cause, reply)
     });
-    answer.await
+    Ok(RespValue::decode(&answer.await?).ok_or("malformed reply")?)
 }
 
 /// Prints one line for each value in `reply`.
-fn show(mut reply: &[u8], print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
-    // Only `SCAN` returns an array, and its first string is the cursor.
-    let mut is_cursor = reply.starts_with(b"*");
-    while let Some(end) = reply.iter().position(|it| *it == b'\n')
-        && let Some([kind, rest @ .., b'\r', _]) = reply.split_off(..=end)
-    {
-        match (kind, &*String::from_utf8_lossy(rest)) {
-            (b'-', error) => return Err(error.into()),
-            (b'$', "-1") | (b':', "0") => return Err(NO_KEY.into()),
-            (b'$', length) => {
-                let value = length
-                    .parse()
-                    .ok()
-                    .and_then(|it: usize| reply.split_off(..it));
-                let (value, _) = value.zip(reply.split_off(..2)).ok_or("malformed reply")?;
-                if !core::mem::take(&mut is_cursor) {
-                    print(&String::from_utf8_lossy(value));
-                }
+fn show(reply: &RespValue, print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
+    match reply {
+        RespValue::Error { code, message } => return Err(format_args!("{code} {message}").into()),
+        RespValue::Null | RespValue::Integer(0) => return Err(NO_KEY.into()),
+        RespValue::Integer(_) => print("deleted"),
+        RespValue::Status(status) => print(status),
+        RespValue::Bulk(value) => print(&String::from_utf8_lossy(value)),
+        // Only `SCAN` returns an array.
+        RespValue::Array(page) => {
+            if let [_cursor, RespValue::Array(keys)] = &page[..] {
+                keys.iter().try_for_each(|key| show(key, print))?;
             }
-            (b':', _) => print("deleted"),
-            (b'*', _) => {}
-            (_, status) => print(status),
         }
     }
     Ok(())
@@ -137,7 +117,8 @@ mod tests {
             ("*2\r\n$2\r\n17\r\n*2\r\n$0\r\n\r\n$1\r\nb\r\n", &["", "b"]),
         ] {
             let mut lines = Vec::new();
-            show(reply.as_bytes(), &mut |it| lines.push(String::from(it))).unwrap();
+            let reply = RespValue::decode(reply.as_bytes()).unwrap();
+            show(&reply, &mut |it| lines.push(String::from(it))).unwrap();
             assert_eq!(lines, expected);
         }
     }

@@ -33,7 +33,6 @@ mod watch;
 mod write_spans;
 mod writes;
 
-pub use kv_commands::request;
 pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};

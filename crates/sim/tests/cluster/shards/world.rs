@@ -300,7 +300,7 @@ impl Connection for Client<'_> {
 
 pub fn encode(lines: &str) -> Vec<u8> {
     let request = |line: &str| {
-        rayos_kernel::cluster::kv::request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+        rayos_redis::resp::encode_request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     };
     lines.lines().flat_map(request).collect()
 }
