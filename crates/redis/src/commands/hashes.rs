@@ -1,8 +1,8 @@
 //! Commands on hashes.
 
 use super::scan::{Scan, reply_random};
-use super::strings::add_floats;
-use super::{KEY, RedisCommand, grow, is, read, write};
+use super::strings::{OVERFLOW, add_floats};
+use super::{KEY, RedisCommand, grow, len, read, write};
 use crate::arguments::Arguments;
 use crate::error::RedisError;
 use crate::number::{float, integer};
@@ -10,6 +10,7 @@ use crate::resp::RespWriter;
 use crate::state::legacy::DISTSTORE;
 use crate::state::value::Hash;
 use crate::state::{ReadContext, WriteContext};
+use alloc::boxed::Box;
 
 pub(crate) const ROWS: &[RedisCommand] = &[
     grow("hset", -4, KEY, |to, args, reply| {
@@ -28,7 +29,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     read("hgetall", 2, KEY, get_all).note("fields come in another order"),
     read("hkeys", 2, KEY, fields),
     read("hvals", 2, KEY, values),
-    read("hlen", 2, KEY, length),
+    read("hlen", 2, KEY, len::<Hash>),
     read("hexists", 3, KEY, exists),
     read("hstrlen", 3, KEY, value_length),
     write("hdel", -3, KEY, delete),
@@ -101,14 +102,9 @@ fn set_new(
     args: Arguments<'_>,
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
-    let (key, field) = (args.at(1), args.at(2));
-    let is_new = !to
-        .get::<Hash>(key)?
-        .is_some_and(|hash| hash.contains(field));
+    let is_new = value(&to.as_read(), args)?.is_none();
     if is_new {
-        to.change(key, |hash: &mut Hash| {
-            Ok(hash.insert(field, args.at(3).into()))
-        })?;
+        put(to, args, args.at(3).into())?;
     }
     reply.boolean(is_new);
     Ok(())
@@ -120,6 +116,11 @@ fn value<'a>(from: &ReadContext<'a>, args: Arguments<'_>) -> Result<Option<&'a [
     Ok(hash
         .and_then(|hash| hash.get(args.at(2)))
         .map(|value| &**value))
+}
+
+fn put(to: &mut WriteContext, args: Arguments, value: Box<[u8]>) -> Result<(), RedisError> {
+    let insert = |hash: &mut Hash| Ok(hash.insert(args.at(2), value));
+    to.change(args.at(1), insert).map(drop)
 }
 
 fn get(
@@ -146,15 +147,6 @@ fn value_length(
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
     reply.count(value(from, args)?.map_or(0, <[u8]>::len));
-    Ok(())
-}
-
-fn length(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
-    reply.count(from.get::<Hash>(args.at(1))?.map_or(0, Hash::len));
     Ok(())
 }
 
@@ -235,14 +227,9 @@ fn add(
     let amount = integer(args.at(3))?;
     let old = value(&to.as_read(), args)?.map_or(Ok(0), integer);
     let old = old.map_err(|_| RedisError::Other("ERR hash value is not an integer"))?;
-    let sum = old.checked_add(amount);
-    let sum = sum.ok_or(RedisError::Other(
-        "ERR increment or decrement would overflow",
-    ))?;
+    let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
     let text = alloc::format!("{sum}").into_bytes();
-    to.change(args.at(1), |hash: &mut Hash| {
-        Ok(hash.insert(args.at(2), text.into()))
-    })?;
+    put(to, args, text.into())?;
     reply.integer(sum);
     Ok(())
 }
@@ -261,10 +248,7 @@ fn add_float(
         RedisError::Other("ERR hash value is not a float"),
     )?;
     reply.bulk(&sum);
-    to.change(args.at(1), |hash: &mut Hash| {
-        Ok(hash.insert(args.at(2), sum.into()))
-    })?;
-    Ok(())
+    put(to, args, sum.into())
 }
 
 fn random(
@@ -273,32 +257,8 @@ fn random(
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
     let hash = from.get::<Hash>(args.at(1))?;
-    if args.len() == 2 {
-        let mut prng = rayos_base::prng::Prng::new(from.seed);
-        let pick = hash.and_then(|hash| hash.pick(&mut prng));
-        reply.bulk_or_null(pick.map(|(field, _)| field));
-        return Ok(());
-    }
-    let count = integer(args.at(2))?;
-    let has_values = args.len() == 4 && is(args.at(3), "withvalues");
-    if args.len() > 3 && !has_values {
-        return Err(RedisError::Syntax);
-    }
-    let begin = |reply: &mut RespWriter<'_>, count| {
-        if has_values {
-            reply.pairs(count)
-        } else {
-            reply.array(count)
-        }
-    };
-    reply_random(hash, count, from, reply, begin, |field, value, reply| {
-        if has_values {
-            reply.pair();
-        }
-        reply.bulk(field);
-        if has_values {
-            reply.bulk(value);
-        }
+    reply_random(hash, from, args, reply, "withvalues", |reply, value| {
+        reply.bulk(value)
     })
 }
 
@@ -308,14 +268,10 @@ fn scan(
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
     let table = from.get::<Hash>(args.at(1))?;
-    Scan::parse(args.after(2), table.is_none(), false)?.run(
-        from,
-        table,
-        reply,
-        |field, value, reply| {
-            reply.bulk(field);
-            reply.bulk(value);
-            2
-        },
-    )
+    let scan = Scan::parse(args.after(2), table.is_none(), false)?;
+    scan.run(from, table, reply, |field, value, reply| {
+        reply.bulk(field);
+        reply.bulk(value);
+        2
+    })
 }

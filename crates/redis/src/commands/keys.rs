@@ -135,10 +135,8 @@ fn random(
         from.budget.record(from.keys.items().pick_work());
         from.keys.items().pick(&mut prng)
     });
-    let live = picks
-        .find(|(_, item)| from.is_listed(item))
-        .map(|(name, _)| name.to_vec());
-    reply.bulk_or_null(live.as_deref());
+    let live = picks.find(|(_, item)| from.is_listed(item));
+    reply.bulk_or_null(live.map(|(name, _)| name));
     Ok(())
 }
 

@@ -1,7 +1,8 @@
 //! Commands on lists, including the blocking ones.
 
 use super::{
-    KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, is, positive, read, timeout, write,
+    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, TWO_KEYS, at_least, fitting, grow, is, len,
+    positive, read, timeout, write,
 };
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
@@ -10,8 +11,6 @@ use crate::number::{integer, span};
 use crate::resp::RespWriter;
 use crate::state::list::{List, ListEnd};
 use crate::state::{ReadContext, WriteContext};
-
-const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
 pub(crate) const ROWS: &[RedisCommand] = &[
     grow("lpush", -3, KEY, |to, args, reply| {
@@ -32,10 +31,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     write("rpop", -2, KEY, |to, args, reply| {
         pop(to, args, reply, ListEnd::Right)
     }),
-    read("llen", 2, KEY, |from, args, reply| {
-        reply.count(from.get::<List>(args.at(1))?.map_or(0, List::len));
-        Ok(())
-    }),
+    read("llen", 2, KEY, len::<List>),
     read("lindex", 3, KEY, index),
     read("lrange", 4, KEY, range),
     read("lpos", -3, KEY, position).visits(),
@@ -383,7 +379,6 @@ fn position(
     let mut options = args.after(3);
     while let Some(option) = options.next() {
         let value = options.next().ok_or(RedisError::Syntax)?;
-        let natural = |error| positive(value).map_err(|_| RedisError::Other(error));
         if is(option, "rank") {
             rank = integer(value)?;
             if rank == 0 {
@@ -392,9 +387,9 @@ fn position(
                 ));
             }
         } else if is(option, "count") {
-            count = Some(natural("ERR COUNT can't be negative")?);
+            count = Some(at_least(0, value, "ERR COUNT can't be negative")?);
         } else if is(option, "maxlen") {
-            max_len = natural("ERR MAXLEN can't be negative")?;
+            max_len = at_least(0, value, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(RedisError::Syntax);
         }

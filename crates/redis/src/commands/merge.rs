@@ -185,20 +185,8 @@ fn merge(
 ) -> Result<(), RedisError> {
     let merge = Merge::parse(from, args.after(1), operation, false)?;
     let result = merge.run(operation);
-    if merge.has_scores {
-        reply.pairs(result.len());
-    } else {
-        reply.array(result.len());
-    }
-    for (member, score) in result {
-        if merge.has_scores {
-            reply.pair();
-        }
-        reply.bulk(member);
-        if merge.has_scores {
-            reply.double(score);
-        }
-    }
+    let write_score = merge.has_scores.then_some(RespWriter::double);
+    reply.entries(result.len(), result.into_iter(), write_score);
     Ok(())
 }
 

@@ -22,6 +22,7 @@ use crate::error::RedisError;
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::session::{self, RedisSession, SessionContext};
+use crate::state::value::Stored;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub(crate) use expiry::timeout;
@@ -96,6 +97,7 @@ pub struct RedisCommand {
 const NO_KEY: KeySpec = KeySpec::None;
 const KEY: KeySpec = KeySpec::At(1, 1, 1);
 const TWO_KEYS: KeySpec = KeySpec::At(1, 2, 1);
+const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 const ALL_KEYS: KeySpec = KeySpec::At(1, -1, 1);
 
 const fn command(name: &'static str, arity: i8, keys: KeySpec, run: RedisHandler) -> RedisCommand {
@@ -197,8 +199,8 @@ impl RedisCommand {
             KeySpec::None => (0, 0, 1),
             KeySpec::At(first, last, step) => {
                 let first = first.max(0) as usize;
-                let last = usize::try_from(last).ok();
-                let last = last.unwrap_or_else(|| args.len().saturating_sub(self.keys_end()));
+                let from_end = args.len().saturating_sub(last.unsigned_abs().into());
+                let last = usize::try_from(last).unwrap_or(from_end);
                 (
                     first,
                     (last + 1).saturating_sub(first),
@@ -211,14 +213,6 @@ impl RedisCommand {
             }
         };
         args.after(first).first(count).step_by(step)
-    }
-
-    /// Offset of the last key from the end.
-    const fn keys_end(&self) -> usize {
-        match self.keys {
-            KeySpec::At(_, last, _) => last.unsigned_abs() as usize,
-            _ => 0,
-        }
     }
 }
 
@@ -301,14 +295,26 @@ pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
     None
 }
 
-/// Parses a non-negative count.
+/// Parses a count of at least `min`; fails with `error` otherwise.
+fn at_least(min: i64, arg: &[u8], error: &'static str) -> Result<usize, RedisError> {
+    let count = integer(arg).ok().filter(|count| *count >= min);
+    Ok(count.ok_or(RedisError::Other(error))? as usize)
+}
+
 fn positive(arg: &[u8]) -> Result<usize, RedisError> {
-    let count = integer(arg)
-        .ok()
-        .and_then(|count| usize::try_from(count).ok());
-    count.ok_or(RedisError::Other(
-        "ERR value is out of range, must be positive",
-    ))
+    at_least(0, arg, "ERR value is out of range, must be positive")
+}
+
+/// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
+fn len<T: Stored>(
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
+) -> Result<(), RedisError> {
+    let value = from.item(args.at(1)).map(|item| &item.value);
+    let length = value.map_or(Some(0), |it| T::of(it).map(|_| it.len()));
+    reply.count(length.ok_or(RedisError::WrongType)?);
+    Ok(())
 }
 
 /// The number of `elements` that fit in a reply. Pop commands remove no more than that, so none is lost.
@@ -325,11 +331,7 @@ fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
 
 /// Splits `numkeys key... arg...` into keys and other arguments.
 fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), RedisError> {
-    let count = integer(args.at(0))
-        .ok()
-        .and_then(|count| usize::try_from(count).ok());
-    let count = count.filter(|count| *count > 0);
-    let count = count.ok_or(RedisError::Other("ERR numkeys should be greater than 0"))?;
+    let count = at_least(1, args.at(0), "ERR numkeys should be greater than 0")?;
     let rest = args.after(1);
     if count > rest.len() {
         return Err(RedisError::Syntax);
@@ -342,11 +344,7 @@ fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(1),
         (Some(option), Some(count), None) if is(option, "count") => {
-            let count = integer(count)
-                .ok()
-                .and_then(|count| usize::try_from(count).ok());
-            let count = count.filter(|count| *count > 0);
-            count.ok_or(RedisError::Other("ERR count should be greater than 0"))
+            at_least(1, count, "ERR count should be greater than 0")
         }
         _ => Err(RedisError::Syntax),
     }
@@ -357,10 +355,7 @@ fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(usize::MAX),
         (Some(option), Some(limit), None) if is(option, "limit") => {
-            let limit = integer(limit)
-                .ok()
-                .and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or(RedisError::Other("ERR LIMIT can't be negative"))?;
+            let limit = at_least(0, limit, "ERR LIMIT can't be negative")?;
             Ok(if limit == 0 { usize::MAX } else { limit })
         }
         _ => Err(RedisError::Syntax),
@@ -368,6 +363,6 @@ fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
 }
 
 /// Whether `arg` equals `option`, ignoring case.
-fn is(arg: &[u8], option: &str) -> bool {
+pub(crate) fn is(arg: &[u8], option: &str) -> bool {
     arg.eq_ignore_ascii_case(option.as_bytes())
 }

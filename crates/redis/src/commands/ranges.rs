@@ -228,25 +228,10 @@ fn reply_range(
         return Ok(());
     };
     let ranks = selection.ranks(sorted);
-    if selection.has_scores {
-        reply.pairs(ranks.len());
-    } else {
-        reply.array(ranks.len());
-    }
-    let mut write = |(member, score): (&[u8], f64)| {
-        if selection.has_scores {
-            reply.pair();
-        }
-        reply.bulk(member);
-        if selection.has_scores {
-            reply.double(score);
-        }
-    };
-    let members = sorted.range(ranks);
-    if selection.is_reversed {
-        members.rev().for_each(&mut write);
-    } else {
-        members.for_each(&mut write);
+    let write_score = selection.has_scores.then_some(RespWriter::double);
+    match selection.is_reversed {
+        true => reply.entries(ranks.len(), sorted.range(ranks).rev(), write_score),
+        false => reply.entries(ranks.len(), sorted.range(ranks), write_score),
     }
     Ok(())
 }

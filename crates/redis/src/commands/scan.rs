@@ -90,37 +90,42 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Replies with `count` random entries, for `HRANDFIELD` and similar commands. A negative count allows duplicates.
+/// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`. A negative count allows duplicates; `option` adds the values.
 pub(crate) fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
-    count: i64,
     from: &ReadContext<'_>,
+    args: Arguments<'_>,
     reply: &mut RespWriter<'_>,
-    begin: impl FnOnce(&mut RespWriter<'_>, usize),
-    mut write: impl FnMut(&[u8], &V, &mut RespWriter<'_>),
+    option: &str,
+    write_value: impl Fn(&mut RespWriter, &V),
 ) -> Result<(), RedisError> {
     let mut prng = Prng::new(from.seed);
+    if args.len() == 2 {
+        let pick = table.and_then(|table| table.pick(&mut prng));
+        reply.bulk_or_null(pick.map(|(name, _)| name));
+        return Ok(());
+    }
+    let count = integer(args.at(2))?;
+    let write_value = match args.len() {
+        3 => None,
+        4 if is(args.at(3), option) => Some(write_value),
+        _ => return Err(RedisError::Syntax),
+    };
     let Some(table) = table else {
         reply.array(0);
         return Ok(());
     };
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
-        begin(reply, wanted.min(table.len()));
-        table
-            .sample(wanted, &mut prng)
-            .for_each(|(name, value)| write(name, value, reply));
+        let sample = table.sample(wanted, &mut prng);
+        reply.entries(wanted.min(table.len()), sample, write_value);
         return Ok(());
     }
     if wanted > COUNT_MAX {
         return Err(RedisError::Other("ERR value is out of range"));
     }
     from.budget.charge(wanted * table.pick_work())?;
-    begin(reply, wanted);
-    for _ in 0..wanted {
-        if let Some((name, value)) = table.pick(&mut prng) {
-            write(name, value, reply);
-        }
-    }
+    let picks = (0..wanted).filter_map(|_| table.pick(&mut prng));
+    reply.entries(wanted, picks, write_value);
     Ok(())
 }

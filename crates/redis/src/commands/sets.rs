@@ -1,7 +1,9 @@
 //! Commands on sets, including union, intersection and difference.
 
 use super::scan::{Scan, reply_random};
-use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, positive, read, write};
+use super::{
+    ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, len, positive, read, write,
+};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
 use crate::error::RedisError;
@@ -30,10 +32,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
             .for_each(|member| reply.boolean(set.is_some_and(|set| set.contains(member))));
         Ok(())
     }),
-    read("scard", 2, KEY, |from, args, reply| {
-        reply.count(from.get::<Set>(args.at(1))?.map_or(0, Set::len));
-        Ok(())
-    }),
+    read("scard", 2, KEY, len::<Set>),
     read("smembers", 2, KEY, |from, args, reply| {
         combine(from, args, reply, SetOperation::Union)
     }),
@@ -67,15 +66,11 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     .visits(),
     read("sscan", -3, KEY, |from, args, reply| {
         let table = from.get::<Set>(args.at(1))?;
-        Scan::parse(args.after(2), table.is_none(), false)?.run(
-            from,
-            table,
-            reply,
-            |member, (), reply| {
-                reply.bulk(member);
-                1
-            },
-        )
+        let scan = Scan::parse(args.after(2), table.is_none(), false)?;
+        scan.run(from, table, reply, |member, (), reply| {
+            reply.bulk(member);
+            1
+        })
     }),
 ];
 
@@ -253,26 +248,10 @@ fn random(
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
     let set = from.get::<Set>(args.at(1))?;
-    match args.len() {
-        2 => {
-            let mut prng = Prng::new(from.seed);
-            let pick = set.and_then(|set| set.pick(&mut prng));
-            reply.bulk_or_null(pick.map(|(member, ())| member));
-            Ok(())
-        }
-        3 => {
-            let count = integer(args.at(2))?;
-            reply_random(
-                set,
-                count,
-                from,
-                reply,
-                |reply, count| reply.array(count),
-                |member, (), reply| reply.bulk(member),
-            )
-        }
-        _ => Err(RedisError::Syntax),
+    if args.len() > 3 {
+        return Err(RedisError::Syntax);
     }
+    reply_random(set, from, args, reply, "", |_, ()| {})
 }
 
 fn move_member(

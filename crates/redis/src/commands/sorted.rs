@@ -1,33 +1,28 @@
 //! Commands on sorted sets, except ranges and set operations.
 
 use super::scan::{Scan, reply_random};
-use super::{KEY, KeySpec, RedisCommand, fitting, grow, is, positive, read, timeout, write};
+use super::{
+    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, fitting, grow, is, len, positive, read, timeout,
+    write,
+};
 use crate::arguments::Arguments;
 use crate::error::RedisError;
-use crate::number::{ShortestFloat, float, integer};
+use crate::number::{ShortestFloat, float};
 use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
 use crate::state::{ReadContext, WriteContext};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::prng::Prng;
-
-const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
 pub(crate) const ROWS: &[RedisCommand] = &[
     grow("zadd", -4, KEY, add).moves(),
     grow("zincrby", 4, KEY, |to, args, reply| {
         let amount = float(args.at(2))?;
-        let score = change_score(
-            to,
-            args.at(1),
-            args.at(3),
-            amount,
-            &Conditions {
-                is_sum: true,
-                ..Conditions::default()
-            },
-        )?;
+        let conditions = Conditions {
+            is_sum: true,
+            ..Conditions::default()
+        };
+        let score = change_score(to, args.at(1), args.at(3), amount, &conditions)?;
         reply.double(score.unwrap_or(amount));
         Ok(())
     })
@@ -45,10 +40,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
         Ok(())
     })
     .moves(),
-    read("zcard", 2, KEY, |from, args, reply| {
-        reply.count(from.get::<Sorted>(args.at(1))?.map_or(0, Sorted::len));
-        Ok(())
-    }),
+    read("zcard", 2, KEY, len::<Sorted>),
     read("zscore", 3, KEY, |from, args, reply| {
         scores(from.get(args.at(1))?, args.after(2), reply)
     }),
@@ -87,16 +79,12 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     read("zrandmember", -2, KEY, random).visits(),
     read("zscan", -3, KEY, |from, args, reply| {
         let table = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
-        Scan::parse(args.after(2), table.is_none(), false)?.run(
-            from,
-            table,
-            reply,
-            |member, score, reply| {
-                reply.bulk(member);
-                reply.bulk_text(&ShortestFloat(*score));
-                2
-            },
-        )
+        let scan = Scan::parse(args.after(2), table.is_none(), false)?;
+        scan.run(from, table, reply, |member, score, reply| {
+            reply.bulk(member);
+            reply.bulk_text(&ShortestFloat(*score));
+            2
+        })
     }),
 ];
 
@@ -145,12 +133,7 @@ impl Conditions {
             Err(RedisError::Other(
                 "ERR XX and NX options at the same time are not compatible",
             ))
-        } else if [is_greater, is_less, is_new]
-            .iter()
-            .filter(|is_set| **is_set)
-            .count()
-            > 1
-        {
+        } else if is_greater && is_less || is_new && (is_greater || is_less) {
             Err(RedisError::Other(
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ))
@@ -377,31 +360,7 @@ fn random(
     reply: &mut RespWriter<'_>,
 ) -> Result<(), RedisError> {
     let scores = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
-    if args.len() == 2 {
-        let mut prng = Prng::new(from.seed);
-        let pick = scores.and_then(|scores| scores.pick(&mut prng));
-        reply.bulk_or_null(pick.map(|(member, _)| member));
-        return Ok(());
-    }
-    let count = integer(args.at(2))?;
-    let has_scores = args.len() == 4 && is(args.at(3), "withscores");
-    if args.len() > 3 && !has_scores {
-        return Err(RedisError::Syntax);
-    }
-    let begin = |reply: &mut RespWriter<'_>, count| {
-        if has_scores {
-            reply.pairs(count)
-        } else {
-            reply.array(count)
-        }
-    };
-    reply_random(scores, count, from, reply, begin, |member, score, reply| {
-        if has_scores {
-            reply.pair();
-        }
-        reply.bulk(member);
-        if has_scores {
-            reply.double(*score);
-        }
+    reply_random(scores, from, args, reply, "withscores", |reply, score| {
+        reply.double(*score)
     })
 }

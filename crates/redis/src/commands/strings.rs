@@ -13,6 +13,8 @@ use crate::state::value::{Bytes, Item, Stored};
 use crate::state::{ReadContext, WriteContext};
 use alloc::vec::Vec;
 
+pub(crate) const OVERFLOW: RedisError =
+    RedisError::Other("ERR increment or decrement would overflow");
 const PAIRS: KeySpec = KeySpec::At(1, -1, 2);
 
 pub(crate) const ROWS: &[RedisCommand] = &[
@@ -329,10 +331,7 @@ fn add(
 ) -> Result<(), RedisError> {
     let old = to.get::<Bytes>(args.at(1))?;
     let old = old.map_or(Ok(0), |old| integer(old.get()))?;
-    let sum = old.checked_add(amount);
-    let sum = sum.ok_or(RedisError::Other(
-        "ERR increment or decrement would overflow",
-    ))?;
+    let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
     replace(to, args.at(1), alloc::format!("{sum}").as_bytes())?;
     reply.integer(sum);
     Ok(())

@@ -228,6 +228,25 @@ impl<'a> RespWriter<'a> {
         }
     }
 
+    /// An array of `count` names or, if `write_value` is given, of name-value pairs.
+    pub(crate) fn entries<'e, V>(
+        &mut self,
+        count: usize,
+        entries: impl Iterator<Item = (&'e [u8], V)>,
+        write_value: Option<impl Fn(&mut Self, V)>,
+    ) {
+        let Some(write_value) = write_value else {
+            self.array(count);
+            return entries.for_each(|(name, _)| self.bulk(name));
+        };
+        self.pairs(count);
+        for (name, value) in entries {
+            self.pair();
+            self.bulk(name);
+            write_value(self, value);
+        }
+    }
+
     /// An array whose length is known only when `write` has written its elements.
     pub(crate) fn array_of(&mut self, write: impl FnOnce(&mut Self) -> usize) {
         let start = self.out.as_ref().map_or(0, |out| out.len());

@@ -5,7 +5,7 @@ use super::{Phase, RedisSession, SessionContext};
 use crate::STORE_DATABASES;
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
-use crate::commands::{RedisCommand, local};
+use crate::commands::{RedisCommand, is, local};
 use crate::error::RedisError;
 use crate::number::integer;
 use crate::resp::RespVersion;
@@ -72,10 +72,6 @@ fn no_scripts(
     Err(RedisError::Other(
         "ERR scripts are not supported; use MULTI with WATCH, or SET with NX and PX for a lock",
     ))
-}
-
-fn is(arg: &[u8], option: &str) -> bool {
-    arg.eq_ignore_ascii_case(option.as_bytes())
 }
 
 impl RedisSession {

@@ -4,7 +4,7 @@ use super::{RedisSession, SessionContext};
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
 use crate::clients::RedisClients;
-use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler};
+use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler, is};
 use crate::error::RedisError;
 use crate::resp::RespWriter;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
@@ -14,10 +14,6 @@ use alloc::string::{String, ToString};
 
 /// The Redis version whose commands and errors are implemented. Clients check that it is recent enough.
 pub(crate) const VERSION: &str = "7.0.15";
-
-fn is(arg: &[u8], option: &str) -> bool {
-    arg.eq_ignore_ascii_case(option.as_bytes())
-}
 
 pub(crate) fn info(
     session: &mut RedisSession,
