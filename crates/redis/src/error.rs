@@ -3,6 +3,8 @@
 use crate::state::RestoreError;
 use core::fmt;
 
+pub type RedisResult<T = ()> = Result<T, RedisError>;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RedisError {
     Syntax,

@@ -2,7 +2,7 @@
 
 use super::{NO_KEY, RedisCommand, write};
 use crate::arguments::Arguments;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::WriteContext;
@@ -11,11 +11,7 @@ pub(crate) const ROWS: &[RedisCommand] =
     &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
 /// `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.
-fn restore(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let name = integer(args.at(1))?;
     let at = usize::try_from(integer(args.at(2))?).map_err(|_| RedisError::NotInteger)?;
     match args.len() {

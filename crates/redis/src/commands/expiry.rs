@@ -2,38 +2,24 @@
 
 use super::{KEY, RedisCommand, is, read, write};
 use crate::arguments::Arguments;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer};
 use crate::resp::RespWriter;
 use crate::state::value::Item;
 use crate::state::{ReadContext, WriteContext};
 
 pub(crate) const ROWS: &[RedisCommand] = &[
-    write("expire", -3, KEY, |to, args, reply| {
-        expire(to, args, reply, "expire", SECONDS)
-    }),
-    write("expireat", -3, KEY, |to, args, reply| {
-        expire(to, args, reply, "expireat", SECONDS.at())
-    }),
-    write("pexpire", -3, KEY, |to, args, reply| {
-        expire(to, args, reply, "pexpire", MILLISECONDS)
-    }),
+    write("expire", -3, KEY, with!(expire, "expire", SECONDS)),
+    write("expireat", -3, KEY, with!(expire, "expireat", SECONDS.at())),
+    write("pexpire", -3, KEY, with!(expire, "pexpire", MILLISECONDS)),
     write("pexpireat", -3, KEY, |to, args, reply| {
         expire(to, args, reply, "pexpireat", MILLISECONDS.at())
     }),
     write("persist", 2, KEY, persist),
-    read("ttl", 2, KEY, |from, args, reply| {
-        remaining(from, args, reply, SECONDS)
-    }),
-    read("pttl", 2, KEY, |from, args, reply| {
-        remaining(from, args, reply, MILLISECONDS)
-    }),
-    read("expiretime", 2, KEY, |from, args, reply| {
-        remaining(from, args, reply, SECONDS.at())
-    }),
-    read("pexpiretime", 2, KEY, |from, args, reply| {
-        remaining(from, args, reply, MILLISECONDS.at())
-    }),
+    read("ttl", 2, KEY, with!(remaining, SECONDS)),
+    read("pttl", 2, KEY, with!(remaining, MILLISECONDS)),
+    read("expiretime", 2, KEY, with!(remaining, SECONDS.at())),
+    read("pexpiretime", 2, KEY, with!(remaining, MILLISECONDS.at())),
 ];
 
 /// Unit and base of an expiry argument.
@@ -87,7 +73,7 @@ impl ExpiryUnit {
         arg: &[u8],
         now: u64,
         command: &'static str,
-    ) -> Result<u64, RedisError> {
+    ) -> RedisResult<u64> {
         let value = integer(arg)?;
         let expiry_ms = self.expiry_ms(value, now).filter(|_| value > 0);
         expiry_ms
@@ -97,7 +83,7 @@ impl ExpiryUnit {
 }
 
 /// Parses a blocking command's timeout into milliseconds; 0 means no timeout.
-pub(crate) fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
+pub(crate) fn timeout(arg: &[u8]) -> RedisResult<u64> {
     let invalid = RedisError::Other("ERR timeout is not a float or out of range");
     let seconds = float(arg).map_err(|_| invalid)?;
     if seconds < 0.0 {
@@ -120,7 +106,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(args: Arguments<'_>) -> Result<Self, RedisError> {
+    fn parse(args: Arguments) -> RedisResult<Self> {
         let mut conditions = Self::default();
         for arg in args {
             let condition = match () {
@@ -160,12 +146,12 @@ impl Conditions {
 }
 
 fn expire(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     name: &'static str,
     unit: ExpiryUnit,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let conditions = Conditions::parse(args.after(3))?;
     let expiry_ms = unit.expiry_ms(integer(args.at(2))?, to.now);
     let expiry_ms = expiry_ms.ok_or(RedisError::ExpireTime(name))?;
@@ -181,11 +167,7 @@ fn expire(
     Ok(())
 }
 
-fn persist(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn persist(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let key = args.at(1);
     let item = to.as_read().item(key);
     let has_expiry = item.is_some_and(|item| item.expires != Item::NEVER);
@@ -197,11 +179,11 @@ fn persist(
 }
 
 fn remaining(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     unit: ExpiryUnit,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     reply.integer(match from.item(args.at(1)) {
         None => -2,
         Some(item) if item.expires == Item::NEVER => -1,

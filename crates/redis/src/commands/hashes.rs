@@ -4,7 +4,7 @@ use super::scan::{Scan, reply_random};
 use super::strings::{OVERFLOW, add_floats};
 use super::{KEY, RedisCommand, grow, len, read, write};
 use crate::arguments::Arguments;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer};
 use crate::resp::RespWriter;
 use crate::state::legacy::DISTSTORE;
@@ -43,11 +43,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
 /// Compare-and-swap. Takes the key, the number of conditions, then field-value pairs: first the expected ones, then
 /// those to set. An empty value is an absent field. A full store rejects only additional fields, so that failed nodes
 /// can still be replaced.
-fn swap(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn swap(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let count = usize::try_from(integer(args.at(2))?)
         .ok()
         .filter(|_| to.is_legacy() && args.at(1) == DISTSTORE)
@@ -79,11 +75,7 @@ fn swap(
     Ok(())
 }
 
-fn set(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    name: &'static str,
-) -> Result<usize, RedisError> {
+fn set(to: &mut WriteContext, args: Arguments, name: &'static str) -> RedisResult<usize> {
     if !args.len().is_multiple_of(2) {
         return Err(RedisError::Arity(name));
     }
@@ -97,11 +89,7 @@ fn set(
     })
 }
 
-fn set_new(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let is_new = value(&to.as_read(), args)?.is_none();
     if is_new {
         put(to, args, args.at(3).into())?;
@@ -111,50 +99,34 @@ fn set_new(
 }
 
 /// The value of the field that the command names.
-fn value<'a>(from: &ReadContext<'a>, args: Arguments<'_>) -> Result<Option<&'a [u8]>, RedisError> {
+fn value<'a>(from: &ReadContext<'a>, args: Arguments) -> RedisResult<Option<&'a [u8]>> {
     let hash = from.get::<Hash>(args.at(1))?;
     Ok(hash
         .and_then(|hash| hash.get(args.at(2)))
         .map(|value| &**value))
 }
 
-fn put(to: &mut WriteContext, args: Arguments, value: Box<[u8]>) -> Result<(), RedisError> {
+fn put(to: &mut WriteContext, args: Arguments, value: Box<[u8]>) -> RedisResult {
     let insert = |hash: &mut Hash| Ok(hash.insert(args.at(2), value));
     to.change(args.at(1), insert).map(drop)
 }
 
-fn get(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(value(from, args)?);
     Ok(())
 }
 
-fn exists(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn exists(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.boolean(value(from, args)?.is_some());
     Ok(())
 }
 
-fn value_length(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn value_length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.count(value(from, args)?.map_or(0, <[u8]>::len));
     Ok(())
 }
 
-fn get_many(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply.array(args.len() - 2);
     for field in args.after(2) {
@@ -164,11 +136,7 @@ fn get_many(
     Ok(())
 }
 
-fn get_all(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_all(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply.map(hash.map_or(0, Hash::len));
     for (field, value) in hash.into_iter().flat_map(Hash::iter) {
@@ -178,11 +146,7 @@ fn get_all(
     Ok(())
 }
 
-fn fields(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn fields(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply.array(hash.map_or(0, Hash::len));
     hash.into_iter()
@@ -191,11 +155,7 @@ fn fields(
     Ok(())
 }
 
-fn values(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn values(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply.array(hash.map_or(0, Hash::len));
     hash.into_iter()
@@ -204,11 +164,7 @@ fn values(
     Ok(())
 }
 
-fn delete(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let deleted = to.change(args.at(1), |hash: &mut Hash| {
         Ok(args
             .after(2)
@@ -219,11 +175,7 @@ fn delete(
     Ok(())
 }
 
-fn add(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let amount = integer(args.at(3))?;
     let old = value(&to.as_read(), args)?.map_or(Ok(0), integer);
     let old = old.map_err(|_| RedisError::Other("ERR hash value is not an integer"))?;
@@ -234,11 +186,7 @@ fn add(
     Ok(())
 }
 
-fn add_float(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     float(args.at(3))?;
     let old = value(&to.as_read(), args)?.unwrap_or(b"0");
     let sum = add_floats(
@@ -251,22 +199,14 @@ fn add_float(
     put(to, args, sum.into())
 }
 
-fn random(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply_random(hash, from, args, reply, "withvalues", |reply, value| {
         reply.bulk(value)
     })
 }
 
-fn scan(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn scan(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let table = from.get::<Hash>(args.at(1))?;
     let scan = Scan::parse(args.after(2), table.is_none(), false)?;
     scan.run(from, table, reply, |field, value, reply| {

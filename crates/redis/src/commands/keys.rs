@@ -3,7 +3,7 @@
 use super::scan::Scan;
 use super::{ALL_KEYS, KEY, KeySpec, NO_KEY, RedisCommand, TWO_KEYS, is, read, write};
 use crate::arguments::Arguments;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::glob;
 use crate::number::integer;
 use crate::resp::RespWriter;
@@ -55,29 +55,17 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     read("memory", -2, KeySpec::At(2, 2, 1), memory).note("only `USAGE`"),
 ];
 
-fn delete(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.count(args.after(1).filter(|key| to.remove(key).is_some()).count());
     Ok(())
 }
 
-fn exists(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn exists(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.count(args.after(1).filter(|key| from.item(key).is_some()).count());
     Ok(())
 }
 
-fn kind(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn kind(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.status(
         from.item(args.at(1))
             .map_or("none", |item| item.value.kind()),
@@ -85,7 +73,7 @@ fn kind(
     Ok(())
 }
 
-fn rename(to: &mut WriteContext<'_>, from: &[u8], name: &[u8]) -> Result<(), RedisError> {
+fn rename(to: &mut WriteContext, from: &[u8], name: &[u8]) -> RedisResult {
     if name.len() > from.len() && to.contains(from) {
         to.check_hard_quota((name.len() - from.len()) as u64)?;
     }
@@ -94,11 +82,7 @@ fn rename(to: &mut WriteContext<'_>, from: &[u8], name: &[u8]) -> Result<(), Red
     Ok(())
 }
 
-fn keys(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn keys(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let items = from.keys.items().iter();
     let live = items.filter(|(_, item)| from.is_listed(item));
     let names = glob::filter(args.at(1), live.map(|(name, _)| name), from.budget)?;
@@ -107,11 +91,7 @@ fn keys(
     Ok(())
 }
 
-fn scan(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn scan(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let scan = Scan::parse(args.after(1), false, true)?;
     scan.run(from, Some(from.keys.items()), reply, |name, item, reply| {
         let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
@@ -123,11 +103,7 @@ fn scan(
     })
 }
 
-fn random(
-    from: &ReadContext<'_>,
-    _: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn random(from: &ReadContext, _: Arguments, reply: &mut RespWriter) -> RedisResult {
     /// Expired keys are deleted promptly, so far fewer tries usually find a live one.
     const TRIES: usize = 100;
     let mut prng = Prng::new(from.seed);
@@ -140,7 +116,7 @@ fn random(
     Ok(())
 }
 
-fn check_flush(args: Arguments<'_>) -> Result<(), RedisError> {
+fn check_flush(args: Arguments) -> RedisResult {
     let mut options = args.after(1);
     let is_known = options
         .next()
@@ -149,11 +125,7 @@ fn check_flush(args: Arguments<'_>) -> Result<(), RedisError> {
     is_valid.then_some(()).ok_or(RedisError::Syntax)
 }
 
-fn object(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn object(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let Some(item) = from.item(args.at(2)) else {
         reply.null();
         return Ok(());
@@ -183,11 +155,7 @@ fn encoding(item: &Item) -> &'static str {
     }
 }
 
-fn memory(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn memory(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     if !is(args.at(1), "usage") {
         return Err(RedisError::Other(
             "ERR unknown subcommand. Try MEMORY USAGE.",

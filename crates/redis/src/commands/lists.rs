@@ -6,31 +6,20 @@ use super::{
 };
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{integer, span};
 use crate::resp::RespWriter;
-use crate::state::list::{List, ListEnd};
+use crate::state::list::List;
+use crate::state::list::ListEnd::{self, Left, Right};
 use crate::state::{ReadContext, WriteContext};
 
 pub(crate) const ROWS: &[RedisCommand] = &[
-    grow("lpush", -3, KEY, |to, args, reply| {
-        push(to, args, reply, ListEnd::Left, false)
-    }),
-    grow("rpush", -3, KEY, |to, args, reply| {
-        push(to, args, reply, ListEnd::Right, false)
-    }),
-    grow("lpushx", -3, KEY, |to, args, reply| {
-        push(to, args, reply, ListEnd::Left, true)
-    }),
-    grow("rpushx", -3, KEY, |to, args, reply| {
-        push(to, args, reply, ListEnd::Right, true)
-    }),
-    write("lpop", -2, KEY, |to, args, reply| {
-        pop(to, args, reply, ListEnd::Left)
-    }),
-    write("rpop", -2, KEY, |to, args, reply| {
-        pop(to, args, reply, ListEnd::Right)
-    }),
+    grow("lpush", -3, KEY, with!(push, Left, false)),
+    grow("rpush", -3, KEY, with!(push, Right, false)),
+    grow("lpushx", -3, KEY, with!(push, Left, true)),
+    grow("rpushx", -3, KEY, with!(push, Right, true)),
+    write("lpop", -2, KEY, with!(pop, Left)),
+    write("rpop", -2, KEY, with!(pop, Right)),
     read("llen", 2, KEY, len::<List>),
     read("lindex", 3, KEY, index),
     read("lrange", 4, KEY, range),
@@ -42,20 +31,12 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     grow("lmove", 5, TWO_KEYS, |to, args, reply| {
         move_element(to, args, reply, end(args.at(3))?, end(args.at(4))?)
     }),
-    grow("rpoplpush", 3, TWO_KEYS, |to, args, reply| {
-        move_element(to, args, reply, ListEnd::Right, ListEnd::Left)
-    }),
+    grow("rpoplpush", 3, TWO_KEYS, with!(move_element, Right, Left)),
     write("lmpop", -4, KeySpec::Counted(1), |to, args, reply| {
         pop_many(to, args.after(1), reply)
     }),
-    write("blpop", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
-        pop_first(to, args, reply, ListEnd::Left)
-    })
-    .blocking(false, usize::MAX),
-    write("brpop", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
-        pop_first(to, args, reply, ListEnd::Right)
-    })
-    .blocking(false, usize::MAX),
+    write("blpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Left)).blocking(false, usize::MAX),
+    write("brpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Right)).blocking(false, usize::MAX),
     grow("blmove", 6, TWO_KEYS, |to, args, reply| {
         timeout(args.at(5))?;
         move_element(to, args, reply, end(args.at(3))?, end(args.at(4))?)
@@ -63,7 +44,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     .blocking(false, 1),
     grow("brpoplpush", 4, TWO_KEYS, |to, args, reply| {
         timeout(args.at(3))?;
-        move_element(to, args, reply, ListEnd::Right, ListEnd::Left)
+        move_element(to, args, reply, Right, Left)
     })
     .blocking(false, 1),
     write("blmpop", -5, KeySpec::Counted(2), |to, args, reply| {
@@ -73,10 +54,10 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     .blocking(true, usize::MAX),
 ];
 
-fn end(arg: &[u8]) -> Result<ListEnd, RedisError> {
+fn end(arg: &[u8]) -> RedisResult<ListEnd> {
     match () {
-        () if is(arg, "left") => Ok(ListEnd::Left),
-        () if is(arg, "right") => Ok(ListEnd::Right),
+        () if is(arg, "left") => Ok(Left),
+        () if is(arg, "right") => Ok(Right),
         () => Err(RedisError::Syntax),
     }
 }
@@ -92,12 +73,7 @@ fn resolve_index(list: &List, index: i64) -> Option<usize> {
 }
 
 /// Charges for comparing up to `count` elements of a list with `element`.
-fn charge_search(
-    from: &ReadContext<'_>,
-    key: &[u8],
-    element: &[u8],
-    count: usize,
-) -> Result<(), RedisError> {
+fn charge_search(from: &ReadContext, key: &[u8], element: &[u8], count: usize) -> RedisResult {
     /// Bytes that one unit of work compares.
     const COMPARED_BYTES: usize = 8;
     let Ok(Some(list)) = from.get::<List>(key) else {
@@ -110,12 +86,12 @@ fn charge_search(
 }
 
 fn push(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     end: ListEnd,
     must_exist: bool,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     if must_exist && to.get::<List>(args.at(1))?.is_none() {
         reply.integer(0);
         return Ok(());
@@ -130,16 +106,16 @@ fn push(
 
 /// Pops up to `count` elements, but no more than a reply can hold.
 fn take(
-    to: &mut WriteContext<'_>,
+    to: &mut WriteContext,
     key: &[u8],
     end: ListEnd,
     count: usize,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+    reply: &mut RespWriter,
+) -> RedisResult {
     to.change(key, |list: &mut List| {
         let count = match end {
-            ListEnd::Left => fitting(list.iter().take(count)),
-            ListEnd::Right => fitting(list.iter().rev().take(count)),
+            Left => fitting(list.iter().take(count)),
+            Right => fitting(list.iter().rev().take(count)),
         };
         reply.array(count);
         for _ in 0..count {
@@ -150,21 +126,17 @@ fn take(
 }
 
 fn pop(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     end: ListEnd,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let key = args.at(1);
     let count = match args.len() {
         2 => None,
         3 => Some(positive(args.at(2))?),
         _ => {
-            return Err(RedisError::Arity(if end == ListEnd::Left {
-                "lpop"
-            } else {
-                "rpop"
-            }));
+            return Err(RedisError::Arity(if end == Left { "lpop" } else { "rpop" }));
         }
     };
     match (to.get::<List>(key)?.is_some(), count) {
@@ -180,11 +152,7 @@ fn pop(
 }
 
 /// `LMPOP`; `args` starts at `numkeys`.
-fn pop_many(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (keys, mut options) = super::counted_keys(args)?;
     let end = end(options.next().ok_or(RedisError::Syntax)?)?;
     let count = super::pop_count(options)?;
@@ -200,11 +168,11 @@ fn pop_many(
 }
 
 fn pop_first(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     end: ListEnd,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     timeout(args.at(args.len() - 1))?;
     for key in args.first(args.len() - 1).after(1) {
         if to.get::<List>(key)?.is_some() {
@@ -220,12 +188,12 @@ fn pop_first(
 }
 
 fn move_element(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     from: ListEnd,
     into: ListEnd,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let (source, target) = (args.at(1), args.at(2));
     if to.get::<List>(source)?.is_none() {
         reply.null();
@@ -249,11 +217,7 @@ fn move_element(
     Ok(())
 }
 
-fn index(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn index(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let Some(list) = from.get::<List>(args.at(1))? else {
         reply.null();
         return Ok(());
@@ -263,11 +227,7 @@ fn index(
     Ok(())
 }
 
-fn range(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     let Some(list) = from.get::<List>(args.at(1))? else {
         reply.array(0);
@@ -279,11 +239,7 @@ fn range(
     Ok(())
 }
 
-fn set(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     to.get::<List>(args.at(1))?.ok_or(RedisError::NoSuchKey)?;
     let index = integer(args.at(2))?;
     to.change(args.at(1), |list: &mut List| {
@@ -295,11 +251,7 @@ fn set(
     Ok(())
 }
 
-fn insert(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn insert(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let offset = match args.at(2) {
         arg if is(arg, "before") => 0,
         arg if is(arg, "after") => 1,
@@ -322,11 +274,7 @@ fn insert(
     Ok(())
 }
 
-fn remove(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (count, element) = (integer(args.at(2))?, args.at(3));
     charge_search(&to.as_read(), args.at(1), element, usize::MAX)?;
     let removed = to.change(args.at(1), |list: &mut List| {
@@ -350,19 +298,15 @@ fn remove(
     Ok(())
 }
 
-fn trim(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     to.change(args.at(1), |list: &mut List| {
         let retained = span(first, last, list.len());
         for _ in retained.end..list.len() {
-            list.pop(ListEnd::Right);
+            list.pop(Right);
         }
         for _ in 0..retained.start {
-            list.pop(ListEnd::Left);
+            list.pop(Left);
         }
         Ok(())
     })?;
@@ -370,11 +314,7 @@ fn trim(
     Ok(())
 }
 
-fn position(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (mut rank, mut count, mut max_len) = (1, None, 0);
     let mut options = args.after(3);
     while let Some(option) = options.next() {

@@ -2,11 +2,11 @@
 //!
 //! Members of plain sets have score 1.
 
-use super::sets::SetOperation;
+use super::sets::SetOperation::{self, Difference, Intersection, Union};
 use super::{KeySpec, RedisCommand, grow, is, read};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::float;
 use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
@@ -16,42 +16,24 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 const SOURCES: KeySpec = KeySpec::Counted(1);
-const STORED_SOURCES: KeySpec = KeySpec::Counted(2);
+const STORE_KEYS: KeySpec = KeySpec::Counted(2);
 
 pub(crate) const ROWS: &[RedisCommand] = &[
-    read("zunion", -3, SOURCES, |from, args, reply| {
-        merge(from, args, reply, SetOperation::Union)
-    })
-    .visits(),
-    read("zinter", -3, SOURCES, |from, args, reply| {
-        merge(from, args, reply, SetOperation::Intersection)
-    })
-    .visits(),
-    read("zdiff", -3, SOURCES, |from, args, reply| {
-        merge(from, args, reply, SetOperation::Difference)
-    })
-    .visits(),
+    read("zunion", -3, SOURCES, with!(merge, Union)).visits(),
+    read("zinter", -3, SOURCES, with!(merge, Intersection)).visits(),
+    read("zdiff", -3, SOURCES, with!(merge, Difference)).visits(),
     read("zintercard", -3, SOURCES, |from, args, reply| {
         let (keys, options) = super::counted_keys(args.after(1))?;
         let merge = Merge::of(from, keys)?;
         let limit = super::length_limit(options)?;
-        let merged = merge.run(SetOperation::Intersection);
+        let merged = merge.run(Intersection);
         reply.count(merged.len().min(limit));
         Ok(())
     })
     .visits(),
-    grow("zunionstore", -4, STORED_SOURCES, |to, args, reply| {
-        store(to, args, reply, SetOperation::Union)
-    })
-    .visits(),
-    grow("zinterstore", -4, STORED_SOURCES, |to, args, reply| {
-        store(to, args, reply, SetOperation::Intersection)
-    })
-    .visits(),
-    grow("zdiffstore", -4, STORED_SOURCES, |to, args, reply| {
-        store(to, args, reply, SetOperation::Difference)
-    })
-    .visits(),
+    grow("zunionstore", -4, STORE_KEYS, with!(store, Union)).visits(),
+    grow("zinterstore", -4, STORE_KEYS, with!(store, Intersection)).visits(),
+    grow("zdiffstore", -4, STORE_KEYS, with!(store, Difference)).visits(),
 ];
 
 #[derive(Clone, Copy)]
@@ -84,7 +66,7 @@ struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    fn of(from: &ReadContext<'a>, keys: Arguments<'_>) -> Result<Self, RedisError> {
+    fn of(from: &ReadContext<'a>, keys: Arguments) -> RedisResult<Self> {
         let (mut sources, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
             let source = from.item(key).map(|item| &item.value);
@@ -107,14 +89,14 @@ impl<'a> Merge<'a> {
 
     fn parse(
         from: &ReadContext<'a>,
-        args: Arguments<'_>,
+        args: Arguments,
         operation: SetOperation,
         is_stored: bool,
-    ) -> Result<Self, RedisError> {
+    ) -> RedisResult<Self> {
         let (keys, mut options) = super::counted_keys(args)?;
         let mut merge = Self::of(from, keys)?;
         while let Some(option) = options.next() {
-            let is_plain = operation == SetOperation::Difference;
+            let is_plain = operation == Difference;
             if !is_plain && is(option, "weights") && options.len() >= keys.len() {
                 for (weight, arg) in merge.weights.iter_mut().zip(options) {
                     *weight = float(arg)
@@ -148,7 +130,7 @@ impl<'a> Merge<'a> {
                     Some((old, count)) => {
                         (*old, *count) = (self.aggregate.join(*old, score), *count + 1)
                     }
-                    None if operation == SetOperation::Union || index == 0 => {
+                    None if operation == Union || index == 0 => {
                         members.insert(member, (score, 1));
                     }
                     None => {}
@@ -163,9 +145,9 @@ impl<'a> Merge<'a> {
             }
         }
         let is_in = |count| match operation {
-            SetOperation::Union => true,
-            SetOperation::Intersection => count == self.sources.len(),
-            SetOperation::Difference => count == 1,
+            Union => true,
+            Intersection => count == self.sources.len(),
+            Difference => count == 1,
         };
         let members = members.into_iter().filter(|(_, (_, count))| is_in(*count));
         let mut result: Vec<_> = members
@@ -178,11 +160,11 @@ impl<'a> Merge<'a> {
 }
 
 fn merge(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     operation: SetOperation,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let merge = Merge::parse(from, args.after(1), operation, false)?;
     let result = merge.run(operation);
     let write_score = merge.has_scores.then_some(RespWriter::double);
@@ -191,11 +173,11 @@ fn merge(
 }
 
 fn store(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     operation: SetOperation,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let members = Merge::parse(&to.as_read(), args.after(2), operation, true)?.run(operation);
     to.check_quota(
         members

@@ -2,6 +2,13 @@
 //!
 //! Argument checks, `COMMAND` and `docs/guide/store.md` are derived from it.
 
+/// A handler that calls `$run` with additional arguments.
+macro_rules! with {
+    ($run:ident, $($extra:expr),+) => {
+        |context, args, reply| $run(context, args, reply, $($extra),+)
+    };
+}
+
 mod backups;
 mod expiry;
 mod hashes;
@@ -17,26 +24,19 @@ mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
-use crate::clients::RedisClients;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;
-use crate::session::{self, RedisSession, SessionContext};
+use crate::session::{self, RedisSession, SessionCall};
 use crate::state::value::Stored;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub(crate) use expiry::timeout;
 
 /// Handlers get all arguments, starting with the command's name.
-type Read = fn(&ReadContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
-type Write =
-    fn(&mut WriteContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
-type SessionFn = fn(
-    &mut RedisSession,
-    Arguments<'_>,
-    &SessionContext<'_>,
-    &mut RedisClients,
-) -> Result<(), RedisError>;
+type Read = fn(&ReadContext, Arguments, &mut RespWriter) -> RedisResult;
+type Write = fn(&mut WriteContext, Arguments, &mut RespWriter) -> RedisResult;
+type SessionFn = fn(&mut RedisSession, SessionCall) -> RedisResult;
 
 #[derive(Clone, Copy)]
 pub enum RedisHandler {
@@ -157,7 +157,7 @@ impl RedisCommand {
     }
 
     /// Estimates the number of elements that the command will visit.
-    pub(crate) fn work(&self, keys: &Keyspace, args: Arguments<'_>) -> usize {
+    pub(crate) fn work(&self, keys: &Keyspace, args: Arguments) -> usize {
         /// Number of moves that cost as much as one visit.
         const MOVES_PER_VISIT: usize = 128;
         let length = |key| keys.items().get(key).map_or(0, |item| item.value.len());
@@ -184,7 +184,7 @@ impl RedisCommand {
         }
     }
 
-    pub const fn check_arity(&self, count: usize) -> Result<(), RedisError> {
+    pub const fn check_arity(&self, count: usize) -> RedisResult {
         let min = self.arity.unsigned_abs() as usize;
         if count == min || (self.arity < 0 && count > min) {
             Ok(())
@@ -296,21 +296,17 @@ pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
 }
 
 /// Parses a count of at least `min`; fails with `error` otherwise.
-fn at_least(min: i64, arg: &[u8], error: &'static str) -> Result<usize, RedisError> {
+fn at_least(min: i64, arg: &[u8], error: &'static str) -> RedisResult<usize> {
     let count = integer(arg).ok().filter(|count| *count >= min);
     Ok(count.ok_or(RedisError::Other(error))? as usize)
 }
 
-fn positive(arg: &[u8]) -> Result<usize, RedisError> {
+fn positive(arg: &[u8]) -> RedisResult<usize> {
     at_least(0, arg, "ERR value is out of range, must be positive")
 }
 
 /// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
-fn len<T: Stored>(
-    from: &ReadContext,
-    args: Arguments,
-    reply: &mut RespWriter,
-) -> Result<(), RedisError> {
+fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let value = from.item(args.at(1)).map(|item| &item.value);
     let length = value.map_or(Some(0), |it| T::of(it).map(|_| it.len()));
     reply.count(length.ok_or(RedisError::WrongType)?);
@@ -330,7 +326,7 @@ fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
 }
 
 /// Splits `numkeys key... arg...` into keys and other arguments.
-fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), RedisError> {
+fn counted_keys(args: Arguments<'_>) -> RedisResult<(Arguments<'_>, Arguments<'_>)> {
     let count = at_least(1, args.at(0), "ERR numkeys should be greater than 0")?;
     let rest = args.after(1);
     if count > rest.len() {
@@ -340,7 +336,7 @@ fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), R
 }
 
 /// Parses the `COUNT` option of `LMPOP` and `ZMPOP`.
-fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
+fn pop_count(mut options: Arguments) -> RedisResult<usize> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(1),
         (Some(option), Some(count), None) if is(option, "count") => {
@@ -351,7 +347,7 @@ fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
 }
 
 /// Parses the `LIMIT` option of `SINTERCARD` and `ZINTERCARD`; 0 means no limit.
-fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
+fn length_limit(mut options: Arguments) -> RedisResult<usize> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(usize::MAX),
         (Some(option), Some(limit), None) if is(option, "limit") => {

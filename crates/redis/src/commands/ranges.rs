@@ -5,7 +5,7 @@
 use super::{KEY, RedisCommand, TWO_KEYS, grow, is, read, write};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
@@ -14,42 +14,17 @@ use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 
 pub(crate) const ROWS: &[RedisCommand] = &[
-    read("zrange", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Index, false)
-    }),
-    read("zrevrange", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Index, true)
-    }),
-    read("zrangebyscore", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Score, false)
-    }),
-    read("zrevrangebyscore", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Score, true)
-    }),
-    read("zrangebylex", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Member, false)
-    }),
-    read("zrevrangebylex", -4, KEY, |from, args, reply| {
-        reply_range(from, args, reply, By::Member, true)
-    }),
-    read("zcount", 4, KEY, |from, args, reply| {
-        count(from, args, reply, By::Score)
-    }),
-    read("zlexcount", 4, KEY, |from, args, reply| {
-        count(from, args, reply, By::Member)
-    }),
-    write("zremrangebyrank", 4, KEY, |to, args, reply| {
-        remove(to, args, reply, By::Index)
-    })
-    .moves(),
-    write("zremrangebyscore", 4, KEY, |to, args, reply| {
-        remove(to, args, reply, By::Score)
-    })
-    .moves(),
-    write("zremrangebylex", 4, KEY, |to, args, reply| {
-        remove(to, args, reply, By::Member)
-    })
-    .moves(),
+    read("zrange", -4, KEY, with!(range, By::Index, false)),
+    read("zrevrange", -4, KEY, with!(range, By::Index, true)),
+    read("zrangebyscore", -4, KEY, with!(range, By::Score, false)),
+    read("zrevrangebyscore", -4, KEY, with!(range, By::Score, true)),
+    read("zrangebylex", -4, KEY, with!(range, By::Member, false)),
+    read("zrevrangebylex", -4, KEY, with!(range, By::Member, true)),
+    read("zcount", 4, KEY, with!(count, By::Score)),
+    read("zlexcount", 4, KEY, with!(count, By::Member)),
+    write("zremrangebyrank", 4, KEY, with!(remove, By::Index)).moves(),
+    write("zremrangebyscore", 4, KEY, with!(remove, By::Score)).moves(),
+    write("zremrangebylex", 4, KEY, with!(remove, By::Member)).moves(),
     grow("zrangestore", -5, TWO_KEYS, store).visits(),
 ];
 
@@ -77,7 +52,7 @@ enum Bound<'a> {
 }
 
 impl<'a> Bound<'a> {
-    fn parse(arg: &'a [u8], by: By) -> Result<Self, RedisError> {
+    fn parse(arg: &'a [u8], by: By) -> RedisResult<Self> {
         let invalid = RedisError::Other("ERR min or max not valid string range item");
         Ok(match (by, arg) {
             (By::Index, _) => Self::Index(integer(arg)?),
@@ -128,7 +103,7 @@ struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    fn new(first: &'a [u8], last: &'a [u8], by: By) -> Result<Self, RedisError> {
+    fn new(first: &'a [u8], last: &'a [u8], by: By) -> RedisResult<Self> {
         Ok(Self {
             first: Bound::parse(first, by)?,
             last: Bound::parse(last, by)?,
@@ -144,7 +119,7 @@ impl<'a> Selection<'a> {
         mut by: By,
         mut is_reversed: bool,
         is_general: bool,
-    ) -> Result<Self, RedisError> {
+    ) -> RedisResult<Self> {
         let (mut limit, mut has_scores) = (None, false);
         let mut options = args.after(2);
         while let Some(option) = options.next() {
@@ -214,13 +189,13 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn reply_range(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+fn range(
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     by: By,
     is_reversed: bool,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let is_general = is(args.at(0), "zrange");
     let selection = Selection::parse(args.after(2), by, is_reversed, is_general)?;
     let Some(sorted) = from.get::<Sorted>(args.at(1))? else {
@@ -236,24 +211,14 @@ fn reply_range(
     Ok(())
 }
 
-fn count(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-    by: By,
-) -> Result<(), RedisError> {
+fn count(from: &ReadContext, args: Arguments, reply: &mut RespWriter, by: By) -> RedisResult {
     let selection = Selection::new(args.at(2), args.at(3), by)?;
     let sorted = from.get::<Sorted>(args.at(1))?;
     reply.count(sorted.map_or(0, |sorted| selection.ranks(sorted).len()));
     Ok(())
 }
 
-fn remove(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-    by: By,
-) -> Result<(), RedisError> {
+fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, by: By) -> RedisResult {
     let selection = Selection::new(args.at(2), args.at(3), by)?;
     let removed = to.change(args.at(1), |sorted: &mut Sorted| {
         let ranks = selection.ranks(sorted);
@@ -264,11 +229,7 @@ fn remove(
     Ok(())
 }
 
-fn store(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let selection = Selection::parse(args.after(3), By::Index, false, true)?;
     if selection.has_scores {
         return Err(RedisError::Syntax);

@@ -3,7 +3,7 @@
 use super::is;
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::glob;
 use crate::number::integer;
 use crate::resp::RespWriter;
@@ -30,7 +30,7 @@ impl<'a> Scan<'a> {
         mut args: Arguments<'a>,
         is_empty: bool,
         has_kind: bool,
-    ) -> Result<Self, RedisError> {
+    ) -> RedisResult<Self> {
         let cursor = core::str::from_utf8(args.next().unwrap_or_default());
         let cursor = cursor.ok().and_then(|cursor| cursor.parse().ok());
         let mut scan = Self {
@@ -61,11 +61,11 @@ impl<'a> Scan<'a> {
     /// elements.
     pub(crate) fn run<V: Weight>(
         &self,
-        from: &ReadContext<'_>,
+        from: &ReadContext,
         table: Option<&Table<V>>,
-        reply: &mut RespWriter<'_>,
-        mut write: impl FnMut(&[u8], &V, &mut RespWriter<'_>) -> usize,
-    ) -> Result<(), RedisError> {
+        reply: &mut RespWriter,
+        mut write: impl FnMut(&[u8], &V, &mut RespWriter) -> usize,
+    ) -> RedisResult {
         let (mut visited, mut found) = (Vec::new(), Vec::new());
         let next = table.map_or(0, |table| {
             table.scan(self.cursor, self.count, &mut |name, value| {
@@ -93,12 +93,12 @@ impl<'a> Scan<'a> {
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`. A negative count allows duplicates; `option` adds the values.
 pub(crate) fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     option: &str,
     write_value: impl Fn(&mut RespWriter, &V),
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let mut prng = Prng::new(from.seed);
     if args.len() == 2 {
         let pick = table.and_then(|table| table.pick(&mut prng));

@@ -6,12 +6,13 @@ use super::{
 };
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::table::Weight;
 use crate::state::value::{Item, Set, Stored};
 use crate::state::{ReadContext, WriteContext};
+use SetOperation::{Difference, Intersection, Union};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -33,37 +34,17 @@ pub(crate) const ROWS: &[RedisCommand] = &[
         Ok(())
     }),
     read("scard", 2, KEY, len::<Set>),
-    read("smembers", 2, KEY, |from, args, reply| {
-        combine(from, args, reply, SetOperation::Union)
-    }),
+    read("smembers", 2, KEY, with!(combine, Union)),
     write("spop", -2, KEY, pop).visits(),
     read("srandmember", -2, KEY, random).visits(),
     grow("smove", 4, TWO_KEYS, move_member),
-    read("sunion", -2, ALL_KEYS, |from, args, reply| {
-        combine(from, args, reply, SetOperation::Union)
-    })
-    .visits(),
-    read("sinter", -2, ALL_KEYS, |from, args, reply| {
-        combine(from, args, reply, SetOperation::Intersection)
-    })
-    .visits(),
-    read("sdiff", -2, ALL_KEYS, |from, args, reply| {
-        combine(from, args, reply, SetOperation::Difference)
-    })
-    .visits(),
+    read("sunion", -2, ALL_KEYS, with!(combine, Union)).visits(),
+    read("sinter", -2, ALL_KEYS, with!(combine, Intersection)).visits(),
+    read("sdiff", -2, ALL_KEYS, with!(combine, Difference)).visits(),
     read("sintercard", -3, KeySpec::Counted(1), intersection_length).visits(),
-    grow("sunionstore", -3, ALL_KEYS, |to, args, reply| {
-        store(to, args, reply, SetOperation::Union)
-    })
-    .visits(),
-    grow("sinterstore", -3, ALL_KEYS, |to, args, reply| {
-        store(to, args, reply, SetOperation::Intersection)
-    })
-    .visits(),
-    grow("sdiffstore", -3, ALL_KEYS, |to, args, reply| {
-        store(to, args, reply, SetOperation::Difference)
-    })
-    .visits(),
+    grow("sunionstore", -3, ALL_KEYS, with!(store, Union)).visits(),
+    grow("sinterstore", -3, ALL_KEYS, with!(store, Intersection)).visits(),
+    grow("sdiffstore", -3, ALL_KEYS, with!(store, Difference)).visits(),
     read("sscan", -3, KEY, |from, args, reply| {
         let table = from.get::<Set>(args.at(1))?;
         let scan = Scan::parse(args.after(2), table.is_none(), false)?;
@@ -84,9 +65,9 @@ pub(crate) enum SetOperation {
 
 fn members<'a>(
     from: &ReadContext<'a>,
-    keys: Arguments<'_>,
+    keys: Arguments,
     operation: SetOperation,
-) -> Result<Vec<&'a [u8]>, RedisError> {
+) -> RedisResult<Vec<&'a [u8]>> {
     let sets = keys
         .map(|key| from.get::<Set>(key))
         .collect::<Result<Vec<_>, _>>()?;
@@ -98,8 +79,8 @@ fn members<'a>(
     let bytes = |set: &Option<&Set>| set.map_or(0, Set::bytes);
     let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
     let visited_bytes = match operation {
-        SetOperation::Intersection => smallest.map_or(0, bytes) * sets.len(),
-        SetOperation::Union | SetOperation::Difference => sets.iter().map(bytes).sum(),
+        Intersection => smallest.map_or(0, bytes) * sets.len(),
+        Union | Difference => sets.iter().map(bytes).sum(),
     };
     from.budget.charge(TREE_WORK * visited_bytes)?;
     let all = |sets: &[Option<&'a Set>]| {
@@ -109,15 +90,15 @@ fn members<'a>(
         all
     };
     Ok(match operation {
-        SetOperation::Union => all(&sets).into_iter().collect(),
-        SetOperation::Intersection => {
+        Union => all(&sets).into_iter().collect(),
+        Intersection => {
             let contains = |set: &Option<&Set>, member| set.is_some_and(|set| set.contains(member));
             let candidates = smallest.into_iter().flat_map(|set| of(*set));
             candidates
                 .filter(|member| sets.iter().all(|set| contains(set, member)))
                 .collect()
         }
-        SetOperation::Difference => {
+        Difference => {
             let (first, others) = sets.split_first().ok_or(RedisError::Syntax)?;
             let others = all(others);
             of(*first)
@@ -128,11 +109,11 @@ fn members<'a>(
 }
 
 fn combine(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     operation: SetOperation,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let members = members(from, args.after(1), operation)?;
     reply.set(members.len());
     members.iter().for_each(|member| reply.bulk(member));
@@ -140,11 +121,11 @@ fn combine(
 }
 
 fn store(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     operation: SetOperation,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let members = members(&to.as_read(), args.after(2), operation)?;
     to.check_quota(
         members
@@ -161,11 +142,7 @@ fn store(
     Ok(())
 }
 
-fn intersection_length(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn intersection_length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     if integer(args.at(1)).is_ok_and(|count| count > args.len() as i64 - 2) {
         return Err(RedisError::Other(
             "ERR Number of keys can't be greater than number of args",
@@ -173,16 +150,12 @@ fn intersection_length(
     }
     let (keys, options) = super::counted_keys(args.after(1))?;
     let limit = super::length_limit(options)?;
-    let length = members(from, keys, SetOperation::Intersection)?.len();
+    let length = members(from, keys, Intersection)?.len();
     reply.count(length.min(limit));
     Ok(())
 }
 
-fn add(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let added = to.change(args.at(1), |set: &mut Set| {
         Ok(args
             .after(2)
@@ -193,11 +166,7 @@ fn add(
     Ok(())
 }
 
-fn remove(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let removed = to.change(args.at(1), |set: &mut Set| {
         Ok(args
             .after(2)
@@ -208,11 +177,7 @@ fn remove(
     Ok(())
 }
 
-fn pop(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let mut prng = Prng::new(to.seed);
     let count = match args.len() {
         2 => None,
@@ -242,11 +207,7 @@ fn pop(
     })
 }
 
-fn random(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let set = from.get::<Set>(args.at(1))?;
     if args.len() > 3 {
         return Err(RedisError::Syntax);
@@ -254,11 +215,7 @@ fn random(
     reply_random(set, from, args, reply, "", |_, ()| {})
 }
 
-fn move_member(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn move_member(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (source, target, member) = (args.at(1), args.at(2), args.at(3));
     let Some(set) = to.get::<Set>(source)? else {
         reply.integer(0);

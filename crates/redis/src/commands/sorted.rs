@@ -6,11 +6,12 @@ use super::{
     write,
 };
 use crate::arguments::Arguments;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float};
 use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
 use crate::state::{ReadContext, WriteContext};
+use Side::{Highest, Lowest};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -48,29 +49,15 @@ pub(crate) const ROWS: &[RedisCommand] = &[
         reply.array(args.len() - 2);
         scores(from.get(args.at(1))?, args.after(2), reply)
     }),
-    read("zrank", 3, KEY, |from, args, reply| {
-        rank(from, args, reply, false)
-    }),
-    read("zrevrank", 3, KEY, |from, args, reply| {
-        rank(from, args, reply, true)
-    }),
-    write("zpopmin", -2, KEY, |to, args, reply| {
-        pop(to, args, reply, Side::Lowest)
-    }),
-    write("zpopmax", -2, KEY, |to, args, reply| {
-        pop(to, args, reply, Side::Highest)
-    }),
+    read("zrank", 3, KEY, with!(rank, false)),
+    read("zrevrank", 3, KEY, with!(rank, true)),
+    write("zpopmin", -2, KEY, with!(pop, Lowest)),
+    write("zpopmax", -2, KEY, with!(pop, Highest)),
     write("zmpop", -4, KeySpec::Counted(1), |to, args, reply| {
         pop_many(to, args.after(1), reply)
     }),
-    write("bzpopmin", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
-        pop_first(to, args, reply, Side::Lowest)
-    })
-    .blocking(false, usize::MAX),
-    write("bzpopmax", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
-        pop_first(to, args, reply, Side::Highest)
-    })
-    .blocking(false, usize::MAX),
+    write("bzpopmin", -3, KEYS_AND_TIMEOUT, with!(pop_first, Lowest)).blocking(false, usize::MAX),
+    write("bzpopmax", -3, KEYS_AND_TIMEOUT, with!(pop_first, Highest)).blocking(false, usize::MAX),
     write("bzmpop", -5, KeySpec::Counted(2), |to, args, reply| {
         timeout(args.at(1))?;
         pop_many(to, args.after(2), reply)
@@ -103,7 +90,7 @@ struct Conditions {
 
 impl Conditions {
     /// Consumes the options, leaving the score-member pairs in `args`.
-    fn parse(args: &mut Arguments<'_>) -> Result<Self, RedisError> {
+    fn parse(args: &mut Arguments) -> RedisResult<Self> {
         let mut conditions = Self::default();
         loop {
             let condition = match args.at(0) {
@@ -147,7 +134,7 @@ impl Conditions {
     }
 
     /// The new score of a member; `None` leaves it as it is.
-    fn apply(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, RedisError> {
+    fn apply(&self, old: Option<f64>, score: f64) -> RedisResult<Option<f64>> {
         let Some(old) = old else {
             return Ok((!self.is_old).then_some(score));
         };
@@ -163,12 +150,12 @@ impl Conditions {
 }
 
 fn change_score(
-    to: &mut WriteContext<'_>,
+    to: &mut WriteContext,
     key: &[u8],
     member: &[u8],
     score: f64,
     conditions: &Conditions,
-) -> Result<Option<f64>, RedisError> {
+) -> RedisResult<Option<f64>> {
     to.change(key, |sorted: &mut Sorted| {
         let new = conditions.apply(sorted.score(member), score)?;
         new.map(|new| sorted.insert(member, new));
@@ -176,11 +163,7 @@ fn change_score(
     })
 }
 
-fn add(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let mut pairs = args.after(2);
     let conditions = Conditions::parse(&mut pairs)?;
     for score in pairs.step_by(2) {
@@ -217,11 +200,7 @@ fn add(
     Ok(())
 }
 
-fn scores(
-    sorted: Option<&Sorted>,
-    members: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn scores(sorted: Option<&Sorted>, members: Arguments, reply: &mut RespWriter) -> RedisResult {
     for member in members {
         match sorted.and_then(|sorted| sorted.score(member)) {
             Some(score) => reply.double(score),
@@ -232,11 +211,11 @@ fn scores(
 }
 
 fn rank(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     is_reversed: bool,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let sorted = from.get::<Sorted>(args.at(1))?;
     match sorted.and_then(|sorted| Some((sorted.rank(args.at(2))?, sorted.len()))) {
         Some((rank, length)) => reply.count(if is_reversed { length - 1 - rank } else { rank }),
@@ -255,29 +234,19 @@ enum Side {
 type Members = Vec<(Box<[u8]>, f64)>;
 
 /// Removes up to `count` members, but no more than a reply can hold.
-fn take(
-    to: &mut WriteContext<'_>,
-    key: &[u8],
-    side: Side,
-    count: usize,
-) -> Result<Members, RedisError> {
+fn take(to: &mut WriteContext, key: &[u8], side: Side, count: usize) -> RedisResult<Members> {
     to.change(key, |sorted: &mut Sorted| {
         let count = match side {
-            Side::Lowest => fitting(sorted.iter().take(count).map(|(member, _)| member)),
-            Side::Highest => fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
+            Lowest => fitting(sorted.iter().take(count).map(|(member, _)| member)),
+            Highest => fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
         };
         Ok((0..count)
-            .filter_map(|_| sorted.pop(side == Side::Highest))
+            .filter_map(|_| sorted.pop(side == Highest))
             .collect())
     })
 }
 
-fn pop(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-    side: Side,
-) -> Result<(), RedisError> {
+fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, side: Side) -> RedisResult {
     let has_count = args.len() == 3;
     let count = match args.len() {
         2 => 1,
@@ -301,15 +270,11 @@ fn pop(
 }
 
 /// `ZMPOP`; `args` starts at `numkeys`.
-fn pop_many(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (keys, mut options) = super::counted_keys(args)?;
     let side = match options.next().unwrap_or_default() {
-        arg if is(arg, "min") => Side::Lowest,
-        arg if is(arg, "max") => Side::Highest,
+        arg if is(arg, "min") => Lowest,
+        arg if is(arg, "max") => Highest,
         _ => return Err(RedisError::Syntax),
     };
     let count = super::pop_count(options)?;
@@ -333,11 +298,11 @@ fn pop_many(
 }
 
 fn pop_first(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     side: Side,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     timeout(args.at(args.len() - 1))?;
     for key in args.first(args.len() - 1).after(1) {
         if to.get::<Sorted>(key)?.is_some() {
@@ -354,11 +319,7 @@ fn pop_first(
     Ok(())
 }
 
-fn random(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let scores = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
     reply_random(scores, from, args, reply, "withscores", |reply, score| {
         reply.double(*score)

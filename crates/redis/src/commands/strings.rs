@@ -6,7 +6,7 @@ use crate::STORE_STRING_BYTES_MAX;
 use crate::arguments::Arguments;
 use crate::budget::{BYTE_WORK, Budget};
 use crate::decimal;
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::value::{Bytes, Item, Stored};
@@ -21,9 +21,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     read("get", 2, KEY, get),
     grow("set", -3, KEY, set),
     grow("setnx", 3, KEY, set_new),
-    grow("setex", 4, KEY, |to, args, reply| {
-        set_expiring(to, args, reply, "setex", SECONDS)
-    }),
+    grow("setex", 4, KEY, with!(set_expiring, "setex", SECONDS)),
     grow("psetex", 4, KEY, |to, args, reply| {
         set_expiring(to, args, reply, "psetex", MILLISECONDS)
     }),
@@ -38,8 +36,8 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     read("getrange", 4, KEY, range),
     read("substr", 4, KEY, range),
     grow("setrange", 4, KEY, set_range),
-    grow("incr", 2, KEY, |to, args, reply| add(to, args, reply, 1)),
-    grow("decr", 2, KEY, |to, args, reply| add(to, args, reply, -1)),
+    grow("incr", 2, KEY, with!(add, 1)),
+    grow("decr", 2, KEY, with!(add, -1)),
     grow("incrby", 3, KEY, |to, args, reply| {
         add(to, args, reply, integer(args.at(2))?)
     }),
@@ -56,11 +54,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
         .note("adds decimal numbers exactly, where Redis rounds to 17 digits"),
 ];
 
-fn get(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(from.get::<Bytes>(args.at(1))?.map(Bytes::get));
     Ok(())
 }
@@ -74,7 +68,7 @@ struct SetOptions {
 }
 
 impl SetOptions {
-    fn parse(mut args: Arguments<'_>, now: u64) -> Result<Self, RedisError> {
+    fn parse(mut args: Arguments, now: u64) -> RedisResult<Self> {
         let mut options = Self {
             must_exist: None,
             expires: Some(Item::NEVER),
@@ -101,11 +95,7 @@ impl SetOptions {
     }
 }
 
-fn set(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (key, value) = (args.at(1), args.at(2));
     let options = SetOptions::parse(args.after(3), to.now)?;
     if options.returns_old {
@@ -127,11 +117,7 @@ fn set(
     Ok(())
 }
 
-fn set_new(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let is_new = !to.contains(args.at(1));
     if is_new {
         to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
@@ -141,43 +127,31 @@ fn set_new(
 }
 
 fn set_expiring(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
     name: &'static str,
     unit: ExpiryUnit,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     let expires = unit.parse_expiry(args.at(2), to.now, name)?;
     to.put(args.at(1), Bytes::new(args.at(3)).into_value(), expires);
     reply.ok();
     Ok(())
 }
 
-fn get_set(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
     to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
     Ok(())
 }
 
-fn get_delete(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
     to.remove(args.at(1));
     Ok(())
 }
 
-fn get_expiring(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_expiring(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let mut options = args.after(2);
     let change = match (options.next(), options.next(), options.next()) {
         (None, ..) => None,
@@ -202,11 +176,7 @@ fn get_expiring(
     Ok(())
 }
 
-fn get_many(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.array(args.len() - 1);
     for key in args.after(1) {
         reply.bulk_or_null(from.get::<Bytes>(key).ok().flatten().map(Bytes::get));
@@ -214,17 +184,13 @@ fn get_many(
     Ok(())
 }
 
-fn put_all(to: &mut WriteContext<'_>, mut pairs: Arguments<'_>) {
+fn put_all(to: &mut WriteContext, mut pairs: Arguments) {
     while let (Some(key), Some(value)) = (pairs.next(), pairs.next()) {
         to.put(key, Bytes::new(value).into_value(), Item::NEVER);
     }
 }
 
-fn set_many(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     if args.len().is_multiple_of(2) {
         return Err(RedisError::Arity("mset"));
     }
@@ -233,11 +199,7 @@ fn set_many(
     Ok(())
 }
 
-fn set_many_new(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set_many_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     if args.len().is_multiple_of(2) {
         return Err(RedisError::Arity("msetnx"));
     }
@@ -249,11 +211,7 @@ fn set_many_new(
     Ok(())
 }
 
-fn append(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn append(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let length = to.change(args.at(1), |value: &mut Bytes| {
         write_at(value, value.get().len(), args.at(2))
     })?;
@@ -261,7 +219,7 @@ fn append(
     Ok(())
 }
 
-fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> Result<usize, RedisError> {
+fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> RedisResult<usize> {
     if at.saturating_add(bytes.len()) > STORE_STRING_BYTES_MAX {
         return Err(RedisError::LongString);
     }
@@ -269,21 +227,13 @@ fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> Result<usize, RedisEr
     Ok(value.get().len())
 }
 
-fn length(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let value = from.get::<Bytes>(args.at(1))?;
     reply.count(value.map_or(0, |value| value.get().len()));
     Ok(())
 }
 
-fn range(
-    from: &ReadContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     let value = from.get::<Bytes>(args.at(1))?.map_or(&[][..], Bytes::get);
     // Redis clamps an end before the string to its first byte, unless both indexes are negative and reversed.
@@ -298,11 +248,7 @@ fn range(
     Ok(())
 }
 
-fn set_range(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn set_range(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (key, bytes) = (args.at(1), args.at(3));
     let at = usize::try_from(integer(args.at(2))?);
     let at = at.map_err(|_| RedisError::Other("ERR offset is out of range"))?;
@@ -316,19 +262,14 @@ fn set_range(
 }
 
 /// Sets a string and keeps its expiry.
-fn replace(to: &mut WriteContext<'_>, key: &[u8], text: &[u8]) -> Result<(), RedisError> {
+fn replace(to: &mut WriteContext, key: &[u8], text: &[u8]) -> RedisResult {
     to.change(key, |value: &mut Bytes| {
         *value = Bytes::new(text);
         Ok(())
     })
 }
 
-fn add(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-    amount: i64,
-) -> Result<(), RedisError> {
+fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, amount: i64) -> RedisResult {
     let old = to.get::<Bytes>(args.at(1))?;
     let old = old.map_or(Ok(0), |old| integer(old.get()))?;
     let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
@@ -337,11 +278,7 @@ fn add(
     Ok(())
 }
 
-fn add_float(
-    to: &mut WriteContext<'_>,
-    args: Arguments<'_>,
-    reply: &mut RespWriter<'_>,
-) -> Result<(), RedisError> {
+fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let old = to.get::<Bytes>(args.at(1))?.map_or(&b"0"[..], Bytes::get);
     let sum = add_floats(to.budget, old, args.at(2), RedisError::NotFloat)?;
     replace(to, args.at(1), &sum)?;
@@ -355,7 +292,7 @@ pub(crate) fn add_floats(
     old: &[u8],
     amount: &[u8],
     invalid: RedisError,
-) -> Result<Vec<u8>, RedisError> {
+) -> RedisResult<Vec<u8>> {
     budget.charge(BYTE_WORK * old.len())?;
     let sum = float(amount)? + float(old).map_err(|_| invalid)?;
     if !sum.is_finite() {

@@ -1,12 +1,11 @@
 //! Commands about the connection itself.
 
 use super::describe;
-use super::{Phase, RedisSession, SessionContext};
+use super::{Phase, RedisSession, SessionCall, SessionContext};
 use crate::STORE_DATABASES;
-use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{RedisCommand, is, local};
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespVersion;
 use alloc::format;
@@ -16,12 +15,12 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     local("auth", -2, auth),
     local("hello", -1, hello),
     local("ping", -1, ping),
-    local("echo", 2, |session, args, _, _| {
-        session.reply().bulk(args.at(1));
+    local("echo", 2, |session, call| {
+        session.reply().bulk(call.args.at(1));
         Ok(())
     }),
     local("select", 2, select),
-    local("quit", -1, |session, _, _, _| {
+    local("quit", -1, |session, _| {
         session.reply().ok();
         session.phase = Phase::Closing;
         Ok(())
@@ -32,13 +31,13 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     local("config", -2, describe::config).note("only `GET`, of a few settings"),
     local("info", -1, describe::info),
     local("time", 1, time),
-    local("wait", 3, |session, args, node, _| {
-        integer(args.at(1)).and(integer(args.at(2)))?;
-        session.reply().integer(node.replicas.into());
+    local("wait", 3, |session, call| {
+        integer(call.args.at(1)).and(integer(call.args.at(2)))?;
+        session.reply().integer(call.node.replicas.into());
         Ok(())
     })
     .note("returns at once: what was answered is on the disks of a majority of the nodes"),
-    local("role", 1, |session, _, _, _| {
+    local("role", 1, |session, _| {
         let mut reply = session.reply();
         reply.array(3);
         reply.bulk(b"master");
@@ -63,12 +62,7 @@ pub(crate) fn is_allowed_before_auth(command: &RedisCommand) -> bool {
     ["auth", "hello", "quit", "reset"].contains(&command.name)
 }
 
-fn no_scripts(
-    _: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn no_scripts(_: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     Err(RedisError::Other(
         "ERR scripts are not supported; use MULTI with WATCH, or SET with NX and PX for a lock",
     ))
@@ -95,7 +89,7 @@ impl RedisSession {
         password: &[u8],
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
-    ) -> Result<(), RedisError> {
+    ) -> RedisResult {
         let is_valid = node
             .password
             .is_none_or(|expected| expected.matches(password));
@@ -122,34 +116,24 @@ impl RedisSession {
     }
 }
 
-fn auth(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    node: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
-    let (user, password) = match args.len() {
-        2 => (&b"default"[..], args.at(1)),
-        3 => (args.at(1), args.at(2)),
+fn auth(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let (user, password) = match call.args.len() {
+        2 => (&b"default"[..], call.args.at(1)),
+        3 => (call.args.at(1), call.args.at(2)),
         _ => return Err(RedisError::Syntax),
     };
-    if node.password.is_none() && args.len() == 2 {
+    if call.node.password.is_none() && call.args.len() == 2 {
         return Err(RedisError::Other(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         ));
     }
-    session.log_in(user, password, node, clients)?;
+    session.log_in(user, password, call.node, call.clients)?;
     session.reply().ok();
     Ok(())
 }
 
-fn hello(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    node: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
-    let mut options = args.after(1);
+fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let mut options = call.args.after(1);
     let protocol = match options.next().map(integer) {
         None => session.protocol,
         Some(Ok(2)) => RespVersion::Resp2,
@@ -166,14 +150,14 @@ fn hello(
         if is(option, "auth") && options.len() >= 2 {
             let (user, password) = (options.at(0), options.at(1));
             options = options.after(2);
-            session.log_in(user, password, node, clients)?;
+            session.log_in(user, password, call.node, call.clients)?;
         } else if is(option, "setname") && options.len() >= 1 {
             name = options.next();
         } else {
             return Err(RedisError::Other("ERR Syntax error in HELLO option"));
         }
     }
-    if node.password.is_some() && !session.is_authenticated {
+    if call.node.password.is_some() && !session.is_authenticated {
         return Err(RedisError::Other(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
@@ -202,13 +186,8 @@ fn hello(
     Ok(())
 }
 
-fn ping(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
-    if args.len() > 2 {
+fn ping(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    if call.args.len() > 2 {
         return Err(RedisError::Arity("ping"));
     }
     let is_subscribed = session.protocol == RespVersion::Resp2 && !session.subscriptions.is_empty();
@@ -216,22 +195,17 @@ fn ping(
     if is_subscribed {
         reply.array(2);
         reply.bulk(b"pong");
-        reply.bulk(args.at(1));
-    } else if args.len() == 2 {
-        reply.bulk(args.at(1));
+        reply.bulk(call.args.at(1));
+    } else if call.args.len() == 2 {
+        reply.bulk(call.args.at(1));
     } else {
         reply.status("PONG");
     }
     Ok(())
 }
 
-fn select(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
-    let number = integer(args.at(1)).map_err(|_| RedisError::Other("ERR invalid DB index"))?;
+fn select(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let number = integer(call.args.at(1)).map_err(|_| RedisError::Other("ERR invalid DB index"))?;
     let database = u8::try_from(number).ok();
     session.database = database
         .filter(|database| usize::from(*database) < STORE_DATABASES)
@@ -240,13 +214,8 @@ fn select(
     Ok(())
 }
 
-fn reset(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
-    session.unsubscribe_all(clients);
+fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    session.unsubscribe_all(call.clients);
     session.transaction = None;
     session.unwatch();
     session.database = 0;
@@ -257,20 +226,15 @@ fn reset(
     Ok(())
 }
 
-fn time(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    node: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn time(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let mut reply = session.reply();
     reply.array(2);
-    reply.bulk_text(&(node.now_ms / 1000));
-    reply.bulk_text(&(node.now_ms % 1000 * 1000));
+    reply.bulk_text(&(call.node.now_ms / 1000));
+    reply.bulk_text(&(call.node.now_ms % 1000 * 1000));
     Ok(())
 }
 
-fn set_name(session: &mut RedisSession, name: &[u8]) -> Result<(), RedisError> {
+fn set_name(session: &mut RedisSession, name: &[u8]) -> RedisResult {
     if name.len() > 512 {
         return Err(RedisError::Other("ERR client names have at most 512 bytes"));
     }
@@ -283,13 +247,8 @@ fn set_name(session: &mut RedisSession, name: &[u8]) -> Result<(), RedisError> {
     Ok(())
 }
 
-fn client(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
-    let (action, id) = (args.at(1), session.id);
+fn client(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let (action, id) = (call.args.at(1), session.id);
     if is(action, "id") {
         session.reply().integer(id as i64);
     } else if is(action, "getname") {
@@ -298,8 +257,8 @@ fn client(
             .reply()
             .bulk_or_null(Some(&*name).filter(|name| !name.is_empty()));
         session.name = name;
-    } else if is(action, "setname") && args.len() == 3 {
-        set_name(session, args.at(2))?;
+    } else if is(action, "setname") && call.args.len() == 3 {
+        set_name(session, call.args.at(2))?;
         session.reply().ok();
     } else if ["setinfo", "no-evict", "no-touch"]
         .iter()

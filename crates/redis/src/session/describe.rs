@@ -1,11 +1,10 @@
 //! Server introspection: `INFO`, `COMMAND` and `CONFIG GET`.
 
-use super::{RedisSession, SessionContext};
+use super::{RedisSession, SessionCall};
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
-use crate::clients::RedisClients;
 use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler, is};
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
 use alloc::collections::BTreeSet;
@@ -15,12 +14,8 @@ use alloc::string::{String, ToString};
 /// The Redis version whose commands and errors are implemented. Clients check that it is recent enough.
 pub(crate) const VERSION: &str = "7.0.15";
 
-pub(crate) fn info(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    node: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
+pub(crate) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let (args, node, clients) = (call.args, call.node, call.clients);
     let used = node.state.bytes();
     let mut keyspace = String::new();
     for number in 0..STORE_DATABASES as u8 {
@@ -89,29 +84,24 @@ pub(crate) fn info(
     Ok(())
 }
 
-pub(crate) fn config(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    node: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
-    if !is(args.at(1), "get") || args.len() < 3 {
+pub(crate) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    if !is(call.args.at(1), "get") || call.args.len() < 3 {
         return Err(RedisError::Other("ERR only CONFIG GET is possible"));
     }
     let settings = [
         ("appendonly", "yes".to_string()),
         ("databases", STORE_DATABASES.to_string()),
-        ("maxmemory", node.quota.to_string()),
+        ("maxmemory", call.node.quota.to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
         ("notify-keyspace-events", String::new()),
-        ("port", node.port.to_string()),
+        ("port", call.node.port.to_string()),
         ("proto-max-bulk-len", STORE_COMMAND_BYTES_MAX.to_string()),
         ("save", String::new()),
         ("timeout", "0".to_string()),
     ];
-    session.long_reply(clients, |reply, _, budget| {
+    session.long_reply(call.clients, |reply, _, budget| {
         let mut wanted = BTreeSet::new();
-        for pattern in args.after(2) {
+        for pattern in call.args.after(2) {
             let names = settings.iter().map(|(name, _)| name.as_bytes());
             wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
         }
@@ -128,17 +118,14 @@ pub(crate) fn config(
     Ok(())
 }
 
-pub(crate) fn command(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
-    session.long_reply(clients, |reply, _, _| describe_commands(args, reply));
+pub(crate) fn command(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    session.long_reply(call.clients, |reply, _, _| {
+        describe_commands(call.args, reply)
+    });
     Ok(())
 }
 
-fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> Result<(), RedisError> {
+fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisResult {
     let all = || GROUPS.iter().flat_map(|group| group.commands);
     let (action, names) = (args.at(1), args.after(2));
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {

@@ -53,6 +53,13 @@ pub struct SessionContext<'a> {
     pub quota: u64,
 }
 
+/// The input of a command that runs in the session.
+pub struct SessionCall<'a> {
+    args: Arguments<'a>,
+    node: &'a SessionContext<'a>,
+    clients: &'a mut RedisClients,
+}
+
 /// An action that the node must perform before the session can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionAction<'a> {
@@ -474,7 +481,12 @@ impl RedisSession {
                     return false;
                 }
                 clients.counters.commands += 1;
-                if let Err(reason) = handler(self, args, node, clients) {
+                let call = SessionCall {
+                    args,
+                    node,
+                    clients,
+                };
+                if let Err(reason) = handler(self, call) {
                     self.reject(&reason, clients);
                 }
                 return true;

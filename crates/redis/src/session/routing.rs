@@ -1,11 +1,10 @@
 //! Commands that the first shard cannot answer alone go to the router.
 
-use super::{BatchKind, Phase, RedisSession, SessionContext};
-use crate::arguments::Arguments;
+use super::{BatchKind, Phase, RedisSession, SessionCall, SessionContext};
 use crate::clients::RedisClients;
 use crate::commands::{RedisCommand, local};
 use crate::entry::StoreEntry;
-use crate::error::RedisError;
+use crate::error::RedisResult;
 use crate::resp::RespReplies;
 use crate::sharding::is_for_first;
 use crate::state::EntryOutcome;
@@ -37,25 +36,15 @@ pub enum RoutedReply {
     Versions(Vec<u64>),
 }
 
-fn route(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
-    session.begin(BatchKind::Router, args);
+fn route(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    session.begin(BatchKind::Router, call.args);
     session.phase = Phase::Busy {
         is_submitted: false,
     };
     Ok(())
 }
 
-fn accept(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn accept(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     session.reply().ok();
     Ok(())
 }

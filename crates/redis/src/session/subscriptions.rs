@@ -1,11 +1,11 @@
 //! Pub/sub subscriptions, and delivery of messages to a session.
 
-use super::{Phase, RedisSession};
+use super::{Phase, RedisSession, SessionCall};
 use crate::arguments::Arguments;
 use crate::budget::Budget;
 use crate::clients::{RedisClientEvent, RedisClients, Subscribers};
 use crate::commands::{RedisCommand, local};
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use crate::glob;
 use crate::resp::RespWriter;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX};
@@ -14,21 +14,21 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 pub(crate) const ROWS: &[RedisCommand] = &[
-    local("subscribe", -2, |session, args, _, clients| {
-        subscribe(session, args, clients, false)
+    local("subscribe", -2, |session, call| {
+        subscribe(session, call, false)
     }),
-    local("psubscribe", -2, |session, args, _, clients| {
-        subscribe(session, args, clients, true)
+    local("psubscribe", -2, |session, call| {
+        subscribe(session, call, true)
     }),
-    local("unsubscribe", -1, |session, args, _, clients| {
-        unsubscribe(session, args, clients, false)
+    local("unsubscribe", -1, |session, call| {
+        unsubscribe(session, call, false)
     }),
-    local("punsubscribe", -1, |session, args, _, clients| {
-        unsubscribe(session, args, clients, true)
+    local("punsubscribe", -1, |session, call| {
+        unsubscribe(session, call, true)
     }),
-    local("pubsub", -2, |session, args, _, clients| {
-        session.long_reply(clients, |reply, clients, budget| {
-            pubsub(args, reply, clients, budget)
+    local("pubsub", -2, |session, call| {
+        session.long_reply(call.clients, |reply, clients, budget| {
+            pubsub(call.args, reply, clients, budget)
         });
         Ok(())
     })
@@ -151,22 +151,18 @@ impl RedisSession {
     }
 }
 
-fn subscribe(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    clients: &mut RedisClients,
-    are_patterns: bool,
-) -> Result<(), RedisError> {
-    if session.subscriptions.len() + args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
+fn subscribe(session: &mut RedisSession, call: SessionCall<'_>, are_patterns: bool) -> RedisResult {
+    if session.subscriptions.len() + call.args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
-    args.after(1).try_for_each(glob::check)?;
-    session.check_retain(args.after(1).map(subscription_bytes).sum(), clients)?;
-    for name in args.after(1) {
+    call.args.after(1).try_for_each(glob::check)?;
+    let bytes = call.args.after(1).map(subscription_bytes).sum();
+    session.check_retain(bytes, call.clients)?;
+    for name in call.args.after(1) {
         if session.subscriptions.of(are_patterns).insert(name.into()) {
             session.subscriptions.bytes += subscription_bytes(name);
         }
-        subscribers(clients, are_patterns).add(name, session.id);
+        subscribers(call.clients, are_patterns).add(name, session.id);
         session.acknowledge(
             if are_patterns {
                 "psubscribe"
@@ -181,11 +177,10 @@ fn subscribe(
 
 fn unsubscribe(
     session: &mut RedisSession,
-    args: Arguments<'_>,
-    clients: &mut RedisClients,
+    call: SessionCall<'_>,
     are_patterns: bool,
-) -> Result<(), RedisError> {
-    if args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
+) -> RedisResult {
+    if call.args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
     let kind = if are_patterns {
@@ -193,20 +188,20 @@ fn unsubscribe(
     } else {
         "unsubscribe"
     };
-    let names: Vec<Box<[u8]>> = match args.len() {
+    let names: Vec<Box<[u8]>> = match call.args.len() {
         1 => session
             .subscriptions
             .of(are_patterns)
             .iter()
             .cloned()
             .collect(),
-        _ => args.after(1).map(Box::from).collect(),
+        _ => call.args.after(1).map(Box::from).collect(),
     };
     for name in &names {
         if session.subscriptions.of(are_patterns).remove(name) {
             session.subscriptions.bytes -= subscription_bytes(name);
         }
-        subscribers(clients, are_patterns).remove(name, session.id);
+        subscribers(call.clients, are_patterns).remove(name, session.id);
         session.acknowledge(kind, Some(name));
     }
     if names.is_empty() {
@@ -220,7 +215,7 @@ fn pubsub(
     reply: &mut RespWriter<'_>,
     clients: &RedisClients,
     budget: &Budget,
-) -> Result<(), RedisError> {
+) -> RedisResult {
     match args.at(1).to_ascii_lowercase().as_slice() {
         b"channels" => {
             let pattern = args.after(2).next().unwrap_or(b"*");

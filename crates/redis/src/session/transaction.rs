@@ -1,13 +1,13 @@
 //! `MULTI`, `EXEC` and `WATCH`: a transaction is one log entry.
 
 use super::memory::NO_MEMORY;
-use super::{Batch, BatchKind, Phase, RedisSession, SessionContext};
+use super::{Batch, BatchKind, Phase, RedisSession, SessionCall};
 use crate::STORE_COMMAND_BYTES_MAX;
 use crate::arguments::Arguments;
 use crate::clients::{GUARANTEED_BYTES, RedisClients};
 use crate::commands::{KeySpec, RedisCommand, RedisHandler, local};
 use crate::entry::{EntryBuilder, WatchedKey};
-use crate::error::RedisError;
+use crate::error::{RedisError, RedisResult};
 use alloc::vec::Vec;
 
 pub(crate) const ROWS: &[RedisCommand] = &[
@@ -17,7 +17,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     local("watch", -2, start_watch)
         .on(KeySpec::At(1, -1, 1))
         .note("a key that was created and deleted again counts as unchanged; a write that changes nothing, as a change"),
-    local("unwatch", 1, |session, _, _, _| {
+    local("unwatch", 1, |session, _| {
         session.unwatch();
         session.reply().ok();
         Ok(())
@@ -50,7 +50,7 @@ impl RedisSession {
         command: &RedisCommand,
         args: Arguments<'_>,
         clients: &RedisClients,
-    ) -> Result<(), RedisError> {
+    ) -> RedisResult {
         let Some(transaction) = &mut self.transaction else {
             return Ok(());
         };
@@ -99,12 +99,7 @@ impl RedisSession {
     }
 }
 
-fn multi(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn multi(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     if session.transaction.is_some() {
         return Err(RedisError::Other("ERR MULTI calls can not be nested"));
     }
@@ -116,12 +111,7 @@ fn multi(
     Ok(())
 }
 
-fn exec(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     let transaction = session.transaction.take();
     let Transaction {
         builder,
@@ -148,12 +138,7 @@ fn exec(
     Ok(())
 }
 
-fn discard(
-    session: &mut RedisSession,
-    _: Arguments<'_>,
-    _: &SessionContext<'_>,
-    _: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn discard(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     session
         .transaction
         .take()
@@ -163,12 +148,7 @@ fn discard(
     Ok(())
 }
 
-fn start_watch(
-    session: &mut RedisSession,
-    args: Arguments<'_>,
-    _: &SessionContext<'_>,
-    clients: &mut RedisClients,
-) -> Result<(), RedisError> {
+fn start_watch(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     /// Overhead of a watched key in an entry.
     const VERSION_BYTES: usize = 17;
     if session.transaction.is_some() {
@@ -176,16 +156,16 @@ fn start_watch(
     }
     let old = session.watched.iter().map(|watched| &*watched.key);
     let bytes: usize = old
-        .chain(args.after(1))
+        .chain(call.args.after(1))
         .map(|key| key.len() + VERSION_BYTES)
         .sum();
     if bytes > WATCHED_BYTES_MAX {
         return Err(RedisError::Other("ERR too many watched keys"));
     }
-    let added = args.size() + 2 * size_of::<WatchedKey>() * args.len();
-    session.check_retain(added, clients)?;
+    let added = call.args.size() + 2 * size_of::<WatchedKey>() * call.args.len();
+    session.check_retain(added, call.clients)?;
     session.watched_bytes += added;
-    session.begin(BatchKind::Watch, args);
+    session.begin(BatchKind::Watch, call.args);
     session.phase = Phase::Busy {
         is_submitted: false,
     };
