@@ -13,7 +13,6 @@ use crate::session::Failure;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Index in `StoreState::databases`.
@@ -97,25 +96,16 @@ pub enum SystemRequest {
 /// `false` if a condition did not hold.
 pub type SystemResult = Result<bool, SystemError>;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SystemError {
+    #[error("the store and its reserve are full; delete keys, objects or services")]
     Full,
+    #[error("the change is too large for the store")]
     TooLong,
+    #[error("{}", .0.text())]
     Unavailable(Failure),
+    #[error("{0}")]
     Backup(RestoreError),
-}
-
-impl fmt::Display for SystemError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => {
-                f.write_str("the store and its reserve are full; delete keys, objects or services")
-            }
-            Self::TooLong => f.write_str("the change is too large for the store"),
-            Self::Unavailable(failure) => f.write_str(failure.text()),
-            Self::Backup(error) => error.fmt(f),
-        }
-    }
 }
 
 impl StoreState {

@@ -2,7 +2,6 @@
 
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
 use rayos_redis::sharding::{
@@ -30,44 +29,27 @@ pub enum ShardAdminRequest {
     Redirect(bool),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ShardError {
+    #[error("shard {0} has no slots; see shard list")]
     NoShard(ShardId),
+    #[error("there can be at most {SHARDS_MAX} shards besides the first")]
     TooMany,
+    #[error("the shard has only 64 slots and cannot be split")]
     TooSmall,
+    #[error("too few nodes answer and have room for another replica; see shard nodes")]
     TooFewNodes,
+    #[error("node {0} has no replica of that shard that can move")]
     NoReplica(u8),
+    #[error("node {0} has that shard already, has no room, or does not answer")]
     Ineligible(u8),
+    #[error("{}", .0.text())]
     Failed(Failure),
 }
 
 impl From<Failure> for ShardError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
-    }
-}
-
-impl fmt::Display for ShardError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoShard(shard) => write!(f, "shard {shard} has no slots; see shard list"),
-            Self::TooMany => write!(
-                f,
-                "there can be at most {SHARDS_MAX} shards besides the first"
-            ),
-            Self::TooSmall => f.write_str("the shard has only 64 slots and cannot be split"),
-            Self::TooFewNodes => f.write_str(
-                "too few nodes answer and have room for another replica; see shard nodes",
-            ),
-            Self::NoReplica(node) => {
-                write!(f, "node {node} has no replica of that shard that can move")
-            }
-            Self::Ineligible(node) => write!(
-                f,
-                "node {node} has that shard already, has no room, or does not answer"
-            ),
-            Self::Failed(failure) => f.write_str(failure.text()),
-        }
     }
 }
 
