@@ -43,7 +43,8 @@ impl ClusterTransport {
         now: Instant,
         at: Endpoint,
         node: u8,
-        (token, initiation): (TokenId, &[u8]),
+        token: TokenId,
+        initiation: &[u8],
     ) {
         self.joins
             .retain(|join| now.since(join.since) < JOIN_LIFETIME);

@@ -330,7 +330,7 @@ impl ClusterTransport {
                 self.reject_peer(now, from, node, PeerRejection::BadToken);
             }
             DatagramBody::Join { token, initiation } => {
-                self.on_join(now, from, node, (token, initiation))
+                self.on_join(now, from, node, token, initiation)
             }
             _ if !is_authentic(datagram, &self.config.key) => {
                 self.counters.other_key += 1;

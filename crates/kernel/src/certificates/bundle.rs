@@ -111,9 +111,7 @@ impl Contents {
                 .get(&format!("{stem}.key"))
                 .and_then(|it| it.as_deref().ok());
             let added = match bytes {
-                Ok(bytes) => {
-                    own.add_file(name, (bytes, key.unwrap_or_default()), &sources.provider)
-                }
+                Ok(bytes) => own.add_file(name, bytes, key.unwrap_or_default(), &sources.provider),
                 Err(why) => Err(why.as_str()),
             };
             own.problems
@@ -125,7 +123,8 @@ impl Contents {
     fn add_file(
         &mut self,
         name: &str,
-        (bytes, key): (&[u8], &[u8]),
+        bytes: &[u8],
+        key: &[u8],
         provider: &Provider,
     ) -> Result<(), &'static str> {
         match name {

@@ -119,7 +119,7 @@ fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
         let answer = cx.request(|kernel, reply| {
             let now = kernel.now();
-            kernel.get_mut::<Cluster>().ping(now, (node, bytes), reply)
+            kernel.get_mut::<Cluster>().ping(now, node, bytes, reply)
         });
         let Some(round_trip) = answer.await? else {
             return Err(Failure::new(format_args!("node {node} did not answer")));

@@ -36,7 +36,8 @@ impl EchoService {
         &mut self,
         now: Instant,
         transport: &mut ClusterTransport,
-        (node, bytes): (u8, usize),
+        node: u8,
+        bytes: usize,
         reply: Sender<Option<Duration>>,
     ) -> Result<(), ClusterSendError> {
         if self.waiting.is_full() {

@@ -93,7 +93,8 @@ impl Cluster {
     pub fn request_key(
         &mut self,
         cx: &mut KernelContext,
-        (address, token): (IpAddr, &JoinToken),
+        address: IpAddr,
+        token: &JoinToken,
         reply: Sender<JoinOutcome>,
     ) -> Result<(), &'static str> {
         let node = self.join_node_id()?;
@@ -162,12 +163,13 @@ impl Cluster {
     pub fn ping(
         &mut self,
         now: Instant,
-        (node, bytes): (u8, usize),
+        node: u8,
+        bytes: usize,
         reply: Sender<Option<Duration>>,
     ) -> Result<(), ClusterSendError> {
         let member = self.member.as_mut().ok_or(ClusterSendError::NoCluster)?;
         let (echoes, transport) = (&mut member.echoes, &mut member.transport);
-        echoes.ping(now, transport, (node, bytes), reply)
+        echoes.ping(now, transport, node, bytes, reply)
     }
 
     /// Sends `node` the trace context of write `number`, ahead of the write itself.

@@ -121,7 +121,8 @@ impl StoreState {
 
     pub(super) fn prepare_work(
         &mut self,
-        (id, primary): (TransactionId, ShardId),
+        id: TransactionId,
+        primary: ShardId,
         work: ShardWork,
         wants_items: bool,
     ) -> Result<ShardResponse, EntryError> {

@@ -66,7 +66,7 @@ impl WriteContext<'_> {
     /// Replaces the clients' data, but never the system keyspace. Returns the number of keys.
     pub(crate) fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
         self.state
-            .restore((name, bytes), (self.quota, self.version), self.clients)?;
+            .restore(name, bytes, self.quota, self.version, self.clients)?;
         Ok(self.state.keys())
     }
 }
@@ -75,8 +75,10 @@ impl StoreState {
     /// Replaces the clients' data by a complete backup, or changes nothing. Returns the backup's system keyspace.
     pub(super) fn restore(
         &mut self,
-        (name, bytes): (i64, usize),
-        (quota, version): (u64, u8),
+        name: i64,
+        bytes: usize,
+        quota: u64,
+        version: u8,
         clients: &mut RedisClients,
     ) -> Result<Keyspace, RestoreError> {
         self.pending_restore_at(name, bytes)?;

@@ -103,7 +103,7 @@ impl StoreState {
                 bytes,
                 is_last,
             } => {
-                let Some(whole) = self.add_part((name, offset), &bytes.0, stamp.quota) else {
+                let Some(whole) = self.add_part(name, offset, &bytes.0, stamp.quota) else {
                     return Ok(ShardResponse::Busy);
                 };
                 if !is_last {
@@ -152,7 +152,7 @@ impl StoreState {
                 wants_items,
             } => match self.check(Some(id), &work, stamp.quota)? {
                 Some(rejection) => rejection,
-                None => self.prepare_work((id, primary), work, wants_items)?,
+                None => self.prepare_work(id, primary, work, wants_items)?,
             },
             ShardOperation::Decide {
                 id,
@@ -211,7 +211,7 @@ impl StoreState {
 
     /// Removes a long operation's buffer and returns it with this part appended. `None` if the sender has to start
     /// again.
-    fn add_part(&mut self, (name, offset): (u64, usize), bytes: &[u8], quota: u64) -> Option<Blob> {
+    fn add_part(&mut self, name: u64, offset: usize, bytes: &[u8], quota: u64) -> Option<Blob> {
         let (clock, parts) = (self.clock, &mut self.shard().parts);
         let index = parts.iter().position(|it| it.0 == name);
         let mut whole = index.map_or_else(Blob::default, |index| parts.remove(index).2);

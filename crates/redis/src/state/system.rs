@@ -140,7 +140,7 @@ impl StoreState {
                 bytes,
                 except,
             } => self
-                .restore((name, bytes), (entry.stamp.quota, entry.version), clients)
+                .restore(name, bytes, entry.stamp.quota, entry.version, clients)
                 .map(|tables| {
                     self.replace_tables(tables, &except);
                     true

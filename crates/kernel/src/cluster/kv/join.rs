@@ -204,7 +204,7 @@ fn join(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
             kernel.get::<Cluster>().join_node_id()?;
             kernel.get::<Database>().check_empty()?;
             kernel.with(|cluster: &mut Cluster, kernel| {
-                Ok::<_, Failure>(cluster.request_key(kernel, (address, &token), reply)?)
+                Ok::<_, Failure>(cluster.request_key(kernel, address, &token, reply)?)
             })
         });
         let key = match outcome.await? {

@@ -13,10 +13,10 @@ use super::reads::ReadQueue;
 use super::replica::{ApplyOutcome, Replica};
 use super::server::{RedisServer, ServeContext};
 use super::sharding::Sharding;
-use super::shards::{RecoveredReplicas, ShardsConfig, SharedLog};
+use super::shards::{RecoveredReplicas, ShardTick, ShardsConfig, SharedLog};
 use super::system::SystemQueue;
 use super::watch::KeyWatches;
-use super::write_spans::WriteSpans;
+use super::write_spans::{ProposedWrite, WriteSpans};
 use super::writes::{LeaderTerm, NO_CLIENT, WriteQueue};
 use crate::cluster::Cluster;
 use alloc::collections::BTreeMap;
@@ -73,6 +73,13 @@ pub struct RunningStore {
     /// Earliest time for the next entry that deletes expired keys.
     next_expire_at: Instant,
     prng: Prng,
+}
+
+/// What it takes to answer this node's clients.
+pub struct ReplyContext<'a> {
+    pub server: &'a mut RedisServer,
+    pub clients: &'a mut RedisClients,
+    pub spans: &'a mut SpanRecorder,
 }
 
 impl RunningStore {
@@ -137,42 +144,43 @@ impl RunningStore {
     pub fn serve(
         &mut self,
         info: &NodeInfo,
-        (server, clients): (&mut RedisServer, &mut RedisClients),
+        cx: &mut ReplyContext<'_>,
         streams: &mut dyn Streams,
         log: &mut Log,
-        (cluster, spans): (&mut Cluster, &mut SpanRecorder),
+        cluster: &mut Cluster,
     ) {
-        self.expire_requests(info.now, server, spans);
+        self.expire_requests(info.now, cx.server, cx.spans);
         self.replica.step_down_if_stopped(info.now);
         self.expire_keys(info);
         self.forward_admin_requests(info.now, cluster);
-        let slice_end = clients.slice_end();
+        let slice_end = cx.clients.slice_end();
         for _ in 0..ROUNDS {
             let node = info.node(&self.replica.state);
             let mut serving = ServeContext {
                 node: &node,
-                clients,
+                clients: cx.clients,
                 reads: &mut self.reads,
                 writes: &mut self.writes,
                 sharding: &mut self.sharding,
-                spans,
+                spans: cx.spans,
             };
-            server.step(streams, &mut serving);
+            cx.server.step(streams, &mut serving);
             self.system.poll(info.now, info.number, &mut self.reads);
-            self.submit_to_leader(info, cluster, spans);
+            self.submit_to_leader(info, cluster, cx.spans);
             self.replica.raft.step(info.now, log.durable());
-            self.apply(info, (server, clients), spans);
-            self.serve_reads(info, (server, clients), spans);
-            self.sharding.step(
-                (info, log.durable(), self.clock.is_usable(info.now)),
-                &mut self.replica,
-                (server, clients),
-                spans,
-            );
+            self.apply(info, cx);
+            self.serve_reads(info, cx);
+            let tick = ShardTick {
+                now: info.now,
+                now_ms: info.now_ms,
+                is_clock_usable: self.clock.is_usable(info.now),
+                durable: log.durable(),
+            };
+            self.sharding.step(info, tick, &mut self.replica, cx);
             let (raft, writes) = (&self.replica.raft, &self.writes);
             let is_pending = |number| writes.is_waiting(number);
-            self.write_spans.step(info.now, raft, is_pending, spans);
-            if !server.has_more() || clients.work >= slice_end {
+            self.write_spans.step(info.now, raft, is_pending, cx.spans);
+            if !cx.server.has_more() || cx.clients.work >= slice_end {
                 break;
             }
         }
@@ -182,7 +190,8 @@ impl RunningStore {
     pub fn send(
         &mut self,
         info: &NodeInfo,
-        (log, credential): (&mut Log, &mut Option<ClusterCredential>),
+        log: &mut Log,
+        credential: &mut Option<ClusterCredential>,
         cluster: &mut Cluster,
     ) {
         self.persist(info.now, log, credential);
@@ -461,16 +470,18 @@ impl RunningStore {
             let is_sent = if is_local {
                 let at = propose(raft, write.proposal, info, prng);
                 if let (Some(at), Some(cause)) = (at, cause) {
-                    let cx = (&mut *spans, &mut *cluster);
+                    let write = ProposedWrite {
+                        at,
+                        from: None,
+                        cause,
+                    };
                     self.write_spans
-                        .on_proposed(now, (at, None), cause, raft, cx);
+                        .on_proposed(now, write, raft, spans, cluster);
                 }
                 at.is_some()
             } else {
-                let forwarded = cause.and_then(|cause| {
-                    self.write_spans
-                        .on_forward(now, (number, node), cause, spans)
-                });
+                let forwarded = cause
+                    .and_then(|cause| self.write_spans.on_forward(now, number, node, cause, spans));
                 if let Some(context) = forwarded {
                     cluster.send_write_context(node.0, number, context);
                 }
@@ -497,20 +508,15 @@ impl RunningStore {
     }
 
     /// Applies committed entries and replies to this node's clients.
-    fn apply(
-        &mut self,
-        info: &NodeInfo,
-        (server, clients): (&mut RedisServer, &mut RedisClients),
-        spans: &mut SpanRecorder,
-    ) {
-        let slice_end = clients.slice_end();
-        while clients.work < slice_end {
+    fn apply(&mut self, info: &NodeInfo, cx: &mut ReplyContext<'_>) {
+        let slice_end = cx.clients.slice_end();
+        while cx.clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
             let (mut client, mut request) = (None, None);
-            let step = replica.apply(clients, |proposal| {
+            let step = replica.apply(cx.clients, |proposal| {
                 request = self.system.writes.complete(proposal);
                 client = writes.complete(proposal);
-                Some(server.session(client?)?.replies())
+                Some(cx.server.session(client?)?.replies())
             });
             let Some(step) = step else { return };
             self.watches.on_executed(&mut replica.state);
@@ -519,37 +525,32 @@ impl RunningStore {
             }
             if let (ApplyOutcome::Executed(executed), Some(client)) = (step, client) {
                 let node = info.node(&replica.state);
-                server.complete(info.now, client, spans, |session| {
-                    session.executed(executed, &node, clients);
+                cx.server.complete(info.now, client, cx.spans, |session| {
+                    session.executed(executed, &node, cx.clients);
                 });
             }
-            server.deliver(clients);
+            cx.server.deliver(cx.clients);
         }
     }
 
-    fn serve_reads(
-        &mut self,
-        info: &NodeInfo,
-        (server, clients): (&mut RedisServer, &mut RedisClients),
-        spans: &mut SpanRecorder,
-    ) {
+    fn serve_reads(&mut self, info: &NodeInfo, cx: &mut ReplyContext<'_>) {
         if !self.is_serving(info.now) {
             return;
         }
         let raft = &self.replica.raft;
         let state_of = |ticket| raft.read_state(ticket);
         let node = info.node(&self.replica.state);
-        let slice_end = clients.slice_end();
+        let slice_end = cx.clients.slice_end();
         for client in self.reads.take_ready(raft.applied(), state_of) {
-            if clients.work >= slice_end {
+            if cx.clients.work >= slice_end {
                 // Defer the client to the next round, which the wake-up starts.
                 self.reads.add(client);
-                server.wake(client);
+                cx.server.wake(client);
                 continue;
             }
             let seed = self.prng.next_u64();
-            server.complete(info.now, client, spans, |session| {
-                session.read(&node, seed, clients)
+            cx.server.complete(info.now, client, cx.spans, |session| {
+                session.read(&node, seed, cx.clients)
             });
             self.system.complete(client, Ok(true));
         }

@@ -203,7 +203,7 @@ impl RedisServer {
                     shards.on_client_gone(id);
                 }
                 let now = serving.node.now;
-                self.close(now, id, streams, (serving.clients, serving.spans));
+                self.close(now, id, streams, serving.clients, serving.spans);
             }
             if serving.clients.work >= slice_end {
                 return self.wake(id);
@@ -233,7 +233,8 @@ impl RedisServer {
         now: Instant,
         id: ClientId,
         streams: &mut dyn Streams,
-        (clients, spans): (&mut RedisClients, &mut SpanRecorder),
+        clients: &mut RedisClients,
+        spans: &mut SpanRecorder,
     ) {
         let Some(connection) = self.connections.remove(&id) else {
             return;
@@ -256,10 +257,11 @@ impl RedisServer {
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
-        (clients, spans): (&mut RedisClients, &mut SpanRecorder),
+        clients: &mut RedisClients,
+        spans: &mut SpanRecorder,
     ) {
         while let Some((id, _)) = self.connections.first_key_value() {
-            self.close(now, *id, streams, (clients, spans));
+            self.close(now, *id, streams, clients, spans);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Connects the shards to clients and to the network, once they are needed.
 
 use super::message::KvMessage;
-use super::server::RedisServer;
+use super::running::ReplyContext;
 use super::shards::{
     RecoveredReplicas, ShardAdminRequest, ShardError, ShardOutcome, ShardTick, Shards, ShardsConfig,
 };
@@ -11,10 +11,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Sender;
-use rayos_base::span::SpanRecorder;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
-use rayos_redis::clients::RedisClients;
-use rayos_wal::Durable;
 
 pub struct Sharding {
     setup: ShardsConfig,
@@ -49,37 +46,28 @@ impl Sharding {
 
     pub fn step(
         &mut self,
-        (info, durable, is_clock_usable): (&NodeInfo, Durable, bool),
+        info: &NodeInfo,
+        tick: ShardTick,
         first: &mut Replica,
-        (server, clients): (&mut RedisServer, &mut RedisClients),
-        spans: &mut SpanRecorder,
+        cx: &mut ReplyContext<'_>,
     ) {
         if self.shards.is_none() && first.responses.is_empty() && first.state.directory().is_none()
         {
             return;
         }
-        let (now, now_ms) = (info.now, info.now_ms);
+        let now = info.now;
         self.get_or_start().address = info.address;
-        self.get_or_start().step(
-            ShardTick {
-                now,
-                now_ms,
-                is_clock_usable,
-                durable,
-            },
-            first,
-            clients,
-        );
+        self.get_or_start().step(tick, first, cx.clients);
         let node = info.node(&first.state);
         while let Some(outcome) = self.get_or_start().next_outcome() {
             match outcome {
                 ShardOutcome::Request(client, Ok(served)) => {
-                    server.complete(now, client, spans, |session| {
-                        session.on_served(served, &node, clients)
+                    cx.server.complete(now, client, cx.spans, |session| {
+                        session.on_served(served, &node, cx.clients)
                     })
                 }
                 ShardOutcome::Request(client, Err(failure)) => {
-                    server.fail(now, client, spans, failure)
+                    cx.server.fail(now, client, cx.spans, failure)
                 }
                 ShardOutcome::Admin(number, result) => {
                     if let Some(reply) = self.admin_replies.remove(&number) {
@@ -88,7 +76,7 @@ impl Sharding {
                 }
             }
         }
-        server.deliver(clients);
+        cx.server.deliver(cx.clients);
     }
 
     pub fn send(&mut self, cluster: &mut Cluster) {

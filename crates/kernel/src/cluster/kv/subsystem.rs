@@ -2,7 +2,7 @@
 
 use super::credential::ClusterCredential;
 use super::join::JoinTokenCheck;
-use super::running::RunningStore;
+use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::{Database, NodeInfo, Stage};
@@ -153,15 +153,13 @@ impl Database {
             // The log records the error in its own state.
             let _ = log.checkpoint(log.view().next);
         }
-        let Some((recovery, log)) = (match (&mut self.stage, log) {
-            (Stage::Recovering(recovery), Some(log)) => Some((core::mem::take(recovery), log)),
+        let (recovery, log) = match (&mut self.stage, log) {
+            (Stage::Recovering(recovery), Some(log)) => (core::mem::take(recovery), log),
             (Stage::Running(_), None) => {
                 self.stage = Stage::Recovering(RecoveredReplicas::default());
-                None
+                return;
             }
-            _ => None,
-        }) else {
-            return;
+            _ => return,
         };
         let prng = Prng::new(self.prng.next_u64());
         self.stage = match RunningStore::new(&self.info, recovery, log, prng) {
@@ -207,8 +205,8 @@ impl Database {
             let ports = (&mut cx.machine as _, &mut *cx.handlers);
             network.with_sockets(now, ports, &self.ports, |streams, _| {
                 let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
-                    let cx = (&mut self.clients, &mut cx.spans);
-                    self.server.close_all(now, streams, cx);
+                    self.server
+                        .close_all(now, streams, &mut self.clients, &mut cx.spans);
                     self.server
                         .poll_events(now, Some(NO_DISK), streams, &mut self.clients);
                     return;
@@ -229,10 +227,13 @@ impl Database {
                 let denied = self.info.denial.as_deref();
                 self.server
                     .poll_events(now, denied, streams, &mut self.clients);
-                let clients = (&mut self.server, &mut self.clients);
-                let spans = &mut cx.spans;
-                running.serve(&self.info, clients, streams, log, (cluster, spans));
-                running.send(&self.info, (log, &mut self.credential), cluster);
+                let mut replies = ReplyContext {
+                    server: &mut self.server,
+                    clients: &mut self.clients,
+                    spans: &mut cx.spans,
+                };
+                running.serve(&self.info, &mut replies, streams, log, cluster);
+                running.send(&self.info, log, &mut self.credential, cluster);
             });
         });
     }

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::span::{OpenSpan, SpanKind, SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{LogPosition, NodeId, Raft};
+use rayos_raft::{LogPosition, NodeId, Raft, RaftStatus};
 
 /// A member that is gone must not keep a trace open.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,6 +22,13 @@ pub struct WriteSpans {
     forwards: Vec<(u64, OpenSpan)>,
     entries: Vec<EntrySpans>,
     refused: u64,
+}
+
+pub struct ProposedWrite {
+    pub at: LogPosition,
+    /// The follower that forwarded the write.
+    pub from: Option<NodeId>,
+    pub cause: TraceContext,
 }
 
 /// The open spans of one entry.
@@ -49,7 +56,8 @@ impl WriteSpans {
     pub fn on_forward(
         &mut self,
         now: Instant,
-        (number, leader): (u64, NodeId),
+        number: u64,
+        leader: NodeId,
         cause: TraceContext,
         spans: &mut SpanRecorder,
     ) -> Option<TraceContext> {
@@ -70,10 +78,10 @@ impl WriteSpans {
     pub fn on_proposed(
         &mut self,
         now: Instant,
-        (at, from): (LogPosition, Option<NodeId>),
-        cause: TraceContext,
+        ProposedWrite { at, from, cause }: ProposedWrite,
         raft: &Raft,
-        (spans, cluster): (&mut SpanRecorder, &mut Cluster),
+        spans: &mut SpanRecorder,
+        cluster: &mut Cluster,
     ) {
         if self.entries.len() == DATABASE_TRACKS_MAX {
             self.refused += 1;
@@ -149,13 +157,7 @@ impl WriteSpans {
             is_waiting
         });
         if !self.entries.is_empty() {
-            let view = raft.status();
-            let progress = Progress {
-                last: view.last.index,
-                stored: view.stored,
-                commit: view.commit,
-                applied: view.applied,
-            };
+            let progress = raft.status();
             self.entries
                 .retain_mut(|entry| !entry.step(now, &progress, raft, spans));
         }
@@ -166,30 +168,23 @@ impl WriteSpans {
     }
 }
 
-/// Indexes of this node's log.
-struct Progress {
-    last: u64,
-    stored: u64,
-    commit: u64,
-    applied: u64,
-}
-
 impl EntrySpans {
     /// Ends finished spans. Returns whether none is left.
     fn step(
         &mut self,
         now: Instant,
-        log: &Progress,
+        log: &RaftStatus,
         raft: &Raft,
         spans: &mut SpanRecorder,
     ) -> bool {
         let index = self.at.index;
-        let is_replaced = log.applied < index && index <= log.last && !raft.has_entry(self.at);
+        let is_replaced =
+            log.applied < index && index <= log.last.index && !raft.has_entry(self.at);
         if is_replaced || now >= self.since + TIMEOUT {
             self.abort(now, is_replaced, spans);
             return true;
         }
-        if !self.is_appended && log.last >= index {
+        if !self.is_appended && log.last.index >= index {
             self.is_appended = true;
             let mut begin = |name| spans.begin(now, name, self.kind, self.cause);
             self.persist = Some(begin("persist"));

@@ -43,7 +43,8 @@ pub struct RunningLedger {
 impl RunningLedger {
     pub fn new(
         cx: &KernelContext,
-        (node, secret): (u8, NotaryKey),
+        node: u8,
+        secret: NotaryKey,
         founders: LedgerMembers,
         recovery: BftRecovery,
         log: &Log,

@@ -222,7 +222,7 @@ impl Notary {
         recovery: BftRecovery,
         log: &Log,
     ) -> Stage {
-        match RunningLedger::new(cx, (self.node, secret), members, recovery, log) {
+        match RunningLedger::new(cx, self.node, secret, members, recovery, log) {
             Ok(running) => Stage::Running(Box::new(running)),
             Err(error) => Stage::Undecodable(error),
         }

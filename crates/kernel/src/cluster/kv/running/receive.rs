@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::NodeInfo;
 use crate::cluster::kv::message::{KvMessage, ProposalId};
 use crate::cluster::kv::progress::{self, ProgressReport};
+use crate::cluster::kv::write_spans::ProposedWrite;
 use crate::cluster::kv::writes::LeaderTerm;
 use crate::cluster::traces::ClusterTraces;
 use alloc::string::{String, ToString};
@@ -65,9 +66,10 @@ impl RunningStore {
                     let cause = cause_of(from, &entry, cluster);
                     let at = propose(raft, &mut entry, info, prng);
                     if let (Some(at), Some(cause)) = (at, cause) {
-                        let of = (at, Some(node));
+                        let from = Some(node);
+                        let write = ProposedWrite { at, from, cause };
                         self.write_spans
-                            .on_proposed(now, of, cause, raft, (spans, cluster));
+                            .on_proposed(now, write, raft, spans, cluster);
                     }
                 }
                 Ok(KvMessage::ReadIndex { number }) => {

@@ -174,7 +174,7 @@ impl Attempt<'_> {
         let Some(id) = handle.hub().next_attempt() else {
             return Ok(ShardResponse::Busy);
         };
-        let decision = self.decide(id, &shards, (primary, others)).await;
+        let decision = self.decide(id, &shards, primary, others).await;
         if decision == Err(Failure::Unknown) {
             return decision;
         }
@@ -212,7 +212,8 @@ impl Attempt<'_> {
         &mut self,
         id: TransactionId,
         all: &[ShardId],
-        (primary, others): (ShardId, &[ShardId]),
+        primary: ShardId,
+        others: &[ShardId],
     ) -> Result<ShardResponse, Failure> {
         let handle = self.handle;
         if self.plan.gathers()

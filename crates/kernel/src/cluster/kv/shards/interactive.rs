@@ -61,7 +61,8 @@ impl ShardHub {
     /// The uncommitted write of a key that a transaction sees.
     fn buffered_write(
         &self,
-        (number, isolation): (u64, Isolation),
+        number: u64,
+        isolation: Isolation,
         database: u8,
         key: &[u8],
     ) -> Option<&Option<Vec<u8>>> {
@@ -150,14 +151,15 @@ impl HubHandle {
             .map(|it| (it.0, it.1.database))?;
         if let Some(value) = self
             .view()
-            .buffered_write((handle.0, isolation), database, key)
+            .buffered_write(handle.0, isolation, database, key)
         {
             return Ok(reply(protocol, |reply| {
                 reply.bulk_or_null(value.as_deref())
             }));
         }
         let read = self.inspect(
-            (protocol, database),
+            protocol,
+            database,
             [b"get", key],
             isolation == Isolation::ReadUncommitted,
         );

@@ -192,7 +192,7 @@ impl HubHandle {
         let mut versions = Vec::new();
         for key in keys_of(args) {
             versions.push(
-                self.inspect((entry.protocol, entry.database), [b"exists", key], false)
+                self.inspect(entry.protocol, entry.database, [b"exists", key], false)
                     .await?
                     .1,
             );
@@ -203,7 +203,8 @@ impl HubHandle {
     /// Runs a command that reads one key. Returns its reply and the key's version.
     pub async fn inspect(
         &self,
-        (protocol, database): (RespVersion, u8),
+        protocol: RespVersion,
+        database: u8,
         args: [&[u8]; 2],
         is_dirty: bool,
     ) -> Result<(Vec<u8>, u64), Failure> {
