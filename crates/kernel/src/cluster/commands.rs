@@ -19,29 +19,12 @@ pub const ROWS: CommandTable = &[command(
     "cluster",
     "show the nodes of the cluster and the messages between them",
     "",
-    &[
-        action(
-            "status",
-            "show this node and what it ignored",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "peers",
-            "show the other nodes with their round trips and messages",
-            &[],
-            READ_ONLY,
-            read_only(peers),
-        ),
-        action(
-            "ping",
-            "send a message to a node and measure the round trip",
-            &[required("NODE", NODE), optional("BYTES", BYTES)],
-            NET,
-            change(ping),
-        ),
-    ],
+    actions! {
+        "status" [] "show this node and what it ignored", READ_ONLY, read_only(status);
+        "peers" [] "show the other nodes with their round trips and messages", READ_ONLY, read_only(peers);
+        "ping" [required("NODE", NODE), optional("BYTES", BYTES)] "send a message to a node and measure the round trip",
+            NET, change(ping);
+    },
 )];
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -32,32 +32,18 @@ const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FOR
 pub const ROWS: CommandTable = &[
     extend_command(
         "kv",
-        &[
-            action(
-                "backup",
-                "write all data to a file",
-                &[FILE, FORCE],
-                ADMINISTER_TO_FILE,
-                change(back_up),
-            ),
-            action(
-                "restore",
-                "replace the data of the whole cluster by a backup",
-                &[FILE, FORCE],
-                ADMINISTER_FROM_FILE,
-                change(restore_keys),
-            ),
-        ],
+        actions! {
+            "backup" [FILE, FORCE] "write all data to a file", ADMINISTER_TO_FILE, change(back_up);
+            "restore" [FILE, FORCE] "replace the data of the whole cluster by a backup",
+                ADMINISTER_FROM_FILE, change(restore_keys);
+        },
     ),
     extend_command(
         "raft",
-        &[action(
-            "restore",
-            "replace the data, the schedule and the mesh by a backup",
-            &[FILE, FORCE],
-            ADMINISTER_FROM_FILE,
-            change(restore_all),
-        )],
+        actions! {
+            "restore" [FILE, FORCE] "replace the data, the schedule and the mesh by a backup",
+                ADMINISTER_FROM_FILE, change(restore_all);
+        },
     ),
 ];
 

@@ -24,71 +24,21 @@ pub const ROWS: CommandTable = &[command(
     "raft",
     "show and change how the nodes agree on the replicated data",
     "",
-    &[
-        action(
-            "status",
-            "show this node's part",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "nodes",
-            "show the members, and what each of them has",
-            &[],
-            READ_ONLY,
-            read_only(nodes),
-        ),
-        action(
-            "elections",
-            "show the latest elections, why they began and how long they took",
-            &[],
-            READ_ONLY,
-            read_only(elections),
-        ),
-        action(
-            "snapshots",
-            "show the latest snapshot of the data, and the nodes that are being sent one",
-            &[],
-            READ_ONLY,
-            read_only(snapshots),
-        ),
-        action(
-            "clocks",
-            "show how far each voter's wall clock is from the store's clock",
-            &[],
-            READ_ONLY,
-            read_only(clocks),
-        ),
-        action(
-            "found",
-            "start a new cluster on this node, whose disk must be empty",
-            &[],
-            ADMINISTER,
-            change(bootstrap),
-        ),
-        action(
-            "transfer",
-            "hand leadership to another node",
-            &[optional("NODE", NODE)],
-            ADMINISTER,
-            change(transfer),
-        ),
-        action(
-            "remove",
-            "remove a node from the cluster; it comes back with an empty disk",
-            &[required("NODE", NODE)],
-            ADMINISTER,
-            change(remove),
-        ),
-        action(
-            "skip",
-            "discard, on all nodes, an entry that has crashed this leader twice",
-            &[required("ENTRY", ENTRY), optional("SHARD", SHARD)],
-            ADMINISTER,
-            change(skip),
-        ),
-    ],
+    actions! {
+        "status" [] "show this node's part", READ_ONLY, read_only(status);
+        "nodes" [] "show the members, and what each of them has", READ_ONLY, read_only(nodes);
+        "elections" [] "show the latest elections, why they began and how long they took",
+            READ_ONLY, read_only(elections);
+        "snapshots" [] "show the latest snapshot of the data, and the nodes that are being sent one",
+            READ_ONLY, read_only(snapshots);
+        "clocks" [] "show how far each voter's wall clock is from the store's clock", READ_ONLY, read_only(clocks);
+        "found" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, change(bootstrap);
+        "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, change(transfer);
+        "remove" [required("NODE", NODE)] "remove a node from the cluster; it comes back with an empty disk",
+            ADMINISTER, change(remove);
+        "skip" [required("ENTRY", ENTRY), optional("SHARD", SHARD)]
+            "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, change(skip);
+    },
 )];
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -24,71 +24,21 @@ pub const ROWS: CommandTable = &[command(
     "dtxn",
     "change several keys of the store, all or nothing",
     "",
-    &[
-        action(
-            "status",
-            "count this node's transactions",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "list",
-            "list this node's open transactions",
-            &[],
-            READ_ONLY,
-            read_only(|_, cx, report| list(cx, report, true)),
-        ),
-        action(
-            "log",
-            "list this node's ended transactions",
-            &[],
-            READ_ONLY,
-            read_only(|_, cx, report| list(cx, report, false)),
-        ),
-        action(
-            "begin",
+    actions! {
+        "status" [] "count this node's transactions", READ_ONLY, read_only(status);
+        "list" [] "list this node's open transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, true));
+        "log" [] "list this node's ended transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, false));
+        "begin" [optional("LEVEL", ArgumentKind::Keyword(Isolation::NAMES))]
             "begin a transaction, serializable by default, and show its ID",
-            &[optional("LEVEL", ArgumentKind::Keyword(Isolation::NAMES))],
-            ADMINISTER,
-            change(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], "")),
-        ),
-        action(
-            "get",
-            "read a value",
-            &[ID, KEY],
-            ADMINISTER,
-            change(|call, _, _| step(call, "get", "")),
-        ),
-        action(
-            "put",
-            "set a value at the commit",
-            &[ID, KEY, required("VALUE", ArgumentKind::Text)],
-            ADMINISTER,
-            change(|call, _, _| step(call, "put", "OK")),
-        ),
-        action(
-            "del",
-            "delete a key at the commit",
-            &[ID, KEY],
-            ADMINISTER,
-            change(|call, _, _| step(call, "del", "OK")),
-        ),
-        action(
-            "commit",
-            "apply all changes of a transaction",
-            &[ID],
-            ADMINISTER,
-            change(|call, _, _| step(call, "commit", "committed")),
-        ),
-        action(
-            "abort",
-            "discard a transaction",
-            &[ID],
-            ADMINISTER,
-            change(|call, _, _| step(call, "abort", "aborted")),
-        ),
-    ],
+            ADMINISTER, change(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], ""));
+        "get" [ID, KEY] "read a value", ADMINISTER, change(|call, _, _| step(call, "get", ""));
+        "put" [ID, KEY, required("VALUE", ArgumentKind::Text)] "set a value at the commit",
+            ADMINISTER, change(|call, _, _| step(call, "put", "OK"));
+        "del" [ID, KEY] "delete a key at the commit", ADMINISTER, change(|call, _, _| step(call, "del", "OK"));
+        "commit" [ID] "apply all changes of a transaction",
+            ADMINISTER, change(|call, _, _| step(call, "commit", "committed"));
+        "abort" [ID] "discard a transaction", ADMINISTER, change(|call, _, _| step(call, "abort", "aborted"));
+    },
 )];
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

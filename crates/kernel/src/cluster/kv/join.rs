@@ -28,39 +28,14 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub const ROWS: CommandTable = &[extend_command(
     "raft",
-    &[
-        action(
-            "token",
-            "show the command with which a new machine joins this cluster, once and within an hour",
-            &[],
-            ADMINISTER,
-            change(token),
-        ),
-        action(
-            "tokens",
-            "list the join tokens that are still valid",
-            &[],
-            ADMINISTER,
-            change(tokens),
-        ),
-        action(
-            "revoke",
-            "revoke a join token",
-            &[required("TOKEN", ArgumentKind::Text)],
-            ADMINISTER,
-            change(revoke),
-        ),
-        action(
-            "join",
-            "join the cluster of the node at that address, with a token from there",
-            &[
-                required("ADDRESS", ArgumentKind::Text),
-                required("TOKEN", ArgumentKind::Text),
-            ],
-            ADMINISTER,
-            change(join),
-        ),
-    ],
+    actions! {
+        "token" [] "show the command with which a new machine joins this cluster, once and within an hour",
+            ADMINISTER, change(token);
+        "tokens" [] "list the join tokens that are still valid", ADMINISTER, change(tokens);
+        "revoke" [required("TOKEN", ArgumentKind::Text)] "revoke a join token", ADMINISTER, change(revoke);
+        "join" [required("ADDRESS", ArgumentKind::Text), required("TOKEN", ArgumentKind::Text)]
+            "join the cluster of the node at that address, with a token from there", ADMINISTER, change(join);
+    },
 )];
 
 /// A joining machine that waits for its token to be consumed.

@@ -18,24 +18,12 @@ pub const ROWS: CommandTable = &[command(
     "kv",
     "read and change the replicated data",
     "",
-    &[
-        action("get", "show a value", &[KEY], ADMINISTER, change(get)),
-        action(
-            "set",
-            "set a value",
-            &[KEY, required("VALUE", ArgumentKind::Text)],
-            ADMINISTER,
-            change(set),
-        ),
-        action("del", "delete a key", &[KEY], ADMINISTER, change(del)),
-        action(
-            "scan",
-            "show keys, at most 1000 of them",
-            &[optional("PATTERN", ArgumentKind::Text)],
-            ADMINISTER,
-            change(scan),
-        ),
-    ],
+    actions! {
+        "get" [KEY] "show a value", ADMINISTER, change(get);
+        "set" [KEY, required("VALUE", ArgumentKind::Text)] "set a value", ADMINISTER, change(set);
+        "del" [KEY] "delete a key", ADMINISTER, change(del);
+        "scan" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, change(scan);
+    },
 )];
 
 fn get(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {

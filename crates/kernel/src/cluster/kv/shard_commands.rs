@@ -23,95 +23,35 @@ pub const ROWS: CommandTable = &[command(
     "shard",
     "spread the store over several Raft groups",
     "",
-    &[
-        action(
-            "list",
-            "list the shards with their nodes, size and load",
-            &[],
-            READ_ONLY,
-            read_only(list),
-        ),
-        action(
-            "nodes",
-            "show each node's replicas and free room",
-            &[],
-            READ_ONLY,
-            read_only(nodes),
-        ),
-        action(
-            "status",
-            "show settings, the running transfer and counters",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "find",
-            "show the slot and the shard of a key",
-            &[required("KEY", ArgumentKind::Text)],
-            READ_ONLY,
-            read_only(find),
-        ),
-        action(
-            "resize",
-            "spread the keys evenly over this many shards",
-            &[number("COUNT", 1, SHARDS_MAX as u64)],
-            ADMINISTER,
-            change(|call, _, _| submit_admin(ShardAdminRequest::Resize(at(call, 0) as usize))),
-        ),
-        action(
-            "split",
-            "move half of a shard's slots to a new shard",
-            &[SHARD],
-            ADMINISTER,
-            change(|call, _, _| submit_admin(ShardAdminRequest::Split(at(call, 0)))),
-        ),
-        action(
-            "merge",
-            "move all slots of a shard to another one",
-            &[SHARD, number("INTO", 0, ShardId::MAX as u64)],
-            ADMINISTER,
-            change(|call, _, _| {
-                submit_admin(ShardAdminRequest::Merge {
-                    shard: at(call, 0),
-                    into: at(call, 1),
-                })
-            }),
-        ),
-        action(
-            "move",
-            "move a replica from one node to another",
-            &[SHARD, number("FROM", 1, 254), number("TO", 1, 254)],
-            ADMINISTER,
-            change(|call, _, _| {
-                submit_admin(ShardAdminRequest::Move {
-                    shard: at(call, 0),
-                    from: at(call, 1) as u8,
-                    to: at(call, 2) as u8,
-                })
-            }),
-        ),
-        action(
-            "balance",
+    actions! {
+        "list" [] "list the shards with their nodes, size and load", READ_ONLY, read_only(list);
+        "nodes" [] "show each node's replicas and free room", READ_ONLY, read_only(nodes);
+        "status" [] "show settings, the running transfer and counters", READ_ONLY, read_only(status);
+        "find" [required("KEY", ArgumentKind::Text)] "show the slot and the shard of a key", READ_ONLY, read_only(find);
+        "resize" [number("COUNT", 1, SHARDS_MAX as u64)] "spread the keys evenly over this many shards",
+            ADMINISTER, change(|call, _, _| submit_admin(ShardAdminRequest::Resize(at(call, 0) as usize)));
+        "split" [SHARD] "move half of a shard's slots to a new shard",
+            ADMINISTER, change(|call, _, _| submit_admin(ShardAdminRequest::Split(at(call, 0))));
+        "merge" [SHARD, number("INTO", 0, ShardId::MAX as u64)] "move all slots of a shard to another one",
+            ADMINISTER, change(|call, _, _| {
+                submit_admin(ShardAdminRequest::Merge { shard: at(call, 0), into: at(call, 1) })
+            });
+        "move" [SHARD, number("FROM", 1, 254), number("TO", 1, 254)] "move a replica from one node to another",
+            ADMINISTER, change(|call, _, _| {
+                let (shard, from, to) = (at(call, 0), at(call, 1) as u8, at(call, 2) as u8);
+                submit_admin(ShardAdminRequest::Move { shard, from, to })
+            });
+        "balance" [number("RATE", 0, 100_000_000)]
             "split, merge and move by load, for RATE requests/s per shard; 0 turns it off",
-            &[number("RATE", 0, 100_000_000)],
-            ADMINISTER,
-            change(|call, _, _| {
-                submit_admin(ShardAdminRequest::Balance(
-                    call.number(0).filter(|rate| *rate > 0),
-                ))
-            }),
-        ),
-        action(
-            "redirect",
+            ADMINISTER, change(|call, _, _| {
+                submit_admin(ShardAdminRequest::Balance(call.number(0).filter(|rate| *rate > 0)))
+            });
+        "redirect" [required("STATE", ArgumentKind::Keyword(&["on", "off"]))]
             "answer clients with MOVED instead of forwarding their commands",
-            &[required("STATE", ArgumentKind::Keyword(&["on", "off"]))],
-            ADMINISTER,
-            change(|call, _, _| {
+            ADMINISTER, change(|call, _, _| {
                 submit_admin(ShardAdminRequest::Redirect(call.text(0) == Some("on")))
-            }),
-        ),
-    ],
+            });
+    },
 )];
 
 fn at(call: &Call<'_>, index: usize) -> u32 {

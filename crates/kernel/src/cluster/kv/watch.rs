@@ -19,16 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
 pub const ROWS: CommandTable = &[extend_command(
     "kv",
-    &[action(
-        "watch",
-        "wait until keys change, and show which",
-        &[
-            required("PATTERN", ArgumentKind::Text),
-            optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 }),
-        ],
-        ADMINISTER,
-        change(watch),
-    )],
+    actions! {
+        "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 })]
+            "wait until keys change, and show which", ADMINISTER, change(watch);
+    },
 )];
 
 /// Key names are truncated to bound memory; they can be as long as a command.
