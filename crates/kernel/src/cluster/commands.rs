@@ -60,18 +60,8 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-const COLUMNS: &[&str] = &[
-    "node",
-    "address",
-    "state",
-    "round_trip_ns",
-    "sent",
-    "sent_bytes",
-    "received",
-    "received_bytes",
-    "resent",
-    "expired",
-    "refused",
+const COLUMNS: &[&str] = columns![
+    node address state round_trip_ns sent sent_bytes received received_bytes resent expired refused
 ];
 
 fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -82,7 +72,7 @@ fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
             peer.node.into(),
             Value::Format(format_args!("{}", peer.address.address)),
             peer.state.name().into(),
-            peer.round_trip.map_or(Value::Unknown, Value::from),
+            peer.round_trip.into(),
             counters.sent.into(),
             counters.sent_bytes.into(),
             counters.received.into(),

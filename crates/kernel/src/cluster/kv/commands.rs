@@ -107,16 +107,7 @@ const fn role(role: RaftRole) -> &'static str {
     }
 }
 
-const COLUMNS: &[&str] = &[
-    "node",
-    "part",
-    "state",
-    "has",
-    "next",
-    "in_flight_bytes",
-    "round_trip_ns",
-    "heard_ns",
-];
+const COLUMNS: &[&str] = columns![node part state has next in_flight_bytes round_trip_ns heard_ns];
 
 fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("members", COLUMNS);
@@ -128,19 +119,18 @@ fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     for entry in raft.members().configs() {
         let node = entry.member.node;
         let peer = peers.iter().find(|peer| peer.member == entry.member);
-        let number = |number: Option<u64>| number.map_or(Value::Unknown, Value::from);
         let mut row = |state: Value<'_>| {
             table.row(&[
                 node.0.into(),
                 part(entry.role).into(),
                 state,
-                number(peer.map(|peer| peer.matched)),
-                number(peer.map(|peer| peer.next)),
-                number(peer.map(|peer| peer.bytes_in_flight)),
-                peer.and_then(|peer| peer.round_trip)
-                    .map_or(Value::Unknown, Value::from),
+                peer.map(|peer| peer.matched).into(),
+                peer.map(|peer| peer.next).into(),
+                peer.map(|peer| peer.bytes_in_flight).into(),
+                peer.and_then(|peer| peer.round_trip).into(),
                 peer.and_then(|peer| peer.last_ack)
-                    .map_or(Value::Unknown, |last_seen| at.since(last_seen).into()),
+                    .map(|last_seen| at.since(last_seen))
+                    .into(),
             ]);
         };
         match peer.map(|peer| peer.state) {
@@ -216,8 +206,8 @@ fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
         fields
             .value("through", snapshot.at.index)
             .value("size_bytes", snapshot.bytes)
-            .value("ago_ns", ago.map_or(Value::Unknown, Value::from))
-            .value("took_ns", took.map_or(Value::Unknown, Value::from));
+            .value("ago_ns", ago)
+            .value("took_ns", took);
     }
     if let Some((done, all)) = view.snapshot_progress {
         fields

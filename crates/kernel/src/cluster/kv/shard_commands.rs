@@ -67,10 +67,6 @@ pub fn shards(cx: &KernelContext) -> Option<&Shards> {
         .as_deref()
 }
 
-fn or_unknown(number: Option<u64>) -> Value<'static> {
-    number.map_or(Value::Unknown, Value::from)
-}
-
 fn report_unsplit(report: &mut Report) -> Result<(), Failure> {
     report
         .text("")
@@ -84,15 +80,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     };
     let mut table = report.table(
         "shards",
-        &[
-            "shard",
-            "slots",
-            "nodes",
-            "leader",
-            "keys",
-            "data_bytes",
-            "load",
-        ],
+        columns![shard slots nodes leader keys data_bytes load],
     );
     for (&shard, placement) in &hub.directory.shards {
         let blocks = hub
@@ -113,10 +101,10 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
             shard.into(),
             ((blocks * BLOCK_SLOTS) as u64).into(),
             if shard == FIRST_SHARD { "all" } else { &nodes }.into(),
-            or_unknown(hub.leader(shard).map(u64::from)),
-            or_unknown(status.map(|it| it.keys)),
-            or_unknown(status.map(|it| it.bytes)),
-            or_unknown(status.map(|it| it.rate)),
+            hub.leader(shard).map(u64::from).into(),
+            status.map(|it| it.keys).into(),
+            status.map(|it| it.bytes).into(),
+            status.map(|it| it.rate).into(),
         ]);
     }
     Ok(())
@@ -138,9 +126,11 @@ fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         table.row(&[
             node.into(),
             (replicas.count() as u64).into(),
-            or_unknown(reported.map(|it| it.replicas_max.min(SHARDS_MAX) as u64)),
-            or_unknown(reported.map(|it| it.led.len() as u64)),
-            or_unknown(reported.map(|it| it.free_bytes)),
+            reported
+                .map(|it| it.replicas_max.min(SHARDS_MAX) as u64)
+                .into(),
+            reported.map(|it| it.led.len() as u64).into(),
+            reported.map(|it| it.free_bytes).into(),
         ]);
     }
     Ok(())
