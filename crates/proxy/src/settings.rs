@@ -118,177 +118,78 @@ pub fn invalid_address(word: &str) -> Failure {
 const SPAN: &str = "a time such as 10s, at most 1h";
 pub const COUNT: &str = "a number from 1 to 100";
 
-pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = &[
-    Choice {
-        name: "--algorithm",
-        expected: "roundrobin, leastconn, source or random",
-        set: |settings, word| {
-            let mut known = BalanceAlgorithm::ALL.into_iter();
-            settings.policy.algorithm = known.find(|it| it.name() == word)?;
-            Some(())
+pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+    "--algorithm" "roundrobin, leastconn, source or random" => {
+        let mut known = BalanceAlgorithm::ALL.into_iter();
+        settings.policy.algorithm = known.find(|it| it.name() == word)?;
+    };
+    "--check" "tcp, none, or a path such as /health" => settings.policy.check = match word {
+        "tcp" => HealthCheck::Connect,
+        "none" => HealthCheck::None,
+        _ => HealthCheck::Http {
+            path: path(word)?,
+            expected: Box::default(),
         },
-    },
-    Choice {
-        name: "--check",
-        expected: "tcp, none, or a path such as /health",
-        set: |settings, word| {
-            settings.policy.check = match word {
-                "tcp" => HealthCheck::Connect,
-                "none" => HealthCheck::None,
-                _ => HealthCheck::Http {
-                    path: path(word)?,
-                    expected: Box::default(),
-                },
-            };
-            Some(())
-        },
-    },
-    Choice {
-        name: "--expect",
-        expected: "a text in the answer; --check /PATH comes before it",
-        set: |settings, word| {
-            let HealthCheck::Http { expected, .. } = &mut settings.policy.check else {
-                return None;
-            };
-            *expected = word.into();
-            Some(())
-        },
-    },
-    Choice {
-        name: "--interval",
-        expected: SPAN,
-        set: |settings, word| {
-            settings.policy.interval = span(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--rise",
-        expected: COUNT,
-        set: |settings, word| {
-            settings.policy.thresholds.rise = count(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--fall",
-        expected: COUNT,
-        set: |settings, word| {
-            settings.policy.thresholds.fall = count(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--slow-start",
-        expected: SPAN,
-        set: |settings, word| {
-            settings.policy.slow_start = span(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--stick",
-        expected: SPAN,
-        set: |settings, word| {
-            settings.policy.stick = span(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--tls",
-        expected: "the name in the servers' certificate, or cluster",
-        set: |settings, word| {
-            settings.policy.tls_mode = match word {
-                "cluster" => Protection::Cluster,
-                _ => Protection::Tls(word.into()),
-            };
-            rayos_tls::is_server_name(word).then_some(())
-        },
-    },
-    Choice {
-        name: "--timeout",
-        expected: SPAN,
-        set: |settings, word| {
-            settings.timeout = span(word)?;
-            Some(())
-        },
-    },
-];
+    };
+    "--expect" "a text in the answer; --check /PATH comes before it" => {
+        let HealthCheck::Http { expected, .. } = &mut settings.policy.check else {
+            return None;
+        };
+        *expected = word.into();
+    };
+    "--interval" SPAN => settings.policy.interval = span(word)?;
+    "--rise" COUNT => settings.policy.thresholds.rise = count(word)?;
+    "--fall" COUNT => settings.policy.thresholds.fall = count(word)?;
+    "--slow-start" SPAN => settings.policy.slow_start = span(word)?;
+    "--stick" SPAN => settings.policy.stick = span(word)?;
+    "--tls" "the name in the servers' certificate, or cluster" => {
+        settings.policy.tls_mode = match word {
+            "cluster" => Protection::Cluster,
+            _ => Protection::Tls(word.into()),
+        };
+        rayos_tls::is_server_name(word).then_some(())?;
+    };
+    "--timeout" SPAN => settings.timeout = span(word)?;
+};
 
-pub const BALANCER_OPTIONS: &[Choice<ProxySettings>] = &[
-    Choice {
-        name: "--send-proxy",
-        expected: "v2",
-        set: |settings, word| {
-            settings.sends_proxy_header = word == "v2";
-            settings.sends_proxy_header.then_some(())
-        },
-    },
-    Choice {
-        name: "--listen",
-        expected: "tcp or tls",
-        set: |settings, word| {
-            settings.terminates_tls = word == "tls";
-            matches!(word, "tcp" | "tls").then_some(())
-        },
-    },
-    Choice {
-        name: "--alpn",
-        expected: "h2, http/1.1 or h2,http/1.1",
-        set: |settings, word| {
-            settings.alpn = match word {
-                "h2" => Alpn::Http2,
-                "http/1.1" => Alpn::Http1,
-                "h2,http/1.1" => Alpn::Http,
-                _ => return None,
-            };
-            Some(())
-        },
-    },
-];
+pub const BALANCER_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+    "--send-proxy" "v2" => {
+        settings.sends_proxy_header = word == "v2";
+        settings.sends_proxy_header.then_some(())?;
+    };
+    "--listen" "tcp or tls" => {
+        settings.terminates_tls = word == "tls";
+        matches!(word, "tcp" | "tls").then_some(())?;
+    };
+    "--alpn" "h2, http/1.1 or h2,http/1.1" => settings.alpn = match word {
+        "h2" => Alpn::Http2,
+        "http/1.1" => Alpn::Http1,
+        "h2,http/1.1" => Alpn::Http,
+        _ => return None,
+    };
+};
 
-pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = &[
-    Choice {
-        name: "--rate",
-        expected: "requests a second, from 1 to 1000000",
-        set: |settings, word| {
-            let rate = word.parse().ok();
-            settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--protocol",
-        expected: "http1 or http2",
-        set: |settings, word| {
-            settings.policy.protocol = match word {
-                "http1" => UpstreamProtocol::Http1,
-                "http2" => UpstreamProtocol::Http2,
-                _ => return None,
-            };
-            Some(())
-        },
-    },
-    Choice {
-        name: "--hash",
-        expected: "the name of a header, or cookie:NAME",
-        set: |settings, word| {
-            settings.hash_header = word.into();
-            settings.policy.algorithm = BalanceAlgorithm::Source;
-            (!word.is_empty()).then_some(())
-        },
-    },
-];
+pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+    "--rate" "requests a second, from 1 to 1000000" => {
+        let rate = word.parse().ok();
+        settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
+    };
+    "--protocol" "http1 or http2" => settings.policy.protocol = match word {
+        "http1" => UpstreamProtocol::Http1,
+        "http2" => UpstreamProtocol::Http2,
+        _ => return None,
+    };
+    "--hash" "the name of a header, or cookie:NAME" => {
+        settings.hash_header = word.into();
+        settings.policy.algorithm = BalanceAlgorithm::Source;
+        (!word.is_empty()).then_some(())?;
+    };
+};
 
 /// A back end's only option is its weight.
-pub const BACKEND_OPTIONS: &[Choice<u8>] = &[Choice {
-    name: "--weight",
-    expected: COUNT,
-    set: |weight, word| {
-        *weight = count(word)?;
-        Some(())
-    },
-}];
+pub const BACKEND_OPTIONS: &[Choice<u8>] = choices! { weight, word;
+    "--weight" COUNT => *weight = count(word)?;
+};
 
 fn span(word: &str) -> Option<Duration> {
     let within = Duration::from_millis(100)..=Duration::from_secs(3600);

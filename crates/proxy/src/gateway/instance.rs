@@ -18,21 +18,7 @@ impl Default for InstanceOptions {
     }
 }
 
-pub const INSTANCE_OPTIONS: &[Choice<InstanceOptions>] = &[
-    Choice {
-        name: "--weight",
-        expected: COUNT,
-        set: |instance, word| {
-            instance.weight = count(word)?;
-            Some(())
-        },
-    },
-    Choice {
-        name: "--region",
-        expected: "at most 32 letters, digits and -",
-        set: |instance, word| {
-            instance.region = Some(parse_region(word).ok()?);
-            Some(())
-        },
-    },
-];
+pub const INSTANCE_OPTIONS: &[Choice<InstanceOptions>] = choices! { instance, word;
+    "--weight" COUNT => instance.weight = count(word)?;
+    "--region" "at most 32 letters, digits and -" => instance.region = Some(parse_region(word).ok()?);
+};

@@ -32,47 +32,29 @@ const LIMITED: MeshRejection = MeshRejection(
     "the service gets more requests than it may",
 );
 
-pub const ROUTE_OPTIONS: &[Choice<MeshRoute>] = &[
-    Choice {
-        name: "--host",
-        expected: "a host without port or wildcard",
-        set: |route, word| {
-            route.host = word.into();
-            (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())
-        },
-    },
-    Choice {
-        name: "--path",
-        expected: "a path prefix, such as /api",
-        set: |route, word| {
-            route.path = normalized(word).into();
-            word.starts_with('/').then_some(())
-        },
-    },
-    Choice {
-        name: "--header",
-        expected: "a header and its value, such as x-beta=1",
-        set: |route, word| {
-            let (name, value) = word.split_once('=').filter(|(name, _)| !name.is_empty())?;
-            route.headers.push((name.into(), value.into()));
-            Some(())
-        },
-    },
-    Choice {
-        name: "--to",
-        expected: "a service, or its share of the requests, such as web=90",
-        set: |route, word| {
-            let (name, weight) = word.split_once('=').unwrap_or((word, "1"));
-            let weight = weight
-                .parse()
-                .ok()
-                .filter(|weight| (1..=100).contains(weight));
-            settings::name(name)?;
-            route.to.push((name.into(), weight?));
-            Some(())
-        },
-    },
-];
+pub const ROUTE_OPTIONS: &[Choice<MeshRoute>] = choices! { route, word;
+    "--host" "a host without port or wildcard" => {
+        route.host = word.into();
+        (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())?;
+    };
+    "--path" "a path prefix, such as /api" => {
+        route.path = normalized(word).into();
+        word.starts_with('/').then_some(())?;
+    };
+    "--header" "a header and its value, such as x-beta=1" => {
+        let (name, value) = word.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        route.headers.push((name.into(), value.into()));
+    };
+    "--to" "a service, or its share of the requests, such as web=90" => {
+        let (name, weight) = word.split_once('=').unwrap_or((word, "1"));
+        let weight = weight
+            .parse()
+            .ok()
+            .filter(|weight| (1..=100).contains(weight));
+        settings::name(name)?;
+        route.to.push((name.into(), weight?));
+    };
+};
 
 pub struct MeshRegistry {
     pub services: Vec<MeshService>,
