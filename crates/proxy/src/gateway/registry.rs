@@ -13,10 +13,11 @@ use super::service::{Diversion, MeshService};
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::algorithm::{digest, digest_of_address};
 use crate::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
-use rayos_base::membership::Region;
+use rayos_base::membership::{Region, parse_region};
 use rayos_base::options::{Choice, read};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
@@ -61,6 +62,8 @@ pub struct MeshRegistry {
     pub routes: Vec<MeshRoute>,
     /// This node's region.
     pub region: Option<Region>,
+    /// Self-registered servers and their regions, by service. `reload` adds them to those of the store.
+    pub listings: BTreeMap<String, Vec<(Endpoint, Option<String>)>>,
     pub copies: MirrorCopies,
     last_id: u32,
     prng: Prng,
@@ -72,6 +75,7 @@ impl MeshRegistry {
             services: Vec::new(),
             routes: Vec::new(),
             region: None,
+            listings: BTreeMap::new(),
             copies: MirrorCopies::default(),
             last_id: 0,
             prng: Prng::new(seed),
@@ -117,6 +121,18 @@ impl MeshRegistry {
                 _ => {}
             }
         }
+        for (name, servers) in &self.listings {
+            settings.push((name.clone(), ProxySettings::of_service()));
+            for (address, region) in servers.iter().filter(|it| is_specified(&it.0)) {
+                let region = region.as_ref().and_then(|it| parse_region(it).ok());
+                instances.push((
+                    name.clone(),
+                    *address,
+                    InstanceOptions { weight: 1, region },
+                ));
+            }
+        }
+        instances.truncate(INSTANCES_MAX);
         self.routes.sort_by_key(MeshRoute::rank);
         // Hash order is arbitrary; sort for a predictable round-robin order.
         instances.sort_by_key(|(_, address, _)| *address);
@@ -282,11 +298,12 @@ impl MeshRegistry {
 /// Parses a server's `ADDRESS:PORT`.
 pub fn endpoint(word: &str) -> Option<Endpoint> {
     let address = word.parse::<SocketAddr>().ok()?;
-    let is_specified = address.port() != 0 && !address.ip().is_unspecified();
-    is_specified.then(|| Endpoint {
-        address: address.ip(),
-        port: address.port(),
-    })
+    let (address, port) = (address.ip(), address.port());
+    Some(Endpoint { address, port }).filter(is_specified)
+}
+
+fn is_specified(server: &Endpoint) -> bool {
+    server.port != 0 && !server.address.is_unspecified()
 }
 
 #[cfg(test)]

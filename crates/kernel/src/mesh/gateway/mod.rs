@@ -5,14 +5,10 @@ mod names;
 
 use crate::cluster::kv::Database;
 use crate::mesh::overview::BackendGroups;
-use crate::net::directory::ServiceListings;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
 use names::NameServer;
 use rayos_base::fixed::Text;
 use rayos_base::log::Level;
@@ -81,11 +77,8 @@ impl Mesh {
             Some((name, core::str::from_utf8(value).ok()?))
         });
         self.gateway.registry.region = cx.boot().config.cluster.region.clone();
-        let listed = fields_of(directory.listings());
-        let listed = listed
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
-        self.gateway.registry.reload(texts.chain(listed));
+        self.gateway.registry.listings = directory.listings().clone();
+        self.gateway.registry.reload(texts);
     }
 
     /// Keeps the ports open exactly while there are services.
@@ -114,22 +107,6 @@ impl Mesh {
             cx.write_log(Level::Error, "mesh", format_args!("port {port}: {why}"));
         }
     }
-}
-
-/// Converts self-registered servers to store fields.
-fn fields_of(listings: &ServiceListings) -> Vec<(String, String)> {
-    let mut fields = Vec::new();
-    for (name, servers) in listings {
-        fields.push((format!("service {name}"), String::new()));
-        for (address, region) in servers {
-            let options = region.as_ref().map(|region| format!("--region {region}"));
-            fields.push((
-                format!("instance {name} {address}"),
-                options.unwrap_or_default(),
-            ));
-        }
-    }
-    fields
 }
 
 impl BackendGroups for Mesh {
@@ -184,13 +161,8 @@ impl Subsystem for Mesh {
         for service in &self.gateway.registry.services {
             let name = service.name.as_str();
             service.counters.visit(&[("service", name)], visit);
-            let addresses: Vec<_> = service
-                .group
-                .backends()
-                .iter()
-                .map(|it| Text::<64>::format(format_args!("{}", it.address)))
-                .collect();
-            for (backend, address) in service.group.backends().iter().zip(&addresses) {
+            for backend in service.group.backends() {
+                let address = Text::<64>::format(format_args!("{}", backend.address));
                 let labels = [("service", name), ("backend", address.as_str())];
                 backend.counters.visit(&labels, visit);
             }
