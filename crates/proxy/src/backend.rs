@@ -4,7 +4,6 @@
 
 use crate::algorithm::digest;
 use crate::breaker::{self, Breaker};
-use crate::health::BackendHealth;
 use crate::probe::HealthProbe;
 use crate::rate::EventRate;
 use rayos_base::fixed::Text;
@@ -13,6 +12,7 @@ use rayos_base::log::Level;
 use rayos_base::log::LogFn;
 use rayos_base::membership::Region;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::probe::ServerHealth;
 use rayos_socket::packet::Endpoint;
 
 pub(crate) const WEIGHT_MAX: u8 = 100;
@@ -82,7 +82,7 @@ pub struct Backend {
     /// This node has a region, and the back end is in a different region.
     pub is_remote: bool,
     pub admin_state: AdminState,
-    pub health: BackendHealth,
+    pub health: ServerHealth,
     pub breaker: Breaker,
     /// Why the back end is unhealthy.
     pub problem: Text<48>,
@@ -114,7 +114,7 @@ impl Backend {
             region: None,
             is_remote: false,
             admin_state: AdminState::Active,
-            health: BackendHealth::new(),
+            health: ServerHealth::assume(true),
             breaker: Breaker::default(),
             problem: Text::new(),
             has_changed: false,
@@ -136,14 +136,14 @@ impl Backend {
             AdminState::Draining => BackendState::Draining,
             AdminState::Offline => BackendState::Offline,
             AdminState::Active if !self.health.is_healthy || !is_closed => BackendState::Unhealthy,
-            AdminState::Active if self.health.has_failed => BackendState::Degraded,
+            AdminState::Active if self.health.failures > 0 => BackendState::Degraded,
             AdminState::Active => BackendState::Healthy,
         }
     }
 
     /// Only the back ends with the lowest rank get traffic: healthy before degraded, then near before remote.
     pub(crate) const fn rank(&self) -> (bool, bool) {
-        (self.health.has_failed, self.is_remote)
+        (self.health.failures > 0, self.is_remote)
     }
 
     /// Whether the back end may be used when no other is available. Ignores the circuit breaker.

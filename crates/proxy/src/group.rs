@@ -3,7 +3,6 @@
 use crate::affinity::Affinity;
 use crate::algorithm::{BalanceAlgorithm, choose};
 use crate::backend::{AdminState, Backend, BackendId, BackendState};
-use crate::health::{BackendHealth, HealthThresholds};
 use crate::probe::{HealthCheck, HealthProbe};
 use crate::protocol::UpstreamProtocol;
 use crate::{BACKENDS_MAX, breaker};
@@ -12,6 +11,7 @@ use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::probe::{HealthThresholds, ServerHealth};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
@@ -262,18 +262,12 @@ impl BackendGroup {
                 && backend.admin_state != AdminState::Offline
             {
                 backend.check_at = now + policy.interval;
-                backend.probe = HealthProbe::begin(
-                    now,
-                    (backend.address, &policy.tls_mode),
-                    policy.protocol,
-                    &policy.check,
-                    streams,
-                );
+                backend.probe = HealthProbe::begin(now, backend.address, policy, streams);
             }
             let Some(probe) = &mut backend.probe else {
                 continue;
             };
-            let Some(result) = probe.step(now, &policy.check, streams) else {
+            let Some(result) = probe.step(now, streams) else {
                 continue;
             };
             backend.probe = None;
@@ -328,7 +322,7 @@ impl BackendGroup {
             .drain(..)
             .for_each(|probe| probe.abort(streams));
         for backend in &mut self.backends {
-            if core::mem::replace(&mut backend.health, BackendHealth::new()).has_failed {
+            if core::mem::replace(&mut backend.health, ServerHealth::assume(true)).failures > 0 {
                 backend.problem.set_truncated("");
             }
             if let Some(probe) = backend.probe.take() {

@@ -32,7 +32,6 @@ pub mod backend;
 mod breaker;
 pub mod gateway;
 pub mod group;
-mod health;
 pub mod pipe;
 pub mod probe;
 mod protocol;

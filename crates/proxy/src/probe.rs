@@ -1,18 +1,14 @@
 //! One TCP or HTTP health check of a back end.
 
-use crate::protocol::UpstreamProtocol;
+use crate::group::BalancePolicy;
 use alloc::boxed::Box;
-use alloc::vec::Vec;
-use rayos_base::fixed::Text;
+use alloc::string::{String, ToString};
 use rayos_base::time::{Duration, Instant};
-use rayos_http::probe::{STATUS_BYTES, check_status};
+use rayos_http::probe::{ProbeError, ProbeExchange, ProbeIo};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, Protection};
-use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
+use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The expected text must occur within this many bytes of the response.
-const RESPONSE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HealthCheck {
@@ -25,76 +21,60 @@ pub enum HealthCheck {
     },
 }
 
-pub type ProbeError = Text<48>;
-
 pub struct HealthProbe {
     /// `None` if there is no route to the back end.
     stream: Option<StreamId>,
-    begun: Instant,
-    request: Vec<u8>,
-    sent: usize,
-    response: Vec<u8>,
+    exchange: ProbeExchange,
 }
 
 impl HealthProbe {
     /// Returns `None` if this node has no free connection, which says nothing about the back end.
     pub(crate) fn begin(
         now: Instant,
-        (to, tls_mode): (Endpoint, &Protection),
-        protocol: UpstreamProtocol,
-        check: &HealthCheck,
+        to: Endpoint,
+        policy: &BalancePolicy,
         streams: &mut dyn Streams,
     ) -> Option<Self> {
-        let request = match check {
-            HealthCheck::Http { path, .. } => alloc::format!(
-                "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
-            ),
-            _ => Default::default(),
-        };
-        let stream = match check {
-            HealthCheck::Http { .. } => protocol.connect(to, tls_mode, None, streams),
+        let (deadline, tls_mode) = (now + TIMEOUT, &policy.tls_mode);
+        let (stream, exchange) = match &policy.check {
+            HealthCheck::Http { path, expected } => {
+                let request = alloc::format!(
+                    "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
+                );
+                let stream = policy.protocol.connect(to, tls_mode, None, streams);
+                (stream, ProbeExchange::http(deadline, request, expected))
+            }
             // A TCP check needs a new connection; opening a stream on an existing one would prove nothing.
-            _ => streams.connect_with(to, tls_mode, Alpn::None),
+            _ => (
+                streams.connect_with(to, tls_mode, Alpn::None),
+                ProbeExchange::tcp(deadline),
+            ),
         };
         (stream != Err(ConnectError::Full)).then(|| Self {
             stream: stream.ok(),
-            begun: now,
-            request: request.into_bytes(),
-            sent: 0,
-            response: Vec::new(),
+            exchange,
         })
     }
 
     pub(crate) fn deadline(&self) -> Instant {
-        self.begun + TIMEOUT
+        self.exchange.deadline
     }
 
     /// Returns `None` while the check is running.
     pub(crate) fn step(
         &mut self,
         now: Instant,
-        check: &HealthCheck,
         streams: &mut dyn Streams,
-    ) -> Option<Result<(), ProbeError>> {
+    ) -> Option<Result<(), String>> {
         let Some(stream) = self.stream else {
-            return Some(failed("network is unreachable"));
+            return Some(Err("network is unreachable".into()));
         };
-        let result = match streams.state(stream) {
-            StreamState::Connecting => None,
-            StreamState::Closed
-                if self.response.is_empty() && streams.readable(stream).is_empty() =>
-            {
-                let reason = streams.failure(stream);
-                Some(failed(reason.unwrap_or("connection closed")))
-            }
-            state => match check {
-                HealthCheck::Http { expected, .. } => {
-                    self.poll_http(stream, state, expected, streams)
-                }
-                _ => Some(Ok(())),
-            },
-        };
-        let result = result.or_else(|| (now >= self.deadline()).then(|| failed("timed out")))?;
+        let (state, io) = (streams.state(stream), &mut StreamIo(streams, stream));
+        let result = self.exchange.poll(now, state, io)?;
+        let result = result.map_err(|error| match (error, streams.failure(stream)) {
+            (ProbeError::Closed, Some(reason)) => reason.into(),
+            _ => error.to_string(),
+        });
         streams.finish(stream);
         streams.release(stream);
         Some(result)
@@ -107,75 +87,49 @@ impl HealthProbe {
             streams.release(stream);
         }
     }
+}
 
-    fn poll_http(
-        &mut self,
-        stream: StreamId,
-        state: StreamState,
-        expected: &str,
-        streams: &mut dyn Streams,
-    ) -> Option<Result<(), ProbeError>> {
-        self.sent += streams.write(stream, &self.request[self.sent..]);
-        loop {
-            let bytes = streams.readable(stream);
-            let count = bytes.len().min(RESPONSE_BYTES_MAX - self.response.len());
-            if count == 0 {
-                break;
-            }
-            self.response.extend_from_slice(&bytes[..count]);
-            streams.consume(stream, count);
+struct StreamIo<'a>(&'a mut dyn Streams, StreamId);
+
+impl ProbeIo for StreamIo<'_> {
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        self.0.write(self.1, bytes)
+    }
+
+    fn read(&mut self, take: impl FnOnce(&[u8]) -> usize) -> usize {
+        let count = take(self.0.readable(self.1));
+        if count > 0 {
+            self.0.consume(self.1, count);
         }
-        let is_complete = self.response.len() == RESPONSE_BYTES_MAX || state != StreamState::Open;
-        classify(&self.response, expected, is_complete)
+        count
     }
-}
-
-fn classify(response: &[u8], expected: &str, is_complete: bool) -> Option<Result<(), ProbeError>> {
-    if response.is_empty() || (response.len() < STATUS_BYTES && !is_complete) {
-        return None;
-    }
-    match check_status(response) {
-        Ok(()) => {}
-        Err(Some(status)) => return Some(Err(Text::format(format_args!("it answered {status}")))),
-        Err(None) => return Some(failed("the answer is not HTTP")),
-    }
-    let expected = expected.as_bytes();
-    let is_found = expected.is_empty() || response.windows(expected.len()).any(|it| it == expected);
-    match is_found {
-        true => Some(Ok(())),
-        false => is_complete.then(|| failed("the expected text is missing")),
-    }
-}
-
-fn failed(reason: &str) -> Result<(), ProbeError> {
-    Err(Text::truncated(reason))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use core::net::{IpAddr, Ipv4Addr};
     use rayos_socket::stream::memory::MemoryStreams;
 
-    /// Runs a check that expects `ok` against this response; `None` while it is undecided.
-    fn result(response: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
+    fn begin() -> (HealthProbe, MemoryStreams) {
         let check = HealthCheck::Http {
             path: "/health".into(),
             expected: "ok".into(),
         };
-        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let mut streams = MemoryStreams::default();
+        let policy = BalancePolicy {
+            check,
+            ..BalancePolicy::default()
+        };
+        let (address, mut streams) = ([127, 0, 0, 1].into(), MemoryStreams::default());
         let to = Endpoint { address, port: 80 };
-        let mut probe = HealthProbe::begin(
-            Instant::ZERO,
-            (to, &Protection::None),
-            UpstreamProtocol::Http1,
-            &check,
-            &mut streams,
-        )
-        .unwrap();
+        let probe = HealthProbe::begin(Instant::ZERO, to, &policy, &mut streams);
+        (probe.unwrap(), streams)
+    }
+
+    /// Runs a check that expects `ok` against this response; `None` while it is undecided.
+    fn result(response: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
+        let (mut probe, mut streams) = begin();
         let server = streams.accept(80).expect("it has connected");
-        assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
+        assert_eq!(probe.step(Instant::ZERO, &mut streams), None);
         assert!(
             streams
                 .take(server)
@@ -185,8 +139,7 @@ mod tests {
         if is_closed {
             streams.finish(server);
         }
-        let result = probe.step(Instant::ZERO, &check, &mut streams);
-        result.map(|result| result.map_err(|problem| problem.as_str().into()))
+        probe.step(Instant::ZERO, &mut streams)
     }
 
     #[test]
@@ -211,26 +164,12 @@ mod tests {
 
     #[test]
     fn backend_that_stalls_in_the_status_line_times_out() {
-        let check = HealthCheck::Http {
-            path: "/".into(),
-            expected: Box::default(),
-        };
-        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let mut streams = MemoryStreams::default();
-        let to = Endpoint { address, port: 80 };
-        let mut probe = HealthProbe::begin(
-            Instant::ZERO,
-            (to, &Protection::None),
-            UpstreamProtocol::Http1,
-            &check,
-            &mut streams,
-        )
-        .unwrap();
+        let (mut probe, mut streams) = begin();
         let late = probe.deadline();
         let server = streams.accept(80).expect("it has connected");
         streams.write(server, b"HTTP/1");
-        assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
-        let result = probe.step(late, &check, &mut streams);
-        assert_eq!(result, Some(failed("timed out")));
+        assert_eq!(probe.step(Instant::ZERO, &mut streams), None);
+        let result = probe.step(late, &mut streams);
+        assert_eq!(result, Some(Err("timed out".into())));
     }
 }

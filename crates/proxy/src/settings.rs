@@ -138,8 +138,8 @@ pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
         *expected = word.into();
     };
     "--interval" SPAN => settings.policy.interval = span(word)?;
-    "--rise" COUNT => settings.policy.thresholds.rise = count(word)?;
-    "--fall" COUNT => settings.policy.thresholds.fall = count(word)?;
+    "--rise" COUNT => settings.policy.thresholds.rise = count(word)?.into();
+    "--fall" COUNT => settings.policy.thresholds.fall = count(word)?.into();
     "--slow-start" SPAN => settings.policy.slow_start = span(word)?;
     "--stick" SPAN => settings.policy.stick = span(word)?;
     "--tls" "the name in the servers' certificate, or cluster" => {

@@ -70,9 +70,14 @@ impl Pipe {
         Rc::strong_count(&self.peer) == 1
     }
 
+    /// Whether the other end will write no more.
+    pub fn is_peer_finished(&self) -> bool {
+        self.is_closed() || self.peer.is_finished.get()
+    }
+
     /// Whether the end of the stream has been reached.
     pub fn is_ended(&self) -> bool {
-        (self.is_closed() || self.peer.is_finished.get()) && self.peer.written.borrow().is_empty()
+        self.is_peer_finished() && self.peer.written.borrow().is_empty()
     }
 
     /// Moves bytes to and from a program. Returns whether anything changed.

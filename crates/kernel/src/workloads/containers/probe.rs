@@ -9,7 +9,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_http::probe::{STATUS_BYTES, check_status};
+use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
+use rayos_socket::stream::StreamState;
 
 /// Period and grace time of `--health` until its first success.
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
@@ -23,8 +24,7 @@ pub enum ProbeResult {
 }
 
 pub enum ProbeAttempt {
-    /// Holds the start of the response.
-    Connection(Pipe, Vec<u8>),
+    Connection(Pipe, ProbeExchange),
     Program(Receiver<ProbeResult>),
 }
 
@@ -43,8 +43,7 @@ pub struct Probe {
     due: Instant,
     began: Instant,
     pub last_passed: Option<Instant>,
-    /// Consecutive failures.
-    pub failures: u32,
+    pub health: ServerHealth,
     pub error: String,
 }
 
@@ -58,7 +57,7 @@ impl Probes {
             due: now + settings.delay,
             began: now + settings.delay,
             last_passed: None,
-            failures: 0,
+            health: ServerHealth::assume(false),
             error: String::new(),
         };
         Self(settings.iter().map(probe).collect())
@@ -76,7 +75,7 @@ impl Probes {
             .0
             .iter()
             .filter(|it| it.settings.kind != ProbeKind::Liveness);
-        others.all(|it| it.last_passed.is_some() && it.failures < it.settings.failure_threshold)
+        others.all(|it| it.health.is_healthy)
     }
 
     /// A failed probe that requires the program to be ended.
@@ -84,7 +83,7 @@ impl Probes {
         let mut failed = self
             .0
             .iter()
-            .filter(|it| it.failures >= it.settings.failure_threshold);
+            .filter(|it| it.health.failures >= it.settings.failure_threshold);
         failed.find(|it| match it.settings.kind {
             ProbeKind::Startup | ProbeKind::Liveness => true,
             ProbeKind::Readiness => false,
@@ -136,7 +135,7 @@ impl Probe {
     }
 
     pub const fn state(&self) -> &'static str {
-        match (self.last_passed, self.failures) {
+        match (self.last_passed, self.health.failures) {
             (None, _) => "starting",
             (Some(_), 0) => "healthy",
             (Some(_), _) => "failing",
@@ -144,10 +143,8 @@ impl Probe {
     }
 
     fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> Option<ProbeResult> {
-        let action = &self.settings.action;
         if let Some(attempt) = &mut self.attempt {
-            let late = || (now >= self.due).then(|| ProbeResult::Failed("timed out".into()));
-            return attempt.result(action).or_else(late);
+            return attempt.poll(now, self.due, &self.settings.action);
         }
         if now < self.due {
             return None;
@@ -155,11 +152,16 @@ impl Probe {
         let Some(attempt) = begin(&self.settings) else {
             return Some(ProbeResult::Failed("connection refused".into()));
         };
-        if let (ProbeAttempt::Connection(pipe, _), ProbeAction::Http(path)) = (&attempt, action) {
-            pipe.write(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
-        }
         (self.attempt, self.due) = (Some(attempt), now + self.settings.timeout);
         None
+    }
+
+    /// Counts a success or a failure.
+    pub fn record(&mut self, now: Instant, has_passed: bool) {
+        let (rise, fall) = (1, self.settings.failure_threshold);
+        self.health
+            .on_check(has_passed, HealthThresholds { rise, fall });
+        self.last_passed = has_passed.then_some(now).or(self.last_passed);
     }
 
     fn on_result(&mut self, now: Instant, result: ProbeResult) {
@@ -167,15 +169,13 @@ impl Probe {
             pipe.finish();
             self.draining = Some(pipe);
         }
-        match result {
-            ProbeResult::Passed => {
-                (self.last_passed, self.failures, self.error) = (Some(now), 0, String::new())
-            }
-            ProbeResult::Failed(why) => {
-                (self.failures, self.error) = (self.failures.saturating_add(1), why)
-            }
-            ProbeResult::Skipped(why) => self.error = why,
+        if !matches!(result, ProbeResult::Skipped(_)) {
+            self.record(now, matches!(result, ProbeResult::Passed));
         }
+        self.error = match result {
+            ProbeResult::Passed => String::new(),
+            ProbeResult::Failed(why) | ProbeResult::Skipped(why) => why,
+        };
         let period = match (self.settings.kind, self.last_passed) {
             (ProbeKind::Health, None) => INITIAL_PERIOD,
             _ => self.settings.period,
@@ -185,29 +185,52 @@ impl Probe {
 }
 
 impl ProbeAttempt {
-    fn result(&mut self, action: &ProbeAction) -> Option<ProbeResult> {
-        let (pipe, response) = match self {
+    /// Begins a TCP or HTTP attempt on a new connection.
+    pub fn over(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
+        let deadline = now + settings.timeout;
+        let ProbeAction::Http(path) = &settings.action else {
+            return Self::Connection(pipe, ProbeExchange::tcp(deadline));
+        };
+        let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+        let mut exchange = ProbeExchange::http(deadline, request, "");
+        exchange.send(&mut pipe);
+        Self::Connection(pipe, exchange)
+    }
+
+    fn poll(&mut self, now: Instant, due: Instant, action: &ProbeAction) -> Option<ProbeResult> {
+        let result = match self {
+            Self::Program(response) if now >= due && !response.is_ready() => {
+                Err(ProbeError::TimedOut)
+            }
             Self::Program(response) => {
                 let cancelled = |_| ProbeResult::Skipped("cancelled".into());
                 return Some(response.try_recv()?.unwrap_or_else(cancelled));
             }
-            Self::Connection(pipe, response) => (pipe, response),
+            Self::Connection(pipe, exchange) => {
+                let state = match action {
+                    ProbeAction::Tcp if !pipe.is_accepted() => StreamState::Connecting,
+                    ProbeAction::Http(_) if pipe.is_peer_finished() => StreamState::Closed,
+                    _ => StreamState::Open,
+                };
+                exchange.poll(now, state, pipe)?
+            }
         };
-        if *action == ProbeAction::Tcp {
-            return pipe.is_accepted().then_some(ProbeResult::Passed);
-        }
-        pipe.read(|bytes| {
-            response.extend(bytes.iter().take(STATUS_BYTES - response.len()));
-            bytes.len()
-        });
-        if response.len() < STATUS_BYTES && !pipe.is_ended() {
-            return None;
-        }
-        Some(match check_status(response) {
+        Some(match result {
             Ok(()) => ProbeResult::Passed,
-            Err(Some(status)) => ProbeResult::Failed(format!("status {status}")),
-            Err(None) => ProbeResult::Failed("no HTTP answer".into()),
+            Err(ProbeError::TimedOut) => ProbeResult::Failed("timed out".into()),
+            Err(ProbeError::Status(status)) => ProbeResult::Failed(format!("status {status}")),
+            Err(_) => ProbeResult::Failed("no HTTP answer".into()),
         })
+    }
+}
+
+impl ProbeIo for Pipe {
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        Self::write(self, bytes)
+    }
+
+    fn read(&mut self, take: impl FnOnce(&[u8]) -> usize) -> usize {
+        Self::read(self, take)
     }
 }
 
@@ -226,10 +249,10 @@ mod tests {
     /// Simulates a program that sends `response` throughout `seconds`.
     fn simulate(probes: &mut Probes, seconds: core::ops::Range<u64>, response: &[u8]) {
         for now in seconds.map(at) {
-            probes.step(now, &mut |_| {
+            probes.step(now, &mut |settings| {
                 let (near, far) = Pipe::pair();
                 far.write(response);
-                Some(ProbeAttempt::Connection(near, Vec::new()))
+                Some(ProbeAttempt::over(near, now, settings))
             });
         }
     }

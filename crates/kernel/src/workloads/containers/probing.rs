@@ -54,7 +54,7 @@ impl Container {
                 let pipe = self
                     .links
                     .connect(probe.listener(self.settings.listeners())?)?;
-                return Some(ProbeAttempt::Connection(pipe, Vec::new()));
+                return Some(ProbeAttempt::over(pipe, now, probe));
             };
             // No other container's name can contain a space.
             let settings = self

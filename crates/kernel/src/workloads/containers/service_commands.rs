@@ -36,7 +36,7 @@ fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             };
             let last_passed = probe.last_passed.map(|at| now.since(at).into());
             table.row(cells! {
-                container.settings.name.as_str(), probe.settings.kind.name(), health, probe.failures,
+                container.settings.name.as_str(), probe.settings.kind.name(), health, probe.health.failures,
                 last_passed.unwrap_or(Value::Unknown), probe.error.as_str()
             });
         }

@@ -192,8 +192,8 @@ impl Container {
                 }
             }
         }
-        for probe in &mut self.probes.0 {
-            probe.last_passed = metadata.is_ready.then_some(now);
+        for probe in self.probes.0.iter_mut().filter(|_| metadata.is_ready) {
+            probe.record(now, true);
         }
         self.restarts = metadata.restarts;
         self.outgoing.resolved = metadata.resolved;
