@@ -3,7 +3,7 @@
 use super::Containers;
 use super::image_commands::{self, COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
 use super::images::{Image, parse_name, stem};
-use super::options::{CHANGEABLE, OPTIONS};
+use super::options::ContainerOptions::{All, Changeable};
 use super::program::Program;
 use super::pull::ImageDownload;
 use super::registry::ImageReference;
@@ -45,7 +45,7 @@ pub const ROWS: CommandTable = &[command(
 
 fn offer_changeable(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     self::offer(arguments, &mut |argument| {
-        if !OPTIONS.contains(&argument) || CHANGEABLE.contains(&argument) {
+        if !All.contains(argument) || Changeable.contains(argument) {
             offer(argument);
         }
     });
@@ -57,8 +57,8 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
             .into_iter()
             .for_each(offer),
         Some(&"--handler") => offer("cgi"),
-        Some(last) if OPTIONS.contains(last) => {}
-        _ => OPTIONS.iter().copied().for_each(offer),
+        Some(last) if All.contains(last) => {}
+        _ => All.names().for_each(offer),
     }
 }
 
@@ -331,7 +331,7 @@ fn limit(
     }
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.change(arguments, CHANGEABLE)?;
+    settings.change(arguments, Changeable)?;
     container.settings = settings;
     container.apply_bandwidth();
     cx.get_mut::<Containers>().persistence.is_dirty = true;

@@ -1,20 +1,22 @@
 //! Parser for Docker Compose files, in a small subset of YAML.
 //!
-//! Each service is translated to the options of `containers run`, so there is one validator. Unknown keys are errors,
+//! Values go through the setters of `containers run`, so there is one validator. Unknown keys are errors,
 //! so nothing is silently ignored.
 
 use super::CONTAINERS_MAX;
-use super::settings::ContainerSettings;
+use super::options::ContainerOptions;
+use super::settings::{ContainerSettings, RestartPolicy};
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
 use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
 /// Enough for more services than a node can run.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// The keys below `deploy` as options of `schedule run`, with their values.
+/// The keys below `deploy` with their values.
 pub type DeployOptions = Vec<(String, String)>;
 
 /// A service's `depends_on` entries.
@@ -34,9 +36,10 @@ const KNOWN_KEYS: &str = "image, command, ports, expose, connect, environment, v
 #[derive(Default)]
 struct Service {
     name: String,
-    image: String,
-    options: Vec<String>,
-    arguments: Vec<String>,
+    settings: ContainerSettings,
+    has_restart_policy: bool,
+    /// The first invalid value.
+    error: Option<Failure>,
     deploy: DeployOptions,
     dependencies: Dependencies,
     /// Keyed by option name.
@@ -97,10 +100,10 @@ pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, Strin
             ));
         };
         let as_job = (rest[next].name.clone(), DependencyCondition::Completed);
-        if rest.iter().any(|it| it.dependencies.contains(&as_job)) {
+        if rest.iter().any(|it| it.dependencies.contains(&as_job)) && !rest[next].has_restart_policy
+        {
             // A job runs once by default.
-            let once = ["--restart", "never"].map(String::from);
-            rest[next].options.splice(..0, once);
+            rest[next].settings.restart = RestartPolicy::Never;
         }
         let dependencies = core::mem::take(&mut rest[next].dependencies);
         let (settings, _) = rest.remove(next).settings()?;
@@ -156,10 +159,13 @@ fn on_event(
             "too many services"
         }
         (&["services", name], YamlEvent::Key) => {
-            services.push(Service {
+            let mut service = Service {
                 name: name.into(),
+                settings: ContainerSettings::new("", RestartPolicy::Always),
                 ..Service::default()
-            });
+            };
+            service.set_option("--name", name);
+            services.push(service);
             return Ok(());
         }
         (["services", _, key, subkeys @ ..], YamlEvent::Scalar(value)) => {
@@ -180,21 +186,15 @@ impl Service {
         if value.contains("${") {
             return Err("variables such as ${NAME} are not supported".into());
         }
-        let option = match (key, subkeys) {
-            ("image", []) => {
-                self.image = value.into();
-                return Ok(());
-            }
-            ("deploy", [_, ..]) => {
-                self.deploy
-                    .push((format!("--{}", subkeys.join(".")), value.into()));
-                return Ok(());
-            }
-            ("command", []) => {
-                self.arguments.extend(value.split(' ').map(String::from));
-                return Ok(());
-            }
-            ("environment", [name]) => return self.add("--env", format!("{name}={value}")),
+        self.has_restart_policy |= key == "restart";
+        match (key, subkeys) {
+            ("image", []) => self.settings.image = value.into(),
+            ("deploy", [_, ..]) => self.deploy.push((subkeys.join("."), value.into())),
+            ("command", []) => self
+                .settings
+                .arguments
+                .extend(value.split(' ').map(String::from)),
+            ("environment", [name]) => self.set_option("--env", &format!("{name}={value}")),
             ("depends_on", [] | [_, "condition"]) => {
                 let dependency = match (subkeys, value) {
                     ([], name) | (&[name, _], "service_started" | "service_healthy") => {
@@ -206,62 +206,59 @@ impl Service {
                     _ => return Err(format!("unknown condition {value}")),
                 };
                 self.dependencies.push(dependency);
-                return Ok(());
             }
-            ("cpus", []) => "--cpus",
-            ("restart", []) => "--restart",
-            ("handler", []) => "--handler",
-            ("ports", []) => "--port",
-            ("environment", []) => "--env",
-            ("volumes", []) => "--volume",
-            ("mem_limit", []) => "--memory",
-            ("disk_limit", []) => "--disk",
-            ("bandwidth", []) => "--bandwidth",
-            ("expose", []) => "--expose",
-            ("connect", []) => "--connect",
-            ("secrets", []) => "--secret",
-            ("networks", []) => "--network",
-            ("pod", []) => "--pod",
-            ("tenant", []) => "--tenant",
-            ("healthcheck", _) => return self.probe("--health").set(subkeys, value),
-            ("startupProbe", _) => return self.probe("--startup").set(subkeys, value),
-            ("livenessProbe", _) => return self.probe("--liveness").set(subkeys, value),
-            ("readinessProbe", _) => return self.probe("--readiness").set(subkeys, value),
+            ("cpus", []) => self.set_option("--cpus", value),
+            ("restart", []) => self.set_option("--restart", value),
+            ("handler", []) => self.set_option("--handler", value),
+            ("ports", []) => self.set_option("--port", value),
+            ("environment", []) => self.set_option("--env", value),
+            ("volumes", []) => self.set_option("--volume", value),
+            ("mem_limit", []) => self.set_option("--memory", value),
+            ("disk_limit", []) => self.set_option("--disk", value),
+            ("bandwidth", []) => self.set_option("--bandwidth", value),
+            ("expose", []) => self.set_option("--expose", value),
+            ("connect", []) => self.set_option("--connect", value),
+            ("secrets", []) => self.set_option("--secret", value),
+            ("networks", []) => self.set_option("--network", value),
+            ("pod", []) => self.set_option("--pod", value),
+            ("tenant", []) => self.set_option("--tenant", value),
+            ("healthcheck", _) => self.probe("--health").set(subkeys, value)?,
+            ("startupProbe", _) => self.probe("--startup").set(subkeys, value)?,
+            ("livenessProbe", _) => self.probe("--liveness").set(subkeys, value)?,
+            ("readinessProbe", _) => self.probe("--readiness").set(subkeys, value)?,
             _ => {
                 let key = subkeys.last().unwrap_or(&key);
                 return Err(format!("unknown key {key}; a service has {KNOWN_KEYS}"));
             }
-        };
-        self.add(option, value.into())
+        }
+        Ok(())
     }
 
     fn probe(&mut self, option: &'static str) -> &mut ProbeKeys {
         self.probes.entry(option).or_default()
     }
 
-    fn add(&mut self, option: &str, value: String) -> Result<(), String> {
-        self.options.extend([option.to_string(), value]);
-        Ok(())
+    fn set_option(&mut self, option: &str, value: &str) {
+        if let Err(failure) = self
+            .settings
+            .set(option, Some(value), ContainerOptions::All)
+        {
+            self.error.get_or_insert(failure);
+        }
     }
 
     fn settings(mut self) -> Result<(ContainerSettings, DeployOptions), String> {
-        for (option, keys) in self.probes {
-            self.options
-                .extend([option.into(), keys.action + &keys.settings]);
+        for (option, keys) in core::mem::take(&mut self.probes) {
+            self.set_option(option, &(keys.action + &keys.settings));
         }
         let name = self.name;
-        if self.image.is_empty() {
+        if self.settings.image.is_empty() {
             return Err(format!("service {name}: image is missing"));
         }
-        // Services always restart by default.
-        let mut arguments = Vec::from(["--name", &name, "--restart", "always"]);
-        arguments.extend(self.options.iter().map(String::as_str));
-        if !self.arguments.is_empty() {
-            arguments.push("--");
-            arguments.extend(self.arguments.iter().map(String::as_str));
-        }
-        let settings =
-            ContainerSettings::parse(&self.image, &arguments).map(|it| (it, self.deploy));
+        let settings = self
+            .error
+            .map_or_else(|| self.settings.with_options(&[]), Err);
+        let settings = settings.map(|it| (it, self.deploy));
         settings.map_err(|failure| format!("service {name}: {}", failure.text))
     }
 }
@@ -269,7 +266,6 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::containers::settings::RestartPolicy;
 
     #[test]
     fn a_compose_file_gives_the_same_as_options() {
@@ -299,31 +295,9 @@ volumes:
   data:
 ";
         let services = parse(file).expect("it is valid");
-        let options = [
-            "--name",
-            "web",
-            "--port",
-            "8081:80",
-            "--port",
-            "8082",
-            "--env",
-            "A=1",
-            "--env",
-            "GREETING=a # b",
-            "--volume",
-            "data:/data",
-            "--volume",
-            "site:/www",
-            "--memory",
-            "16M",
-            "--cpu",
-            "50%",
-            "--restart",
-            "always",
-            "--",
-            "--verbose",
-            "x",
-        ];
+        let options = "--name=web,--port=8081:80,--port=8082,--env=A=1,--env=GREETING=a # b,--volume=data:/data,\
+            --volume=site:/www,--memory=16M,--cpu=50%,--restart=always,--,--verbose,x";
+        let options: Vec<_> = options.split(',').collect();
         assert_eq!(
             Ok(&services[0].0),
             ContainerSettings::parse("hello:1", &options).as_ref()

@@ -3,7 +3,6 @@
 use super::commands::{discard, halt, list};
 use super::image_commands::{self, COMMAND_TIMEOUT};
 use crate::subsystem::*;
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::quantity::parse_duration;
@@ -11,7 +10,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
 /// Containers always run in the background.
-const DETACH: [&str; 2] = ["-d", "--detach"];
+pub const DETACH: [&str; 2] = ["-d", "--detach"];
 const FORCE: [&str; 2] = ["-f", "--force"];
 
 pub const ROWS: CommandTable = &[extend_command(
@@ -68,37 +67,16 @@ pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)>
     ))
 }
 
-/// Translates Docker's options to those of RayOS.
-pub fn translate(arguments: &[&str]) -> Vec<String> {
-    let (mut arguments, mut translated) = (arguments.iter().copied(), Vec::new());
-    while let Some(argument) = arguments.find(|it| !DETACH.contains(it)) {
-        if argument == "--" || !argument.starts_with('-') {
-            translated.extend([argument].into_iter().chain(arguments).map(String::from));
-            break;
-        }
-        let (option, value) = match argument.split_once('=') {
-            Some((option, value)) => (option, Some(value)),
-            None => (argument, arguments.next()),
-        };
-        translated.push(String::from(match option {
-            "-p" | "--publish" => "--port",
-            "-e" => "--env",
-            "-v" => "--volume",
-            "-m" => "--memory",
-            "--cpus" => "--cpu",
-            other => other,
-        }));
-        translated.extend(value.map(|value| match (option, value) {
-            ("--restart", "no" | "false") => "never".into(),
-            ("--restart", "unless-stopped") => "always".into(),
-            ("--cpus", _) => match value.parse::<f64>() {
-                Ok(cores) => format!("{}%", (cores * 100.0 + 0.5) as u64),
-                Err(_) => value.into(),
-            },
-            _ => value.into(),
-        }));
+/// Translates the name of a Docker option.
+pub fn native_name(option: &str) -> &str {
+    match option {
+        "-p" | "--publish" => "--port",
+        "-e" => "--env",
+        "-v" => "--volume",
+        "-m" => "--memory",
+        "--cpus" => "--cpu",
+        other => other,
     }
-    translated
 }
 
 /// Parses a duration such as `10s` or `1m30s`.

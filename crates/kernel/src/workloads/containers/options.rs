@@ -1,79 +1,149 @@
 //! Parses and prints the options of `containers run`.
 
+use super::docker;
 use super::outgoing::Destination;
-use super::probe_settings::ProbeSettings;
+use super::probe_settings::{ProbeKind, ProbeSettings};
 use super::settings::{ContainerSettings, RestartPolicy};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::failure::{Failure, shown};
+use rayos_base::failure::Failure;
+use rayos_base::options::{Choice, read};
 use rayos_base::quantity::Quantity;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 
-pub const OPTIONS: &[&str] = &[
-    "--name",
-    "--port",
-    "--handler",
-    "--env",
-    "--volume",
-    "--secret",
-    "--pod",
-    "--network",
-    "--tenant",
-    "--expose",
-    "--connect",
-    "--health",
-    "--startup",
-    "--liveness",
-    "--readiness",
-    "--memory",
-    "--cpu",
-    "--disk",
-    "--bandwidth",
-    "--restart",
-    "--project",
-    "--",
-];
+const NAME: &str = "at most 32 letters, digits, - or _";
+const SIZE: &str = "a size, such as 16M";
+const CPU_SHARE: &str = "a share of one core, such as 50%";
+const PROBE: &str =
+    "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
+
+const FIXED: &[Choice<ContainerSettings>] = choices! { it, word;
+    "--name" NAME => it.name = name::parse(word)?;
+    "--port" "a port of this node and maybe one of the container, such as 8081:80" => {
+        let word = word.strip_suffix("/tcp").unwrap_or(word);
+        let (port, inner) = word.split_once(':').unwrap_or((word, word));
+        it.ports.push(parse_port(port)?);
+        it.inner_ports.push(it.new_listener(inner)?);
+    };
+    "--handler" "cgi" => it.is_handler = (word == "cgi").then_some(true)?;
+    "--env" "a variable, such as LANG=en" => {
+        word.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        it.environment.push(word.into());
+    };
+    "--volume" "a folder and where the program finds it, such as data:/data" => {
+        let (name, path) = word.split_once(':')?;
+        let name = name::parse(name)?;
+        let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
+        (path.starts_with('/') && !path.contains(':') && !is_known).then_some(())?;
+        it.volumes.push((name, path.into()));
+    };
+    "--secret" NAME => it.secrets.push(name::parse(word).filter(|name| !it.secrets.contains(name))?);
+    "--pod" NAME => it.pod = Some(name::parse(word)?);
+    "--network" "the name of one network; see network list" =>
+        it.network = Some(name::parse(word).filter(|_| it.network.is_none())?);
+    "--tenant" "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
+    "--expose" "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
+    "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(Destination::parse(word)?);
+    "--health" PROBE => it.set_probe(ProbeKind::Health, word)?;
+    "--startup" PROBE => it.set_probe(ProbeKind::Startup, word)?;
+    "--liveness" PROBE => it.set_probe(ProbeKind::Liveness, word)?;
+    "--readiness" PROBE => it.set_probe(ProbeKind::Readiness, word)?;
+};
 
 /// Options that can be changed after creation.
-pub const CHANGEABLE: &[&str] = &["--memory", "--cpu", "--disk", "--bandwidth", "--restart"];
+const CHANGEABLE: &[Choice<ContainerSettings>] = choices! { it, word;
+    "--memory" SIZE => it.memory_bytes = usize::try_from(parse_size(word)?).ok()?;
+    "--cpu" CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
+    "--disk" SIZE => it.disk_bytes = match word {
+        "none" => None,
+        "0" => Some(0),
+        _ => Some(parse_size(word)?),
+    };
+    "--bandwidth" "bytes per second, such as 1M" =>
+        it.network_bytes_per_s = if word == "none" { None } else { Some(parse_size(word)?) };
+    "--restart" "never, on-failure or always" => it.restart = match word {
+        "no" | "false" => RestartPolicy::Never,
+        "unless-stopped" => RestartPolicy::Always,
+        _ => RestartPolicy::ALL.into_iter().find(|it| it.name() == word)?,
+    };
+};
+
+const PROJECT: &[Choice<ContainerSettings>] = choices! { it, word;
+    "--project" "a file" => it.project = Some(word.into());
+};
+
+/// The options that a command accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ContainerOptions {
+    All,
+    Changeable,
+}
+
+impl ContainerOptions {
+    const fn tables(self) -> &'static [&'static [Choice<ContainerSettings>]] {
+        match self {
+            Self::All => &[FIXED, CHANGEABLE, PROJECT],
+            Self::Changeable => &[CHANGEABLE],
+        }
+    }
+
+    /// Includes `--`, if the program's arguments may follow.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        let names = self.tables().iter().copied().flatten().map(|it| it.name);
+        names.chain((self == Self::All).then_some("--"))
+    }
+
+    pub fn contains(self, option: &str) -> bool {
+        self.names().any(|it| it == option)
+    }
+}
 
 impl ContainerSettings {
     /// Applies the given options; fails on any that is not in `allowed`.
-    pub fn change(&mut self, arguments: &[&str], allowed: &[&str]) -> Result<(), Failure> {
-        let arguments = super::docker::translate(arguments);
-        let mut arguments = arguments.iter().map(String::as_str);
-        while let Some(option) = arguments.next() {
-            if !allowed.contains(&option) {
-                let known: Vec<&str> = allowed.iter().copied().filter(|it| *it != "--").collect();
-                let more = match known.len() == allowed.len() {
-                    true => "",
-                    false => ", and arguments of the program follow --",
-                };
-                return Err(Failure::malformed(format_args!(
-                    "unexpected \"{}\"; options are {}{more}",
-                    shown(option),
-                    known.join(", ")
-                )));
-            }
-            if option == "--" {
+    pub fn change(&mut self, arguments: &[&str], allowed: ContainerOptions) -> Result<(), Failure> {
+        let mut arguments = arguments.iter().copied();
+        while let Some(argument) = arguments.find(|it| !docker::DETACH.contains(it)) {
+            if argument == "--" && allowed == ContainerOptions::All {
                 self.arguments = arguments.map(String::from).collect();
                 break;
             }
-            let value = arguments.next();
-            let value =
-                value.ok_or_else(|| Failure::malformed(format_args!("{option} needs a value")))?;
-            self.set(option, value).ok_or_else(|| {
-                let expected = expected(option);
-                let value = shown(value);
-                Failure::malformed(format_args!(
-                    "invalid {option} \"{value}\"; expected {expected}"
-                ))
-            })?;
+            match argument
+                .split_once('=')
+                .filter(|_| argument.starts_with('-'))
+            {
+                Some((option, value)) => self.set(option, Some(value), allowed)?,
+                None => self.set(argument, arguments.next(), allowed)?,
+            }
         }
         Ok(())
+    }
+
+    /// Applies one option, which may have Docker's spelling.
+    pub fn set(
+        &mut self,
+        option: &str,
+        value: Option<&str>,
+        allowed: ContainerOptions,
+    ) -> Result<(), Failure> {
+        if option == "--cpus"
+            && let Some(Ok(cores)) = value.map(str::parse::<f64>)
+        {
+            let percent = (cores * 100.0 + 0.5) as u64;
+            let invalid = format_args!("invalid --cpu \"{percent}%\"; expected {CPU_SHARE}");
+            self.cpu_percent = cpu_share(percent).ok_or_else(|| Failure::malformed(invalid))?;
+            return Ok(());
+        }
+        let option = docker::native_name(option);
+        let words = [&[option], value.as_slice()].concat();
+        read(&words, allowed.tables(), self).map_err(|mut failure| {
+            if allowed == ContainerOptions::All && !allowed.contains(option) {
+                failure.text += ", and arguments of the program follow --";
+            }
+            failure
+        })
     }
 
     /// The arguments from which `parse` recreates these settings.
@@ -137,65 +207,19 @@ impl ContainerSettings {
         arguments
     }
 
-    fn set(&mut self, option: &str, value: &str) -> Option<()> {
-        match option {
-            "--name" => self.name = name::parse(value)?,
-            "--network" if self.network.is_some() => return None,
-            "--network" => self.network = Some(name::parse(value)?),
-            "--pod" => self.pod = Some(name::parse(value)?),
-            "--tenant" => self.tenant = Tenant::parse(value).filter(|it| !it.is_leased())?,
-            "--project" => self.project = Some(value.into()),
-            "--connect" => self.destinations.push(Destination::parse(value)?),
-            "--secret" => {
-                let name = name::parse(value).filter(|it| !self.secrets.contains(it));
-                self.secrets.push(name?);
-            }
-            "--expose" => self.exposed.push(self.new_listener(value)?),
-            "--port" => {
-                let value = value.strip_suffix("/tcp").unwrap_or(value);
-                let (port, inner) = value.split_once(':').unwrap_or((value, value));
-                self.ports.push(parse_port(port)?);
-                self.inner_ports.push(self.new_listener(inner)?);
-            }
-            "--handler" => self.is_handler = (value == "cgi").then_some(true)?,
-            "--env" => {
-                value.split_once('=').filter(|(name, _)| !name.is_empty())?;
-                self.environment.push(value.into());
-            }
-            "--volume" => {
-                let (name, path) = value.split_once(':')?;
-                let name = name::parse(name)?;
-                let is_known = self.volumes.iter().any(|it| it.0 == name || it.1 == path);
-                let is_valid = path.starts_with('/') && !path.contains(':');
-                (is_valid && !is_known).then_some(())?;
-                self.volumes.push((name, path.into()));
-            }
-            "--health" | "--startup" | "--liveness" | "--readiness" => {
-                let probe = ProbeSettings::parse(option, value)?;
-                self.probes.retain(|it| it.kind != probe.kind);
-                self.probes.push(probe);
-            }
-            "--memory" => self.memory_bytes = usize::try_from(parse_size(value)?).ok()?,
-            "--disk" if value == "none" => self.disk_bytes = None,
-            "--disk" if value == "0" => self.disk_bytes = Some(0),
-            "--disk" => self.disk_bytes = Some(parse_size(value)?),
-            "--bandwidth" if value == "none" => self.network_bytes_per_s = None,
-            "--bandwidth" => self.network_bytes_per_s = Some(parse_size(value)?),
-            "--cpu" => {
-                let percent = value.strip_suffix('%').unwrap_or(value).parse().ok();
-                self.cpu_percent = percent.filter(|percent| (1..=100).contains(percent))?;
-            }
-            _ => {
-                let restart = RestartPolicy::ALL.into_iter().find(|it| it.name() == value);
-                self.restart = restart?;
-            }
-        }
+    fn set_probe(&mut self, kind: ProbeKind, text: &str) -> Option<()> {
+        self.probes.retain(|it| it.kind != kind);
+        self.probes.push(ProbeSettings::parse(kind, text)?);
         Some(())
     }
 
     fn new_listener(&self, text: &str) -> Option<u16> {
         parse_port(text).filter(|port| self.listeners().all(|it| it != *port))
     }
+}
+
+fn cpu_share(percent: u64) -> Option<u64> {
+    (1..=100).contains(&percent).then_some(percent)
 }
 
 fn parse_port(text: &str) -> Option<u16> {
@@ -209,25 +233,4 @@ fn parse_size(text: &str) -> Option<u64> {
         .or_else(|| parse(&text.to_ascii_uppercase()))?
         .whole();
     bytes.filter(|bytes| *bytes > 0)
-}
-
-fn expected(option: &str) -> &'static str {
-    match option {
-        "--name" | "--pod" | "--secret" => "at most 32 letters, digits, - or _",
-        "--network" => "the name of one network; see network list",
-        "--port" => "a port of this node and maybe one of the container, such as 8081:80",
-        "--expose" => "another port of the container, such as 6379",
-        "--connect" => "a host and a port, such as db.example:5432",
-        "--tenant" => "the number of a tenant, from 1 to 63",
-        "--bandwidth" => "bytes per second, such as 1M",
-        "--handler" => "cgi",
-        "--env" => "a variable, such as LANG=en",
-        "--volume" => "a folder and where the program finds it, such as data:/data",
-        "--health" | "--startup" | "--liveness" | "--readiness" => {
-            "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80"
-        }
-        "--memory" | "--disk" => "a size, such as 16M",
-        "--cpu" => "a share of one core, such as 50%",
-        _ => "never, on-failure or always",
-    }
 }

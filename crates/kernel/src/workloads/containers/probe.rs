@@ -242,8 +242,8 @@ mod tests {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
-    fn probes(option: &str) -> Probes {
-        Probes::new(at(0), ProbeSettings::parse(option, "/well").as_slice())
+    fn probes(kind: ProbeKind) -> Probes {
+        Probes::new(at(0), ProbeSettings::parse(kind, "/well").as_slice())
     }
 
     /// Simulates a program that sends `response` throughout `seconds`.
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn readiness_can_flap_and_is_never_fatal() {
-        let mut probes = probes("--readiness");
+        let mut probes = probes(ProbeKind::Readiness);
         assert!(!probes.is_ready());
         simulate(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
         assert!(probes.is_ready());
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_program_has_time_to_start() {
-        let mut probes = probes("--health");
+        let mut probes = probes(ProbeKind::Health);
         simulate(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
         assert!(probes.fatal(at(50)).is_none());
         assert_eq!(

@@ -24,8 +24,6 @@ pub enum ProbeKind {
 }
 
 impl ProbeKind {
-    pub const ALL: [Self; 4] = [Self::Startup, Self::Liveness, Self::Readiness, Self::Health];
-
     pub const fn option(self) -> &'static str {
         match self {
             Self::Startup => "--startup",
@@ -66,7 +64,7 @@ pub struct ProbeSettings {
 }
 
 impl ProbeSettings {
-    pub fn parse(option: &str, text: &str) -> Option<Self> {
+    pub fn parse(kind: ProbeKind, text: &str) -> Option<Self> {
         let mut parts = text.split(',');
         let action = match parts.next()? {
             "tcp" => ProbeAction::Tcp,
@@ -79,9 +77,7 @@ impl ProbeSettings {
             }
         };
         let mut settings = Self {
-            kind: ProbeKind::ALL
-                .into_iter()
-                .find(|it| it.option() == option)?,
+            kind,
             text: text.into(),
             action,
             port: None,

@@ -1,7 +1,7 @@
 //! A container's settings, from options such as `--name web --port 8081`.
 
 use super::images::stem;
-use super::options::OPTIONS;
+use super::options::ContainerOptions;
 use super::outgoing::Destination;
 use super::probe_settings::{ProbeAction, ProbeSettings};
 use crate::workloads::name::{self, Name};
@@ -82,16 +82,11 @@ pub struct ContainerSettings {
     pub restart: RestartPolicy,
 }
 
-impl ContainerSettings {
-    pub fn parse(image: &str, options: &[&str]) -> Result<Self, Failure> {
-        if image.starts_with('-') {
-            return Err(Failure::malformed(format_args!(
-                "the image comes first, then its options"
-            )));
-        }
-        let mut settings = Self {
-            name: name_of(image),
-            image: image.into(),
+impl Default for ContainerSettings {
+    fn default() -> Self {
+        Self {
+            name: Name::new(),
+            image: String::new(),
             digest: Digest::default(),
             pod: None,
             network: None,
@@ -114,19 +109,43 @@ impl ContainerSettings {
             disk_bytes: None,
             network_bytes_per_s: None,
             restart: RestartPolicy::Never,
-        };
-        settings.change(options, OPTIONS)?;
-        if !settings.secrets.is_empty() && settings.volumes.iter().any(|it| it.1 == "/") {
+        }
+    }
+}
+
+impl ContainerSettings {
+    pub fn parse(image: &str, options: &[&str]) -> Result<Self, Failure> {
+        Self::new(image, RestartPolicy::Never).with_options(options)
+    }
+
+    pub fn new(image: &str, restart: RestartPolicy) -> Self {
+        Self {
+            name: name_of(image),
+            image: image.into(),
+            restart,
+            ..Self::default()
+        }
+    }
+
+    /// Applies the options, and checks that the settings are consistent.
+    pub fn with_options(mut self, options: &[&str]) -> Result<Self, Failure> {
+        if self.image.starts_with('-') {
+            return Err(Failure::malformed(format_args!(
+                "the image comes first, then its options"
+            )));
+        }
+        self.change(options, ContainerOptions::All)?;
+        if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.1 == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets"
             )));
         }
-        if settings.is_handler && settings.listeners().next().is_none() {
+        if self.is_handler && self.listeners().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
-        for probe in &settings.probes {
+        for probe in &self.probes {
             if !matches!(probe.action, ProbeAction::Exec(_))
-                && probe.listener(settings.listeners()).is_none()
+                && probe.listener(self.listeners()).is_none()
             {
                 let option = probe.kind.option();
                 return Err(Failure::malformed(format_args!(
@@ -134,7 +153,7 @@ impl ContainerSettings {
                 )));
             }
         }
-        Ok(settings)
+        Ok(self)
     }
 
     /// The container-side ports, in descriptor order.

@@ -1,14 +1,14 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
 
 use super::commands::{SERVICE, service};
-use super::options::{OPTIONS, ServiceSpec, is_unique};
+use super::options::{ServiceSpec, is_unique, option_names};
 use super::records::{DesiredEntry, encode};
 use super::state::{PlacementPolicy, PlacementStrategy, ScheduleState, Service};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use crate::workloads::containers::{self, compose};
+use crate::workloads::containers::{self, ContainerOptions, compose};
 use crate::workloads::vm;
 use alloc::format;
 use alloc::string::String;
@@ -42,10 +42,8 @@ pub const ROWS: CommandTable = &[extend_command(
 
 pub fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if arguments.last().is_none_or(|last| !last.starts_with('-')) {
-        OPTIONS
-            .iter()
-            .chain(containers::OPTIONS)
-            .copied()
+        option_names()
+            .chain(ContainerOptions::All.names())
             .for_each(offer);
     }
 }
@@ -53,7 +51,7 @@ pub fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
 fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
     vm::settings::OPTIONS
         .into_iter()
-        .chain(OPTIONS)
+        .chain(option_names())
         .for_each(offer);
 }
 
@@ -187,8 +185,8 @@ async fn deploy(
 fn dropped_options(old: Option<&Service>, new: &Service) -> String {
     let has =
         |service: &Service, option: &str| service.template.options.iter().any(|it| it == option);
-    let options = containers::OPTIONS
-        .iter()
+    let options = ContainerOptions::All
+        .names()
         .filter(|it| old.is_some_and(|old| has(old, it)) && !has(new, it));
     options
         .map(|option| format!(", without {option}"))

@@ -8,21 +8,36 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, shown};
 use rayos_base::membership::parse_node;
+use rayos_base::options::Choice;
 
-pub const OPTIONS: [&str; 7] = [
-    "--replicas",
-    "--group",
-    "--placement",
-    "--node",
-    "--priority",
-    "--gpus",
-    "--exclusive",
-];
+const OPTIONS: &[Choice<ServiceSpec>] = choices! { it, word;
+    "--replicas" "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
+    "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
+    "--placement" "spread, cluster, partition or anti-affinity" =>
+        it.needs.placement = Placement::ALL.into_iter().find(|it| it.name() == word)?;
+    "--node" "the number of a node" => it.needs.node = Some(parse_node(word).ok()?);
+    "--priority" "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
+    "--gpus" "a number" => it.needs.resources.gpus = word.parse().ok()?;
+    "--exclusive" "true or false" => it.needs.is_exclusive = word.parse().ok()?;
+};
+const DEPLOY_KEYS: &str =
+    "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
 /// Leaves space for the replica number in a container's name.
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Enough for a small program with the 1 MiB stack that Rust gives it.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
+
+pub fn option_names() -> impl Iterator<Item = &'static str> {
+    OPTIONS.iter().map(|it| it.name)
+}
+
+/// The key below `deploy` that corresponds to an option of the scheduler.
+fn deploy_key(option: &str) -> Option<String> {
+    option_names()
+        .any(|it| it == option)
+        .then(|| option[2..].into())
+}
 
 /// Whether two virtual machines with these options would conflict.
 pub fn is_unique(options: &[String]) -> bool {
@@ -43,26 +58,27 @@ pub struct ServiceSpec {
 
 impl ServiceSpec {
     pub fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
-        let (mut own, mut others) = (Vec::new(), Vec::from(["--restart", "always"]));
+        let (mut own, mut others) = (Vec::new(), Vec::new());
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
                 "--" => others.extend([argument].into_iter().chain(&mut arguments)),
-                "--exclusive" => own.push((argument.into(), "true".into())),
-                _ if OPTIONS.contains(&argument) => {
-                    own.push((argument.into(), arguments.next().unwrap_or_default().into()))
+                "--exclusive" => own.push(("exclusive".into(), "true".into())),
+                _ if let Some(key) = deploy_key(argument) => {
+                    own.push((key, arguments.next().unwrap_or_default().into()))
                 }
                 _ if argument == "-d" => {}
                 _ if let Some((option, value)) = argument.split_once('=') => {
-                    match OPTIONS.contains(&option) {
-                        true => own.push((option.into(), value.into())),
-                        false => others.push(argument),
+                    match deploy_key(option) {
+                        Some(key) => own.push((key, value.into())),
+                        None => others.push(argument),
                     }
                 }
                 _ => others.extend([argument].into_iter().chain(arguments.next())),
             }
         }
-        Self::new(ContainerSettings::parse(image, &others)?, &own)
+        let settings = ContainerSettings::new(image, RestartPolicy::Always);
+        Self::new(settings.with_options(&others)?, &own)
     }
 
     pub fn of_machine(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
@@ -71,7 +87,7 @@ impl ServiceSpec {
             .partition(|it| it.contains('=') && !it.starts_with('-'));
         let machine = vm::settings::VmSettings::parse(name, &of_machine)?;
         let mut options = own.iter().filter_map(|it| it.split('=').next());
-        if let Some(other) = options.find(|it| it.starts_with('-') && !OPTIONS.contains(it)) {
+        if let Some(other) = options.find(|it| it.starts_with('-') && deploy_key(it).is_none()) {
             return Err(Failure::malformed(format_args!(
                 "{} is no option of a virtual machine; see help schedule",
                 shown(other)
@@ -136,7 +152,7 @@ impl ServiceSpec {
             spec.set(option, value).map_err(|expected| {
                 Failure::malformed(format_args!(
                     "invalid {} \"{}\"; expected {expected}",
-                    shown(option.trim_start_matches('-')),
+                    shown(option),
                     shown(value)
                 ))
             })?;
@@ -144,32 +160,10 @@ impl ServiceSpec {
         spec.validated()
     }
 
-    fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
-        let needs = &mut self.needs;
-        match option {
-            "--replicas" => {
-                self.replicas = Some(value.parse::<u16>().map_err(|_| "a number")?.into())
-            }
-            "--group" => {
-                needs.group = name::parse(value)
-                    .ok_or("at most 32 letters, digits, - or _")?
-                    .to_string()
-            }
-            "--placement" => {
-                let placement = Placement::ALL.into_iter().find(|it| it.name() == value);
-                needs.placement = placement.ok_or("spread, cluster, partition or anti-affinity")?;
-            }
-            "--node" => needs.node = Some(parse_node(value).map_err(|_| "the number of a node")?),
-            "--priority" => needs.priority = value.parse().map_err(|_| "a number from 0 to 255")?,
-            "--gpus" => needs.resources.gpus = value.parse().map_err(|_| "a number")?,
-            "--exclusive" => needs.is_exclusive = value.parse().map_err(|_| "true or false")?,
-            _ => {
-                return Err(
-                    "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy",
-                );
-            }
-        }
-        Ok(())
+    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let choice = OPTIONS.iter().find(|it| it.name[2..] == *key);
+        let choice = choice.ok_or(DEPLOY_KEYS)?;
+        (choice.set)(self, value).ok_or(choice.expected)
     }
 
     fn validation_error(&self) -> Option<&'static str> {
