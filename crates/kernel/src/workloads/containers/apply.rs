@@ -243,7 +243,9 @@ impl Container {
             State::Running => (now.since(self.started) >= READY_TIMEOUT)
                 .then(|| Err("its probes did not pass within a minute".into())),
             State::Created | State::Paused => Some(Err("it is not running".into())),
-            _ if self.state == State::Exited || self.exit_reason == *"exited" => Some(Ok(())),
+            _ if self.state == State::Exited || self.ended_as == Some(State::Exited) => {
+                Some(Ok(()))
+            }
             _ => Some(Err(self.exit_reason.as_str().into())),
         }
     }

@@ -31,9 +31,10 @@ const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum State {
     /// Never started.
+    #[default]
     Created,
     /// Waiting for the program to be read from disk.
     Starting,
@@ -83,7 +84,9 @@ pub struct SliceResult {
     pub elapsed: Duration,
 }
 
+#[derive(Default)]
 pub enum InstanceSlot {
+    #[default]
     Empty,
     Idle(Box<Instance>),
     OnWorker(Receiver<SliceResult>),
@@ -92,6 +95,7 @@ pub enum InstanceSlot {
 /// Reports whether a program has started.
 pub type StartSender = Sender<Result<(), ProgramError>>;
 
+#[derive(Default)]
 pub struct Container {
     pub settings: ContainerSettings,
     /// `None` until loaded.
@@ -111,6 +115,8 @@ pub struct Container {
     /// Number of restarts in quick succession.
     tries: u32,
     pub exit_reason: Text<160>,
+    /// How the last run ended, even if a restart follows.
+    pub ended_as: Option<State>,
     /// The exit has not been reported yet.
     pub has_unreported_exit: bool,
     pub busy: Duration,
@@ -152,40 +158,11 @@ impl Container {
     pub fn new(settings: ContainerSettings, now: Instant) -> Self {
         Self {
             settings,
-            program: None,
             state: State::Starting,
-            instance: InstanceSlot::Empty,
-            links: Links::default(),
-            address: None,
-            stdout: StdoutBuffer::default(),
             due: Some(now),
             throttled_until: now,
             started: now,
-            restarts: 0,
-            tries: 0,
-            exit_reason: Text::new(),
-            has_unreported_exit: false,
-            busy: Duration::ZERO,
-            behaviour: BehaviourCounters::default(),
-            burst: Duration::ZERO,
-            has_waited: false,
-            memory_bytes: 0,
-            reserved_bytes: 0,
-            mounts: Vec::new(),
-            lacks_volume: false,
-            volumes: Vec::new(),
-            probes: Probes::default(),
-            prober: None,
-            outgoing: Outgoing::default(),
-            checked: None,
-            lease: None,
-            has_ports: false,
-            attachment: None,
-            starter: None,
-            is_discarded: false,
-            has_run: false,
-            is_provisional: false,
-            is_shed: false,
+            ..Self::default()
         }
     }
 
@@ -240,6 +217,7 @@ impl Container {
     /// Records the program's end and applies the restart policy.
     pub fn end(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
+        self.ended_as = Some(state);
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;

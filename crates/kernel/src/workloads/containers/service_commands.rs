@@ -61,21 +61,21 @@ fn exec(
             let name = settings.name.clone();
             create(&mut cx, settings).await?;
             wait_until_ended(&mut cx, &name).await;
-            let exit_reason = cx.with(|kernel, report| {
+            let (state, exit_reason) = cx.with(|kernel, report| {
                 let containers = kernel.get_mut::<Containers>();
                 let container = containers.find(&name)?;
                 let mut text = report.text("");
                 container.stdout.visit_lines(usize::MAX, |line| {
                     text.line(line);
                 });
-                let exit_reason = container.exit_reason.clone();
+                let exit = (container.state, container.exit_reason.clone());
                 containers.remove(&name)?;
-                Ok::<_, Failure>(exit_reason)
+                Ok::<_, Failure>(exit)
             })?;
             wait_until_persisted(&mut cx).await;
-            match exit_reason.as_str() {
-                "exited" => Ok(()),
-                exit_reason => Err(Failure::new(format_args!("{exit_reason}"))),
+            match state {
+                State::Exited => Ok(()),
+                _ => Err(exit_reason.into()),
             }
         },
     ))

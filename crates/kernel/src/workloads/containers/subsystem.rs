@@ -322,7 +322,7 @@ impl Containers {
                 self.counters.refused += 1;
                 continue;
             }
-            let has_failed = !matches!(container.exit_reason.as_str(), "exited" | "stopped");
+            let has_failed = container.ended_as == Some(State::Failed);
             self.counters.failed += u64::from(has_failed);
             let level = if has_failed { Level::Warn } else { Level::Info };
             let (name, why) = (&container.settings.name, &container.exit_reason);
