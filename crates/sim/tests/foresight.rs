@@ -84,6 +84,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         let cx = world.kernel(0).cx();
         let used: u64 = cx
             .get::<Containers>()
+            .table
             .programs()
             .map(|it| it.memory_bytes)
             .sum();
@@ -92,6 +93,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
     }
     let containers = world.kernel(0).cx().get::<Containers>();
     let paused: Vec<_> = containers
+        .table
         .programs()
         .filter(|it| it.is_paused)
         .map(|it| it.name.to_string())

@@ -220,6 +220,38 @@ impl TaskContext {
         task::until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;
         self.0.polls_until.set(None);
     }
+
+    /// Calls `poll` on every tick until it returns a value. The task's timeout restarts afterwards.
+    pub async fn poll<T>(&mut self, mut poll: impl FnMut(&mut KernelContext) -> Option<T>) -> T {
+        core::future::poll_fn(|_| {
+            let (value, until) = self.with(|cx, _| (poll(cx), cx.now() + READY_TIMEOUT));
+            self.0.polls_until.set(value.is_none().then_some(until));
+            value.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Repeats `attempt` every `interval` until it succeeds; from `deadline` on, returns its error.
+    pub async fn retry<T, E>(
+        &mut self,
+        interval: Duration,
+        deadline: Instant,
+        mut attempt: impl FnMut(&mut KernelContext) -> Result<T, E>,
+    ) -> Result<T, E> {
+        loop {
+            match self.with(|cx, _| (attempt(cx), cx.now())) {
+                (Err(_), now) if now < deadline => self.sleep(interval).await,
+                (result, _) => return result,
+            }
+        }
+    }
+
+    pub async fn sleep(&mut self, duration: Duration) {
+        let until = self.with(|cx, _| cx.now() + duration);
+        self.0.polls_until.set(Some(until));
+        task::until(|| self.with(|cx, _| cx.now() >= until)).await;
+        self.0.polls_until.set(None);
+    }
 }
 
 /// Owns the kernel context, and lends it to a task while that is polled.

@@ -237,7 +237,9 @@ impl Rig {
             DrillFault::ContainerLeak => {
                 // A crashed program is absent for a second.
                 let containers = self.world.kernel(0).cx().get::<Containers>();
-                return Ok(containers.programs().count() == 1 || crashes(&mut self.world) == 0);
+                return Ok(
+                    containers.table.programs().count() == 1 || crashes(&mut self.world) == 0
+                );
             }
             DrillFault::Files | DrillFault::Images => return self.fill_files(level),
             DrillFault::KernelLeak => {

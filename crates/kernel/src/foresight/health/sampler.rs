@@ -121,7 +121,7 @@ impl SignalSampler {
         read_disks(cx, &mut readings);
         read_network(cx, &mut readings);
         read_devices(cx, &mut readings);
-        for it in cx.get::<Containers>().programs() {
+        for it in cx.get::<Containers>().table.programs() {
             let (used, limit, started) = (it.memory_bytes, it.limit_bytes, it.started);
             readings.add(
                 Signal::ContainerMemory,

@@ -55,7 +55,7 @@ pub fn check(
     availability(strategy, cx)?;
     let containers = cx.get::<Containers>();
     let program = program(cx, target);
-    let is_computing = || containers.programs().any(|it| it.is_computing);
+    let is_computing = || containers.table.programs().any(|it| it.is_computing);
     Err(match strategy {
         FlushCaches if cached(cx) == 0 => "nothing is cached",
         Throttle if !is_computing() => "no container keeps a core busy",
@@ -102,7 +102,7 @@ pub async fn run(
             Ok(())
         }),
         ShedLoad => {
-            cx.with(|kernel, _| kernel.get_mut::<Containers>().shed(target))?;
+            cx.with(|kernel, _| kernel.get_mut::<Containers>().table.shed(target))?;
             let is_paused = |kernel: &KernelContext| {
                 program(kernel, target).is_some_and(|it| it.is_paused && !it.is_on_core)
             };
@@ -154,6 +154,7 @@ async fn verify(
 
 fn program<'a>(cx: &'a KernelContext, name: &str) -> Option<ProgramUsage<'a>> {
     cx.get::<Containers>()
+        .table
         .programs()
         .find(|it| *it.name == *name)
 }
@@ -187,7 +188,7 @@ async fn flush_caches(cx: &mut TaskContext) -> Result<(), Failure> {
 
 async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
     let busy = |kernel: &KernelContext| -> (Instant, Vec<(Name, Duration)>) {
-        let programs = kernel.get::<Containers>().programs();
+        let programs = kernel.get::<Containers>().table.programs();
         (
             kernel.now(),
             programs.map(|it| (it.name.clone(), it.busy)).collect(),

@@ -65,7 +65,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             },
         )
         .value("degraded", containers.throttle.is_closed)
-        .value("containers_shed", containers.shed_count());
+        .value("containers_shed", containers.table.shed_count());
     let mut table = report.table("troubles", columns![signal subject state attempts remedies]);
     for it in &recovery.incidents {
         let state = match health.warnings().any(|watch| watch.key == it.key) {

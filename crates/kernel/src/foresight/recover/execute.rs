@@ -17,7 +17,7 @@ impl Foresight {
         let (now, health) = (cx.now(), &self.health);
         let decision = self.recovery.step(now, health, &mut |strategy, watch| {
             let target = target(strategy, watch, health, cx)?;
-            let mut programs = cx.get::<Containers>().programs();
+            let mut programs = cx.get::<Containers>().table.programs();
             if strategy == RecoveryStrategy::RestartContainer {
                 programs.find(|it| *it.name == target && it.has_restart_policy)?;
             }
@@ -106,6 +106,7 @@ fn target(
         (RecoveryStrategy::ShedLoad, _) => {
             let computing = cx
                 .get::<Containers>()
+                .table
                 .programs()
                 .filter(|it| it.is_computing);
             Some(computing.max_by_key(|it| it.busy)?.name.clone())

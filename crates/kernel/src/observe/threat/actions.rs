@@ -151,7 +151,7 @@ impl Threats {
         }
         match (response, suspect) {
             (ThreatResponse::Quarantine | ThreatResponse::Kill, Suspect::Container(name))
-                if cx.get::<Containers>().has_clients(name) =>
+                if cx.get::<Containers>().table.has_clients(name) =>
             {
                 Err("its clients may have caused it")
             }
@@ -306,14 +306,16 @@ fn apply_to_workload(
     let (now, is_on) = (cx.now(), rate.is_some());
     match action {
         (ThreatResponse::Throttle, Suspect::Container(name)) => {
-            cx.get_mut::<Containers>().cap_cpu(name, rate)
+            cx.get_mut::<Containers>().table.cap_cpu(name, rate)
         }
-        (ThreatResponse::Quarantine, Suspect::Container(name)) => {
-            cx.get_mut::<Containers>().set_paused(now, name, is_on)
-        }
-        (ThreatResponse::Kill, Suspect::Container(name)) => {
-            cx.get_mut::<Containers>().set_stopped(now, name, is_on)
-        }
+        (ThreatResponse::Quarantine, Suspect::Container(name)) => cx
+            .get_mut::<Containers>()
+            .table
+            .set_paused(now, name, is_on),
+        (ThreatResponse::Kill, Suspect::Container(name)) => cx
+            .get_mut::<Containers>()
+            .table
+            .set_stopped(now, name, is_on),
         (ThreatResponse::Quarantine, Suspect::Machine(name)) => {
             cx.get_mut::<Guests>().set_paused(name, is_on)
         }

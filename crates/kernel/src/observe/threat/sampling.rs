@@ -121,7 +121,7 @@ impl Threats {
             found: Vec::new(),
         };
         round.network(cx.get(), &mut self.handshakes);
-        for it in cx.get::<Containers>().behaviour() {
+        for it in cx.get::<Containers>().table.behaviour() {
             let totals = [
                 (Sign::Computing, it.cpu_time.as_millis() / 10),
                 (Sign::Upload, it.uploaded_bytes >> 10),

@@ -76,9 +76,7 @@ fn check_service(containers: &Containers, service: &ContainerSettings) -> Result
     for name in &service.secrets {
         containers.secrets.get(name)?;
     }
-    let known = containers
-        .listed()
-        .find(|it| it.settings.name == service.name);
+    let known = containers.table.get(&service.name);
     match known.and_then(|it| it.settings.project.as_ref()) {
         Some(other) if Some(other) != service.project.as_ref() => Err(Failure::new(format_args!(
             "{} belongs to {other}; remove it first",
@@ -99,7 +97,10 @@ impl Update {
                 Some((wanted, _)) => wanted != known,
                 None => known.project.as_deref() == Some(project),
             };
-        let outdated = containers.listed().filter(|it| is_outdated(&it.settings));
+        let outdated = containers
+            .table
+            .listed()
+            .filter(|it| is_outdated(&it.settings));
         let outdated = outdated.map(|it| (it.settings.clone(), it.state)).collect();
         Self {
             services,
@@ -195,16 +196,14 @@ impl Update {
 }
 
 fn find<'a>(cx: &'a KernelContext, name: &str) -> Option<&'a Container> {
-    cx.get::<Containers>()
-        .listed()
-        .find(|it| it.settings.name == *name)
+    cx.get::<Containers>().table.get(name)
 }
 
 fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Result<State, Failure> {
     cx.with(|kernel, _| {
         let (now, containers) = (kernel.now(), kernel.get_mut::<Containers>());
         containers.add(now, settings.clone(), None)?;
-        containers.find(&settings.name)?.state = state;
+        containers.table.find(&settings.name)?.state = state;
         Ok(state)
     })
 }
@@ -213,7 +212,7 @@ fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Resu
 async fn remove(cx: &mut TaskContext, name: &str) {
     halt(cx, name).await;
     // It may never have been added.
-    let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().remove(name));
+    let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name));
 }
 
 async fn wait_for(

@@ -1,6 +1,6 @@
 //! Behaviour counters and controls for the threat monitor.
 
-use super::Containers;
+use super::ContainerTable;
 use super::container::{Container, SliceResult, State};
 use super::program::{SLICE, SliceOutcome};
 use crate::workloads::name::Name;
@@ -99,7 +99,7 @@ impl Container {
     }
 }
 
-impl Containers {
+impl ContainerTable {
     pub fn behaviour(&self) -> impl Iterator<Item = ContainerBehaviour<'_>> {
         self.listed().map(|it| ContainerBehaviour {
             name: &it.settings.name,
@@ -113,8 +113,7 @@ impl Containers {
 
     /// Whether clients can reach the container, directly or through its pod.
     pub fn has_clients(&self, name: &str) -> bool {
-        let mut own = self.listed().filter(|it| it.settings.name == *name);
-        own.any(|own| {
+        self.get(name).is_some_and(|own| {
             let is_in_pod = |it: &&Container| own.settings.shares_with(&it.settings);
             let mut pod = self.listed().filter(is_in_pod).chain([own]);
             pod.any(|it| it.settings.listeners().next().is_some())
@@ -154,7 +153,7 @@ impl Containers {
             true => container.stop(now)?,
             false => container.start(now, channel().0)?,
         }
-        self.persistence.is_dirty = true;
+        self.is_dirty = true;
         Ok(())
     }
 }

@@ -77,7 +77,7 @@ pub fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     ];
     let now = cx.now();
     let mut table = report.table("containers", columns);
-    for container in cx.get::<Containers>().listed() {
+    for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
         let ports = settings.published().collect::<Vec<_>>().join(" ");
         table.row(cells! {
@@ -124,7 +124,7 @@ fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Fa
         COMMAND_TIMEOUT,
         async move |mut cx| {
             cx.until(files::is_ready).await;
-            cx.with(|kernel, _| kernel.get::<Containers>().check_name(&settings))?;
+            cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
             resolve(&mut cx, subject, &mut settings).await?;
             let name = settings.name.clone();
             if is_started {
@@ -194,7 +194,7 @@ pub async fn create(cx: &mut TaskContext, settings: ContainerSettings) -> Result
 }
 
 fn inspect(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let container = cx.get::<Containers>().named_by(call)?;
+    let container = cx.get::<Containers>().table.named_by(call)?;
     let settings = &container.settings;
     let digest = Hex(&settings.digest);
     let mut fields = report.fields("container");
@@ -250,8 +250,8 @@ pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Fai
     let started = cx.request(|kernel, reply| {
         let now = kernel.now();
         let containers = kernel.get_mut::<Containers>();
-        containers.find(name)?.start(now, reply)?;
-        containers.persistence.is_dirty = true;
+        containers.table.find(name)?.start(now, reply)?;
+        containers.table.is_dirty = true;
         Ok::<_, &str>(())
     });
     started.await??;
@@ -285,6 +285,7 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
         // It may have ended already.
         let _ = kernel
             .get_mut::<Containers>()
+            .table
             .find(name)
             .and_then(|it| it.stop(now));
     });
@@ -293,8 +294,8 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
 
 /// Waits until the program has ended and that state is persisted.
 pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
-    while !cx.with(|kernel, _| kernel.get::<Containers>().has_ended(name)) {
-        cx.until(|kernel| kernel.get::<Containers>().has_ended(name))
+    while !cx.with(|kernel, _| kernel.get::<Containers>().table.has_ended(name)) {
+        cx.until(|kernel| kernel.get::<Containers>().table.has_ended(name))
             .await;
     }
     wait_until_persisted(cx).await;
@@ -334,7 +335,7 @@ fn limit(
     settings.change(arguments, Changeable)?;
     container.settings = settings;
     container.apply_bandwidth();
-    cx.get_mut::<Containers>().persistence.is_dirty = true;
+    cx.get_mut::<Containers>().table.is_dirty = true;
     if is_later {
         report
             .text("")
@@ -383,8 +384,8 @@ fn remove(
 pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let digest = cx.with(|kernel, _| {
         let containers = kernel.get_mut::<Containers>();
-        let digest = containers.find(name)?.settings.digest;
-        containers.remove(name).map(|()| digest)
+        let digest = containers.table.find(name)?.settings.digest;
+        containers.table.remove(name).map(|()| digest)
     })?;
     remove_if_unused(cx, digest).await;
     wait_until_persisted(cx).await;
@@ -396,7 +397,7 @@ fn container<'a>(
     cx: &'a mut KernelContext,
 ) -> Result<&'a mut super::container::Container, Failure> {
     let name = call.text(0).unwrap_or_default();
-    Ok(cx.get_mut::<Containers>().find(name)?)
+    Ok(cx.get_mut::<Containers>().table.find(name)?)
 }
 
 fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<CommandOutcome, Failure> {

@@ -38,7 +38,13 @@ fn remove(
         COMMAND_TIMEOUT,
         async move |mut cx| {
             for name in &names {
-                cx.with(|kernel, _| kernel.get_mut::<super::Containers>().find(name).map(drop))?;
+                cx.with(|kernel, _| {
+                    kernel
+                        .get_mut::<super::Containers>()
+                        .table
+                        .find(name)
+                        .map(drop)
+                })?;
             }
             for name in names {
                 if is_forced {

@@ -42,7 +42,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let mut table = report.table("images", &["image", "digest", "size_bytes", "used_by"]);
     for image in containers.images.iter() {
         let digest = Hex(&image.digest[..SHOWN_BYTES]);
-        let users: Vec<&str> = containers.users(image.digest).collect();
+        let users: Vec<&str> = containers.table.users(image.digest).collect();
         table.row(cells! {
             image.name.as_str(), Value::Format(format_args!("{digest}")), image.size,
             users.join(" ").as_str()
@@ -71,7 +71,7 @@ pub fn remove(
     let image = containers.images.find(&name);
     let digest = image.ok_or(Containers::NO_IMAGE)?.digest;
     let has_other_name = |it: &Image| it.digest == digest && it.name != name;
-    if let Some(user) = containers.users(digest).next()
+    if let Some(user) = containers.table.users(digest).next()
         && !containers.images.iter().any(has_other_name)
     {
         return Err(Failure::new(format_args!(
@@ -83,7 +83,7 @@ pub fn remove(
 
 fn prune(_: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let containers = cx.get::<Containers>();
-    let is_unused = |image: &&Image| containers.users(image.digest).next().is_none();
+    let is_unused = |image: &&Image| containers.table.users(image.digest).next().is_none();
     let unused = containers.images.iter().filter(is_unused);
     Ok(removing(unused.map(|image| image.name.clone()).collect()))
 }
@@ -97,11 +97,7 @@ fn removing(names: Vec<ImageName>) -> CommandOutcome {
 
 pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
     for name in names {
-        let removed = cx.with(|kernel, _| {
-            let containers = kernel.get_mut::<Containers>();
-            containers.persistence.is_dirty = true;
-            containers.images.remove(&name)
-        });
+        let removed = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.remove(&name));
         if let Some(image) = removed {
             remove_if_unused(cx, image.digest).await;
             cx.print_line(format_args!("removed {name}"));
@@ -114,7 +110,7 @@ pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
 pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
     let is_needed = cx.with(|kernel, _| {
         let containers = kernel.get::<Containers>();
-        containers.images.contains(&digest) || containers.users(digest).next().is_some()
+        containers.images.contains(&digest) || containers.table.users(digest).next().is_some()
     });
     if !is_needed {
         // A leftover file only wastes space.
@@ -193,7 +189,7 @@ pub async fn store_image(
 ) -> Result<Image, Failure> {
     let size = bytes.len() as u64;
     let checked = cx.with(|kernel, _| {
-        let budget_bytes = kernel.get::<Containers>().load_budget_bytes(kernel);
+        let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
         // Long jobs run one at a time, so two checks never spend the same budget.
         kernel.start_job(
             JobOptions::long(CHECK_ESTIMATE),
@@ -213,11 +209,7 @@ pub async fn store_image(
     let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
     files::write_whole(cx, &path_of(&digest), &bytes).await?;
     let image = Image { name, digest, size };
-    let replaced = cx.with(|kernel, _| {
-        let containers = kernel.get_mut::<Containers>();
-        containers.persistence.is_dirty = true;
-        containers.images.set(image.clone())
-    })?;
+    let replaced = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.set(image.clone()))?;
     if let Some(old) = replaced {
         remove_if_unused(cx, old).await;
     }

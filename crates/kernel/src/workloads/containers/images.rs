@@ -33,6 +33,8 @@ pub struct Image {
 pub struct Images {
     all: Vec<Image>,
     refused: u64,
+    /// There are changes that are not in the log yet.
+    pub is_dirty: bool,
 }
 
 impl Images {
@@ -52,6 +54,7 @@ impl Images {
     pub fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
         if let Some(old) = self.all.iter_mut().find(|old| old.name == image.name) {
             let old = core::mem::replace(old, image);
+            self.is_dirty = true;
             return Ok(Some(old.digest));
         }
         if self.all.len() >= IMAGES_MAX {
@@ -59,11 +62,13 @@ impl Images {
             return Err(Self::FULL);
         }
         self.all.push(image);
+        self.is_dirty = true;
         Ok(None)
     }
 
     pub fn remove(&mut self, name: &str) -> Option<Image> {
         let index = self.all.iter().position(|image| image.name == *name)?;
+        self.is_dirty = true;
         Some(self.all.remove(index))
     }
 

@@ -2,18 +2,25 @@
 //!
 //! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
 
-use super::disk_key::DiskKey;
+use super::ContainerTable;
+use super::container::Container;
+use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::image_commands::SHOWN_BYTES;
 use super::images::{code_path_of, path_of};
 use super::program::{Program, ProgramError};
+use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::KernelContext;
+use crate::storage::commands::files;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::compiler::Compiler;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hashed, Hex};
+use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::FileAction;
 use rayos_fat::files::FileTask;
@@ -26,111 +33,171 @@ pub const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A disk that is not ready within this time counts as missing.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a loading task. It is no real limit, because compiling may take very long.
+pub const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-pub struct ProgramLoader {
-    pub digest: Digest,
-    began: Instant,
+const CHECK_FAILED: &str = "the program could not be checked";
+
+/// Loads the programs that containers are waiting for, one at a time.
+#[derive(Default)]
+pub struct ProgramLoader(Option<RunningLoad>);
+
+struct RunningLoad {
+    digest: Digest,
+    result: Receiver<Result<Program, ProgramError>>,
+    _task: Receiver<Result<(), Failure>>,
+}
+
+impl ProgramLoader {
+    pub const fn is_idle(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether a load can end or start. The disk key, the compiler and saved networks must be ready first.
+    pub fn is_due(&self, table: &ContainerTable, key: &DiskKeyLookup, cx: &KernelContext) -> bool {
+        if let Some(load) = &self.0 {
+            return load.result.is_ready();
+        }
+        table.all.iter().any(Container::lacks_program)
+            && cx.machine.are_devices_started()
+            && !key.is_pending()
+            && cx.get::<Compiler>().is_done()
+    }
+
+    pub fn step(
+        &mut self,
+        table: &mut ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &mut KernelContext,
+    ) {
+        if !self.is_due(table, key, cx) {
+            return;
+        }
+        let now = cx.now();
+        if let Some(load) = self.0.take() {
+            let result = load.result.try_recv().and_then(Result::ok);
+            let mut result = result.unwrap_or_else(|| Err(CHECK_FAILED.into()));
+            if let Ok(Some(code)) = result.as_ref().map(Program::code) {
+                let measured = cx.get_mut::<Security>().measure_program(now, &code);
+                result = measured.map_err(ProgramError::from).and(result);
+            }
+            table.on_loaded(now, load.digest, &result);
+        } else if let Some(first) = table.all.iter().find(|it| it.lacks_program()) {
+            let digest = first.settings.digest;
+            let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
+            if let Some(program) = users.find_map(|it| it.program.clone()) {
+                return table.on_loaded(now, digest, &Ok(program));
+            }
+            // Do not cache compiled code for scheduled containers: the scheduler removes its own images, and would
+            // leave the code behind.
+            let key = key.key().unwrap_or_default();
+            let key = key.filter(|_| !first.settings.is_scheduled);
+            let both = key.zip(cx.boot().config.compiler);
+            let load = Load {
+                digest,
+                disk_deadline: now + DISK_TIMEOUT,
+                budget_bytes: table.load_budget_bytes(cx),
+                key: both
+                    .map(|(key, compiler)| key.derive(b"code").derive(&compiler).derive(&digest)),
+            };
+            let (sender, result) = channel();
+            let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+                sender.send(load.run(&mut cx).await);
+                Ok(())
+            });
+            self.0 = Some(RunningLoad {
+                digest,
+                result,
+                _task,
+            });
+        }
+    }
+}
+
+impl ContainerTable {
+    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
+        for container in &mut self.all {
+            if container.settings.digest != digest || !container.lacks_program() {
+                continue;
+            }
+            match result {
+                Ok(program) => container.program = Some(program.clone()),
+                Err(error) => container.begin(now, Err(error.clone())),
+            }
+        }
+    }
+}
+
+struct Load {
+    digest: Digest,
+    disk_deadline: Instant,
     /// Heap budget for the file and its footprint.
     budget_bytes: usize,
     /// The key that authenticates cached code, if code is cached.
     key: Option<DiskKey>,
-    /// The cached code is tried first, then the module.
-    is_trying_cache: bool,
-    stage: Stage,
 }
 
 /// A program, and any new code to cache.
 type CheckResult = Result<(Program, Option<Vec<u8>>), ProgramError>;
 
-enum Stage {
-    Waiting(Instant),
-    Reading(FileTask),
-    Checking(Receiver<CheckResult>),
-    Caching(FileTask, Program),
-}
+impl Load {
+    async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+        if self.key.is_some()
+            && let Ok(cached) = self.read_and_check(cx, self.key).await
+        {
+            match cached {
+                Ok((program, _)) => return Ok(program),
+                Err(why) => self.warn(cx, &why),
+            }
+        }
+        let (program, code) = self.read_and_check(cx, None).await??;
+        if let Some(file) = code.and_then(|code| self.tag(cx, &program, code))
+            && let Err(why) = files::write_whole(cx, &code_path_of(&self.digest), &file).await
+        {
+            self.warn(cx, &why.text);
+        }
+        Ok(program)
+    }
 
-impl ProgramLoader {
-    pub fn new(
-        digest: Digest,
-        cx: &KernelContext,
+    /// Loads the cached code if `key` is given, and otherwise the module. Fails if the file cannot be read.
+    async fn read_and_check(
+        &self,
+        cx: &mut TaskContext,
         key: Option<DiskKey>,
-        budget_bytes: usize,
-    ) -> Self {
-        let both = key.zip(cx.boot().config.compiler);
-        let key = both.map(|(key, compiler)| key.derive(b"code").derive(&compiler).derive(&digest));
-        Self {
-            digest,
-            began: cx.now(),
-            budget_bytes,
-            key,
-            is_trying_cache: key.is_some(),
-            stage: Stage::Waiting(cx.now()),
-        }
-    }
-
-    /// Returns the result once loading has finished.
-    pub fn step(&mut self, cx: &mut KernelContext) -> Option<Result<Program, ProgramError>> {
-        let result = self.advance(cx).transpose()?;
-        let (Err(why), true) = (&result, self.is_trying_cache) else {
-            return Some(result);
-        };
-        if matches!(self.stage, Stage::Checking(_)) {
-            self.warn(cx, why);
-        }
-        (self.is_trying_cache, self.stage) = (false, Stage::Waiting(cx.now()));
-        None
-    }
-
-    fn advance(&mut self, cx: &mut KernelContext) -> Result<Option<Program>, ProgramError> {
-        if matches!(self.stage, Stage::Waiting(at) if at <= cx.now()) {
-            self.stage = self.read(cx)?;
-        }
-        if let Stage::Reading(work) = &mut self.stage
-            && let Some(bytes) = work.step(&mut cx.get_mut::<Storage>().files)
-        {
-            self.stage = self.check(cx, bytes?);
-        }
-        if let Stage::Checking(receiver) = &self.stage
-            && let Some(checked) = receiver.try_recv()
-        {
-            let (program, code) = checked.map_err(|_| "the program could not be checked")??;
-            match code.and_then(|code| self.cache(cx, &program, code)) {
-                Some(work) => self.stage = Stage::Caching(work, program),
-                None => return Ok(Some(program)),
+    ) -> Result<CheckResult, ProgramError> {
+        loop {
+            let open = |kernel: &mut KernelContext| self.open(kernel, key.is_some());
+            let file = cx.retry(RETRY_INTERVAL, self.disk_deadline, open).await?;
+            let bytes = finish_file(cx, file).await?;
+            match cx.with(|kernel, _| self.check(kernel, key, bytes)) {
+                Some(checked) => {
+                    return Ok(checked.await.unwrap_or_else(|_| Err(CHECK_FAILED.into())));
+                }
+                None => cx.sleep(RETRY_INTERVAL).await,
             }
         }
-        if let Stage::Caching(work, program) = &mut self.stage
-            && let Some(written) = work.step(&mut cx.get_mut::<Storage>().files)
-        {
-            let program = program.clone();
-            if let Err(why) = written {
-                self.warn(cx, &why);
-            }
-            return Ok(Some(program));
-        }
-        Ok(None)
     }
 
-    fn read(&self, cx: &mut KernelContext) -> Result<Stage, ProgramError> {
-        let (path, max_bytes) = match self.is_trying_cache {
+    fn open(&self, cx: &mut KernelContext, is_cache: bool) -> Result<FileTask, ProgramError> {
+        let (path, max_bytes) = match is_cache {
             true => (code_path_of(&self.digest), cx.spare_bytes() / 2),
             false => (path_of(&self.digest), PROGRAM_BYTES_MAX),
         };
-        let (now, storage) = (cx.now(), cx.get_mut::<Storage>());
-        let work = match storage.is_preparing() {
+        let storage = cx.get_mut::<Storage>();
+        match storage.is_preparing() {
             true => Err("the disk is not ready".into()),
             false => FileTask::read(&mut storage.files, &path, FileAction::Send, max_bytes),
-        };
-        match work {
-            Err(_) if now.since(self.began) < DISK_TIMEOUT => {
-                Ok(Stage::Waiting(now + RETRY_INTERVAL))
-            }
-            work => work.map(Stage::Reading),
         }
     }
 
-    fn check(&self, cx: &mut KernelContext, bytes: Vec<u8>) -> Stage {
-        let (digest, key) = (self.digest, self.key.filter(|_| self.is_trying_cache));
+    /// Returns `None` if the job queue is full.
+    fn check(
+        &self,
+        cx: &mut KernelContext,
+        key: Option<DiskKey>,
+        bytes: Vec<u8>,
+    ) -> Option<Receiver<CheckResult>> {
+        let digest = self.digest;
         let budget_bytes = self
             .budget_bytes
             .saturating_sub(bytes.len())
@@ -148,46 +215,32 @@ impl ProgramLoader {
                 false => Err("the image is damaged on the disk; pull it again".into()),
             }
         });
-        checked.map_or(Stage::Waiting(cx.now() + RETRY_INTERVAL), Stage::Checking)
+        checked.ok()
     }
 
-    fn cache(
-        &self,
-        cx: &mut KernelContext,
-        program: &Program,
-        mut code: Vec<u8>,
-    ) -> Option<FileTask> {
+    /// Logs a compilation. Returns the code with its tag, if it can be cached.
+    fn tag(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) -> Option<Vec<u8>> {
         let text = format_args!(
             "compiled {} to {} bytes",
             Hex(&self.digest[..SHOWN_BYTES]),
             code.len()
         );
-        cx.write_log(Level::Info, "compiler", text);
+        cx.with(|kernel, _| kernel.write_log(Level::Info, "compiler", text));
         let tag = self.key?.tag(&program.code()?);
         code.try_grow_exact(tag.len()).ok()?;
         code.extend(tag);
-        let files = &mut cx.get_mut::<Storage>().files;
-        let work = FileTask::write(
-            files,
-            &code_path_of(&self.digest),
-            FileAction::Receive,
-            code,
-        );
-        work.inspect_err(|why| self.warn(cx, why)).ok()
+        Some(code)
     }
 
     /// Logs a cache error; the program can run without cached code.
-    fn warn(&self, cx: &mut KernelContext, why: &str) {
+    fn warn(&self, cx: &mut TaskContext, why: &str) {
         let text = format_args!("kept code of {}: {why}", Hex(&self.digest[..SHOWN_BYTES]));
-        cx.write_log(Level::Warn, "compiler", text);
+        cx.with(|kernel, _| kernel.write_log(Level::Warn, "compiler", text));
     }
+}
 
-    pub fn next_deadline(&self) -> Option<Instant> {
-        match &self.stage {
-            Stage::Waiting(at) => Some(*at),
-            // Disk completion triggers a tick by itself.
-            Stage::Reading(_) | Stage::Caching(..) => None,
-            Stage::Checking(receiver) => receiver.is_ready().then_some(Instant::ZERO),
-        }
-    }
+/// Runs a file operation to its end.
+pub async fn finish_file(cx: &mut TaskContext, mut file: FileTask) -> Result<Vec<u8>, String> {
+    cx.poll(|kernel| file.step(&mut kernel.get_mut::<Storage>().files))
+        .await
 }

@@ -38,7 +38,7 @@ fn logs(
         }
     }
     let name = name.ok_or_else(|| call.missing_argument(0))?;
-    let container = cx.get_mut::<Containers>().find(name)?;
+    let container = cx.get_mut::<Containers>().table.find(name)?;
     let output = &container.stdout;
     if follows {
         return Ok(CommandOutcome::Attach(Box::new(Follower {
@@ -66,7 +66,7 @@ impl Terminal for Follower {
         keys: &[u8],
         capacity: usize,
     ) -> Option<TerminalOutput> {
-        let container = cx.get_mut::<Containers>().find(&self.name).ok()?;
+        let container = cx.get_mut::<Containers>().table.find(&self.name).ok()?;
         // Any byte may be a newline, which expands to two.
         let output = container.stdout.read_from(&mut self.offset, capacity / 2);
         let is_over = !container.state.is_alive() && output.is_empty() && capacity > 1;

@@ -79,7 +79,6 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
-use rayos_tcp::ServicePorts;
 
 limits! {
     /// Containers per node, in any state.
@@ -137,61 +136,58 @@ counters! {
     }
 }
 
+#[derive(Default)]
 pub struct Containers {
-    all: Vec<Container>,
-    images: Images,
+    pub table: ContainerTable,
+    pub(super) images: Images,
     secrets: Secrets,
-    leases: Vec<tenants::TenantLease>,
+    leases: tenants::TenantLeases,
     /// Programs and secrets uploaded over HTTP and not yet named, by request number.
     pub uploads: Vec<(usize, Vec<u8>)>,
     /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
-    loader: Option<ProgramLoader>,
+    loader: ProgramLoader,
     persistence: ContainerPersistence,
-    migration: Option<Box<migration::Migration>>,
-    high_water: usize,
-    /// Round-robin cursor: the container that runs first in this tick.
-    round_robin: usize,
-    /// Slices are shortened until this time.
-    contended_until: Instant,
-    /// Number of containers refused because of `CONTAINERS_MAX`.
-    too_many: u64,
-    ports: ServicePorts,
-    /// Memory budgets for interpreted and for compiled programs.
-    memory_bytes: [usize; 2],
-    /// Scales the budget for compiled programs; above 100 while cold pages are compressed.
-    pub(super) overcommit_percent: usize,
+    pub(super) migration: migration::MigrationSlot,
+    slices: subsystem::SliceScheduler,
+    network: ports::ContainerNetwork,
+    pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
 }
 
+/// The node's containers, in any state.
+#[derive(Default)]
+pub struct ContainerTable {
+    all: Vec<Container>,
+    /// There are changes that are not in the log yet.
+    is_dirty: bool,
+    high_water: usize,
+    /// Number of containers refused because of `CONTAINERS_MAX`.
+    too_many: u64,
+}
+
+/// The memory that all programs together may reserve.
+#[derive(Default)]
+pub struct MemoryBudget {
+    interpreted_bytes: usize,
+    compiled_bytes: usize,
+    /// Scales the budget for compiled programs; above 100 while cold pages are compressed.
+    pub overcommit_percent: usize,
+}
+
 impl Containers {
     fn new(cx: &KernelContext) -> Self {
-        let persistence = cx.memory();
+        let memory = cx.memory();
         Self {
-            all: Vec::new(),
-            images: Images::default(),
-            secrets: Secrets::default(),
-            leases: Vec::new(),
-            uploads: Vec::new(),
-            served: Vec::new(),
-            volumes: ContainerVolumes::new((cx.memory().heap_bytes / VOLUME_HEAP_DIVISOR) as usize),
-            loader: None,
-            persistence: ContainerPersistence::default(),
-            migration: None,
-            high_water: 0,
-            round_robin: 0,
-            contended_until: Instant::ZERO,
-            too_many: 0,
-            ports: ServicePorts::default(),
-            memory_bytes: [
-                (persistence.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
-                (persistence.free_bytes - persistence.free_bytes / RESERVE_DIVISOR) as usize,
-            ],
-            overcommit_percent: 100,
-            throttle: throttle::ContainerThrottle::default(),
-            counters: Counters::default(),
+            volumes: ContainerVolumes::new((memory.heap_bytes / VOLUME_HEAP_DIVISOR) as usize),
+            memory: MemoryBudget {
+                interpreted_bytes: (memory.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
+                compiled_bytes: (memory.free_bytes - memory.free_bytes / RESERVE_DIVISOR) as usize,
+                overcommit_percent: 100,
+            },
+            ..Self::default()
         }
     }
 
@@ -200,6 +196,61 @@ impl Containers {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
 
+    const NO_IMAGE: &str = "no image has that name; see containers images";
+
+    /// Memory still available to compiled or to interpreted programs.
+    fn free_bytes(&self, is_compiled: bool) -> usize {
+        let same_engine = |it: &Program| it.is_compiled() == is_compiled;
+        let alike = |it: &&Container| it.program.as_ref().is_some_and(same_engine);
+        let taken = self
+            .table
+            .all
+            .iter()
+            .filter(alike)
+            .map(|it| it.reserved_bytes);
+        // Volumes are allocated on the heap.
+        let (bytes, volumes) = match is_compiled {
+            true => (
+                self.memory.compiled_bytes * self.memory.overcommit_percent / 100,
+                0,
+            ),
+            false => (self.memory.interpreted_bytes, self.volumes.reserved_bytes()),
+        };
+        bytes.saturating_sub(taken.sum::<usize>() + volumes)
+    }
+
+    /// Adds a container, and starts it if `starter` is given.
+    fn add(
+        &mut self,
+        now: Instant,
+        settings: ContainerSettings,
+        starter: Option<StartSender>,
+    ) -> Result<(), Failure> {
+        self.table.check_name(&settings)?;
+        self.table
+            .check_pod(&settings)
+            .inspect_err(|_| self.counters.refused += 1)?;
+        if self.table.listed().count() >= CONTAINERS_MAX {
+            self.table.too_many += 1;
+            return Err("too many containers; remove one".into());
+        }
+        let mut container = Container::new(settings, now);
+        if starter.is_none() {
+            container.state = State::Created;
+        }
+        (container.is_provisional, container.starter) = (starter.is_some(), starter);
+        self.table.all.push(container);
+        if self.snapshot().len() > SNAPSHOT_BYTES_MAX {
+            self.table.all.pop();
+            return Err("the disk keeps 64 KiB of settings of containers, and these are too many; remove a container, or use fewer --env".into());
+        }
+        self.table.high_water = self.table.high_water.max(self.table.listed().count());
+        self.table.is_dirty = true;
+        Ok(())
+    }
+}
+
+impl ContainerTable {
     /// Heap budget for loading another program. Leaves room for loaded programs to grow to their footprints, and for
     /// other services to allocate.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
@@ -213,7 +264,6 @@ impl Containers {
         cx.spare_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 
-    const NO_IMAGE: &str = "no image has that name; see containers images";
     const UNKNOWN: &str = "no container has that name; see containers list";
 
     /// All containers except running exec probes.
@@ -227,11 +277,14 @@ impl Containers {
         found.ok_or(Self::UNKNOWN)
     }
 
+    fn get(&self, name: &str) -> Option<&Container> {
+        self.listed().find(|it| it.settings.name == *name)
+    }
+
     /// The container named by the command's first argument.
     fn named_by(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
         let name = call.text(0).unwrap_or_default();
-        let found = self.listed().find(|it| it.settings.name == *name);
-        found.ok_or(Self::UNKNOWN)
+        self.get(name).ok_or(Self::UNKNOWN)
     }
 
     /// Whether the container has ended and its resources have been released.
@@ -241,19 +294,6 @@ impl Containers {
             .iter()
             .filter(|it| it.settings.name.as_str() == name);
         all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
-    }
-
-    /// Memory still available to compiled or to interpreted programs.
-    fn free_bytes(&self, is_compiled: bool) -> usize {
-        let same_engine = |it: &Program| it.is_compiled() == is_compiled;
-        let alike = |it: &&Container| it.program.as_ref().is_some_and(same_engine);
-        let taken = self.all.iter().filter(alike).map(|it| it.reserved_bytes);
-        // Volumes are allocated on the heap.
-        let (bytes, volumes) = match is_compiled {
-            true => (self.memory_bytes[1] * self.overcommit_percent / 100, 0),
-            false => (self.memory_bytes[0], self.volumes.reserved_bytes()),
-        };
-        bytes.saturating_sub(taken.sum::<usize>() + volumes)
     }
 
     /// Fails if the name is taken.
@@ -268,42 +308,13 @@ impl Containers {
         }
     }
 
-    /// Adds a container, and starts it if `starter` is given.
-    fn add(
-        &mut self,
-        now: Instant,
-        settings: ContainerSettings,
-        starter: Option<StartSender>,
-    ) -> Result<(), Failure> {
-        self.check_name(&settings)?;
-        self.check_pod(&settings)
-            .inspect_err(|_| self.counters.refused += 1)?;
-        if self.listed().count() >= CONTAINERS_MAX {
-            self.too_many += 1;
-            return Err("too many containers; remove one".into());
-        }
-        let mut container = Container::new(settings, now);
-        if starter.is_none() {
-            container.state = State::Created;
-        }
-        (container.is_provisional, container.starter) = (starter.is_some(), starter);
-        self.all.push(container);
-        if self.snapshot().len() > SNAPSHOT_BYTES_MAX {
-            self.all.pop();
-            return Err("the disk keeps 64 KiB of settings of containers, and these are too many; remove a container, or use fewer --env".into());
-        }
-        self.high_water = self.high_water.max(self.listed().count());
-        self.persistence.is_dirty = true;
-        Ok(())
-    }
-
     /// Removes a container that is not running.
     fn remove(&mut self, name: &str) -> Result<(), &'static str> {
         if self.find(name)?.state.is_alive() {
             return Err("the container is running; stop it first");
         }
         self.all.retain(|it| it.settings.name.as_str() != name);
-        self.persistence.is_dirty = true;
+        self.is_dirty = true;
         Ok(())
     }
 

@@ -1,9 +1,10 @@
 //! Outgoing connections: within a pod or network, or allowed by `--connect`.
 
-use super::Containers;
+use super::Counters;
 use super::container::{Container, InstanceSlot, State};
 use super::links::Link;
 use super::pipe::Pipe;
+use super::ports::ContainerNetwork;
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
@@ -125,28 +126,33 @@ impl Container {
     }
 }
 
-impl Containers {
+impl ContainerNetwork {
     /// Opens the connections that programs have asked for, or refuses them.
-    pub(super) fn dial(&mut self, cx: &mut KernelContext) {
+    pub(super) fn dial(
+        &self,
+        all: &mut [Container],
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) {
         let now = cx.now();
-        for index in 0..self.all.len() {
-            self.all[index].watch_uploads(now, &mut cx.evidence);
-            self.all[index].look_up(cx);
-            while let Some((slot, to)) = self.all[index].take_dialed(now) {
+        for index in 0..all.len() {
+            all[index].watch_uploads(now, &mut cx.evidence);
+            all[index].look_up(cx);
+            while let Some((slot, to)) = all[index].take_dialed(now) {
                 let port = to.port;
                 let dial = match to.address.is_loopback() {
-                    true => self.open_pipe(index, port).map(|pipe| {
-                        self.all[index].links.add_pipe(slot, pipe);
+                    true => Self::open_pipe(all, index, port).map(|pipe| {
+                        all[index].links.add_pipe(slot, pipe);
                         DialState::Done
                     }),
-                    false => self.open_stream(index, to, cx).map(|stream| {
-                        self.all[index]
-                            .links
-                            .add_stream(Link { slot, stream, port });
-                        DialState::Connecting
-                    }),
+                    false => self
+                        .open_stream(&mut all[index], counters, to, cx)
+                        .map(|stream| {
+                            all[index].links.add_stream(Link { slot, stream, port });
+                            DialState::Connecting
+                        }),
                 };
-                let container = &mut self.all[index];
+                let container = &mut all[index];
                 container.due = Some(now);
                 if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
                     connection.dial = dial.unwrap_or(DialState::Refused);
@@ -157,20 +163,21 @@ impl Containers {
     }
 
     /// The loopback address is the pod's, never the node's.
-    fn open_pipe(&mut self, from: usize, port: u16) -> Result<Pipe, Errno> {
-        let own = &self.all[from].settings;
-        let found = self.all.iter().enumerate().find_map(|(index, other)| {
+    fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
+        let own = &all[from].settings;
+        let found = all.iter().enumerate().find_map(|(index, other)| {
             let listener = other.settings.listeners().position(|it| it == port)?;
             let is_up = matches!(other.state, State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
-        let pipe = found.and_then(|(index, listener)| self.all[index].links.connect(listener));
+        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener));
         pipe.ok_or(Errno::ConnectionRefused)
     }
 
     fn open_stream(
-        &mut self,
-        from: usize,
+        &self,
+        from: &mut Container,
+        counters: &mut Counters,
         to: Endpoint,
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
@@ -180,7 +187,7 @@ impl Containers {
             outgoing,
             attachment,
             ..
-        } = &self.all[from];
+        } = &*from;
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
             (address, it.port) == (Some(to.address), to.port)
@@ -190,11 +197,11 @@ impl Containers {
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());
         let allowed = match is_listed || network_address.is_some() {
-            true => self.all[from].check_destination(cx, to),
+            true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
         };
         if let Err(why) = allowed {
-            self.counters.connections_denied += 1;
+            counters.connections_denied += 1;
             let action =
                 SuspectAction::DeniedConnection(fingerprint(&[format!("{to}").as_bytes()]));
             let suspect = Suspect::Container(settings.name.clone());
@@ -204,11 +211,11 @@ impl Containers {
                 "containers",
                 format_args!("{}: {why}", settings.owner()),
             );
-            self.all[from].outgoing.held_until = Some(now + PENALTY);
+            from.outgoing.held_until = Some(now + PENALTY);
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);
-        let source = network_address.or_else(|| self.all[from].floating_source(to.address, cx));
+        let source = network_address.or_else(|| from.floating_source(to.address, cx));
         cx.with(|network: &mut Network, cx| {
             if let Some(source) = source {
                 let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);

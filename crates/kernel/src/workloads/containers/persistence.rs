@@ -28,8 +28,6 @@ const FIELD_END: char = '\n';
 
 #[derive(Default)]
 pub struct ContainerPersistence {
-    /// There are changes that are not in the log yet.
-    pub is_dirty: bool,
     /// The snapshot being written, and the number of parts written.
     writing: Option<(String, usize)>,
     /// The snapshot being replayed, and the number of parts read.
@@ -40,11 +38,6 @@ pub struct ContainerPersistence {
 }
 
 impl ContainerPersistence {
-    /// Whether a new snapshot should be written now.
-    pub const fn is_due(&self) -> bool {
-        self.is_dirty && self.is_loaded && self.writing.is_none()
-    }
-
     /// Replays a log record. Its first two bytes are the part number and the part count.
     fn replay(&mut self, record: &[u8]) {
         let [number, count, part @ ..] = record else {
@@ -75,6 +68,14 @@ impl ContainerPersistence {
 }
 
 impl Containers {
+    const fn is_dirty(&self) -> bool {
+        self.table.is_dirty || self.images.is_dirty || self.secrets.is_dirty
+    }
+
+    pub(super) const fn is_snapshot_due(&self) -> bool {
+        self.is_dirty() && self.persistence.is_loaded && self.persistence.writing.is_none()
+    }
+
     /// Replays the log, and writes pending changes to it.
     pub(super) fn persist(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
@@ -86,7 +87,8 @@ impl Containers {
                 if core::mem::take(&mut self.persistence.is_loaded) {
                     self.images = Images::default();
                     self.secrets.all.clear();
-                    self.persistence.is_dirty = !self.all.is_empty();
+                    self.secrets.is_dirty = false;
+                    self.table.is_dirty = !self.table.all.is_empty();
                 }
                 return;
             };
@@ -98,11 +100,13 @@ impl Containers {
                 match is_loaded {
                     false => self.restore(now, &text),
                     // The log was replayed again, and may lack the latest changes.
-                    true => self.persistence.is_dirty = true,
+                    true => self.table.is_dirty = true,
                 }
             }
-            if self.persistence.is_dirty && self.persistence.writing.is_none() {
-                self.persistence.is_dirty = false;
+            if self.is_snapshot_due() {
+                self.table.is_dirty = false;
+                self.images.is_dirty = false;
+                self.secrets.is_dirty = false;
                 self.persistence.writing = Some((self.snapshot(), 0));
             }
             while let Some(record) = self.persistence.next_record() {
@@ -123,7 +127,7 @@ impl Containers {
         let logs = cx.get::<Storage>().system_disk.logs();
         logs.is_none_or(|logs| {
             let (log, persistence) = (logs.get(&LOG), &self.persistence);
-            let is_written = !persistence.is_dirty && persistence.writing.is_none();
+            let is_written = !self.is_dirty() && persistence.writing.is_none();
             !log.is_open() || (is_written && log.is_flushed())
         })
     }
@@ -143,6 +147,7 @@ impl Containers {
             text += &format!("{kind}\n{name}\n{}{ENTRY_END}", Hex(&secret.bytes));
         }
         for container in self
+            .table
             .all
             .iter()
             .filter(|it| it.settings.parent.is_none() && !it.settings.is_scheduled)
@@ -164,6 +169,7 @@ impl Containers {
     }
 
     fn restore(&mut self, now: Instant, text: &str) {
+        let were_images_dirty = self.images.is_dirty;
         for entry in text.split_terminator(ENTRY_END) {
             let fields: Vec<&str> = entry.split(FIELD_END).collect();
             match fields[..] {
@@ -195,16 +201,19 @@ impl Containers {
                 ] => {
                     if let Ok(mut settings) = ContainerSettings::parse(image, fields)
                         && let Some(digest) = digest_of(digest)
-                        && self.check_name(&settings).is_ok()
+                        && self.table.check_name(&settings).is_ok()
                     {
                         settings.digest = digest;
-                        self.all.push(restored(now, settings, state, exit_reason));
+                        self.table
+                            .all
+                            .push(restored(now, settings, state, exit_reason));
                     }
                 }
                 _ => {}
             }
         }
-        self.high_water = self.all.len();
+        self.images.is_dirty = were_images_dirty;
+        self.table.high_water = self.table.all.len();
     }
 }
 

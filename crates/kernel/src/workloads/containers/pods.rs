@@ -4,6 +4,7 @@
 //!
 //! Limits: `PODS_MAX`, each with `POD_CONTAINERS_MAX`.
 
+use super::ContainerTable;
 use super::Containers;
 use super::commands::{discard, halt, start_container};
 use super::container::{Container, State};
@@ -70,7 +71,7 @@ impl ContainerSettings {
     }
 }
 
-impl Containers {
+impl ContainerTable {
     fn pods(&self) -> BTreeSet<&str> {
         self.all
             .iter()
@@ -130,8 +131,8 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         "pods",
         columns![pod tenant ready restarts memory_bytes containers],
     );
-    for pod in containers.pods() {
-        let members = || containers.members(pod);
+    for pod in containers.table.pods() {
+        let members = || containers.table.members(pod);
         let names: Vec<&str> = members().map(|it| it.settings.name.as_str()).collect();
         let ready = members().filter(|it| it.state == State::Running && it.probes.is_ready());
         table.row(cells! {
@@ -152,6 +153,7 @@ fn select_members(
 ) -> Result<Vec<Name>, Failure> {
     let members = cx
         .get::<Containers>()
+        .table
         .members(call.text(0).unwrap_or_default());
     members
         .clone()

@@ -11,6 +11,12 @@ use rayos_tcp::{ServicePorts, TcpStreams};
 /// How long a connection may wait for its first byte.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The node's side of the containers' ports and connections.
+#[derive(Default)]
+pub struct ContainerNetwork {
+    pub ports: ServicePorts,
+}
+
 impl Container {
     /// Opens the ports; they stay open across restarts.
     pub fn open_ports(

@@ -2,7 +2,7 @@
 //!
 //! An exec probe runs in an unlisted container, which is removed when it ends.
 
-use super::Containers;
+use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
 use super::probe::{ProbeAttempt, ProbeResult};
 use super::probe_settings::ProbeAction;
@@ -12,20 +12,22 @@ use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::time::Instant;
 
-impl Containers {
-    pub(super) fn probe(&mut self, now: Instant) {
-        let mut added = Vec::new();
+impl ContainerTable {
+    /// Returns the number of attempts that failed.
+    pub(super) fn probe(&mut self, now: Instant) -> u64 {
+        let (mut added, mut failed) = (Vec::new(), 0);
         for container in &mut self.all {
             if container.prober.as_ref().is_some_and(Sender::is_closed) {
                 // The probe container may have exited already.
                 let _ = container.stop(now);
             }
             if container.state == State::Running {
-                self.counters.probes_failed += container.step_probes(now, &mut added);
+                failed += container.step_probes(now, &mut added);
                 container.end_if_unhealthy(now);
             }
         }
         self.all.append(&mut added);
+        failed
     }
 
     /// Reports how exec probes have ended, and removes their containers.

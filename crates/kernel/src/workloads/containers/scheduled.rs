@@ -3,9 +3,9 @@
 //! Invariant: scheduled containers are not persisted, because after a reboot they may already run elsewhere.
 
 use super::container::{Container, State};
-use super::images::{Image, ImageName};
+use super::images::{Image, ImageName, Images};
 use super::settings::ContainerSettings;
-use super::{CONTAINERS_MAX, Containers};
+use super::{CONTAINERS_MAX, ContainerTable, Containers};
 use alloc::collections::BTreeSet;
 use core::net::IpAddr;
 use rayos_base::digest::{Digest, Hex};
@@ -25,27 +25,19 @@ impl Containers {
         settings.is_scheduled = true;
         let name = settings.name.clone();
         self.add(now, settings, None)?;
-        let container = self.find(&name)?;
+        let container = self.table.find(&name)?;
         (container.state, container.address) = (State::Starting, Some(address));
         Ok(())
     }
 
-    pub fn scheduled(&self, name: &str) -> Option<&Container> {
-        self.listed()
-            .find(|it| it.settings.is_scheduled && it.settings.name == *name)
-    }
-
-    /// Stops the container, and removes it once it has ended. Returns whether it was removed.
-    pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
-        // It may be stopping already.
-        let _ = self.find(name).and_then(|it| it.stop(now));
-        self.has_ended(name) && self.remove(name).is_ok()
-    }
-
     /// Container slots and bytes of memory not taken by manually started containers.
     pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
-        let manual = self.listed().filter(|it| !it.settings.is_scheduled).count();
-        let alike = self.all.iter().filter(|it| {
+        let manual = self
+            .table
+            .listed()
+            .filter(|it| !it.settings.is_scheduled)
+            .count();
+        let alike = self.table.all.iter().filter(|it| {
             it.program
                 .as_ref()
                 .is_some_and(|it| it.is_compiled() == is_compiled)
@@ -58,25 +50,35 @@ impl Containers {
             self.free_bytes(is_compiled) + scheduled.sum::<usize>(),
         )
     }
+}
 
-    pub(super) fn prunable(&self) -> impl Iterator<Item = &ImageName> {
+impl ContainerTable {
+    pub fn scheduled(&self, name: &str) -> Option<&Container> {
+        self.get(name).filter(|it| it.settings.is_scheduled)
+    }
+
+    /// Stops the container, and removes it once it has ended. Returns whether it was removed.
+    pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
+        // It may be stopping already.
+        let _ = self.find(name).and_then(|it| it.stop(now));
+        self.has_ended(name) && self.remove(name).is_ok()
+    }
+}
+
+impl Images {
+    pub(super) fn prunable(&self, table: &ContainerTable) -> impl Iterator<Item = &ImageName> {
         let is_pinned = |digest| {
-            self.images
-                .iter()
+            self.iter()
                 .any(|it| it.digest == digest && it.name.starts_with(PIN_PREFIX))
         };
         let is_free =
-            move |it: &&Image| !is_pinned(it.digest) && self.users(it.digest).next().is_none();
-        self.images.iter().filter(is_free).map(|it| &it.name)
-    }
-
-    pub fn has_image(&self, digest: &Digest) -> bool {
-        self.images.contains(digest)
+            move |it: &&Image| !is_pinned(it.digest) && table.users(it.digest).next().is_none();
+        self.iter().filter(is_free).map(|it| &it.name)
     }
 
     /// Pins a program if this node has it. Returns whether it does.
     pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
-        let named = self.images.iter().filter(|it| it.digest == *digest);
+        let named = self.iter().filter(|it| it.digest == *digest);
         let known = named
             .map(|it| (it.name.starts_with(PIN_PREFIX), it.size))
             .max();
@@ -90,21 +92,22 @@ impl Containers {
     /// The program's file must be on the disk.
     pub fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
         let name = ImageName::format(format_args!("{PIN_PREFIX}{}", Hex(&digest[..8])));
-        self.images.set(Image { name, digest, size })?;
-        self.persistence.is_dirty = true;
-        Ok(())
+        self.set(Image { name, digest, size }).map(drop)
     }
 
     /// Unpins one program that is neither needed nor used. Returns its digest if its file can be removed.
-    pub fn unpin_unused(&mut self, needed: &BTreeSet<Digest>) -> Option<Digest> {
+    pub fn unpin_unused(
+        &mut self,
+        needed: &BTreeSet<Digest>,
+        table: &ContainerTable,
+    ) -> Option<Digest> {
         let is_unused = |it: &&Image| {
             it.name.starts_with(PIN_PREFIX)
                 && !needed.contains(&it.digest)
-                && self.users(it.digest).next().is_none()
+                && table.users(it.digest).next().is_none()
         };
-        let Image { name, digest, .. } = self.images.iter().find(is_unused)?.clone();
-        self.images.remove(&name);
-        self.persistence.is_dirty = true;
-        (!self.has_image(&digest)).then_some(digest)
+        let Image { name, digest, .. } = self.iter().find(is_unused)?.clone();
+        self.remove(&name);
+        (!self.contains(&digest)).then_some(digest)
     }
 }

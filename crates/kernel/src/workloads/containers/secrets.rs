@@ -4,6 +4,7 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
+use super::ContainerTable;
 use super::Containers;
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::image_commands::{COMMAND_TIMEOUT, REQUEST, take_upload, wait_until_persisted};
@@ -47,6 +48,8 @@ pub const ROWS: CommandTable = &[extend_command(
 pub struct Secrets {
     pub all: BTreeMap<String, Secret>,
     pub key: DiskKeyLookup,
+    /// There are changes that are not in the log yet.
+    pub is_dirty: bool,
 }
 
 /// A secret as stored on disk.
@@ -109,13 +112,15 @@ impl Secrets {
     }
 }
 
-impl Containers {
+impl ContainerTable {
     fn secret_users(&self, name: &str) -> impl Iterator<Item = &str> {
         let all = self.listed().map(|it| &it.settings);
         let users = all.filter(move |it| it.secrets.iter().any(|used| used.as_str() == name));
         users.map(|it| it.name.as_str())
     }
+}
 
+impl Containers {
     /// Returns whether the secret is encrypted.
     fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, ProgramError> {
         let encrypted = self.secrets.key_of(name)?.map(|key| key.encrypt(&value));
@@ -136,7 +141,7 @@ impl Containers {
             self.counters.refused += 1;
             return Err("no room for the secret; remove another one".into());
         }
-        self.persistence.is_dirty = true;
+        self.secrets.is_dirty = true;
         Ok(is_encrypted)
     }
 }
@@ -145,7 +150,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let containers = cx.get::<Containers>();
     let mut table = report.table("secrets", &["secret", "encrypted", "used_by"]);
     for (name, secret) in &containers.secrets.all {
-        let users: Vec<&str> = containers.secret_users(name).collect();
+        let users: Vec<&str> = containers.table.secret_users(name).collect();
         let encrypted = if secret.is_encrypted { "yes" } else { "no" };
         table.row(cells! { name.as_str(), encrypted, users.join(" ").as_str() });
     }
@@ -220,13 +225,13 @@ fn remove(
     let name = name_of(call)?;
     let containers = kernel.get_mut::<Containers>();
     containers.secrets.find(&name)?;
-    if let Some(user) = containers.secret_users(&name).next() {
+    if let Some(user) = containers.table.secret_users(&name).next() {
         return Err(Failure::new(format_args!(
             "{name} is used by the container {user}; remove that first"
         )));
     }
     containers.secrets.all.remove(name.as_str());
-    containers.persistence.is_dirty = true;
+    containers.secrets.is_dirty = true;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {

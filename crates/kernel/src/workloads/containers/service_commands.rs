@@ -28,7 +28,7 @@ fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         "health",
         columns![name probe health failures answered_ago_ns error],
     );
-    for container in containers.listed() {
+    for container in containers.table.listed() {
         for probe in &container.probes.0 {
             let health = match container.state {
                 State::Running => probe.state(),
@@ -50,7 +50,7 @@ fn exec(
     _: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let containers = kernel.get::<Containers>();
-    let settings = &containers.named_by(call)?.settings;
+    let settings = &containers.table.named_by(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
     let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
@@ -63,13 +63,13 @@ fn exec(
             wait_until_ended(&mut cx, &name).await;
             let (state, exit_reason) = cx.with(|kernel, report| {
                 let containers = kernel.get_mut::<Containers>();
-                let container = containers.find(&name)?;
+                let container = containers.table.find(&name)?;
                 let mut text = report.text("");
                 container.stdout.visit_lines(usize::MAX, |line| {
                     text.line(line);
                 });
                 let exit = (container.state, container.exit_reason.clone());
-                containers.remove(&name)?;
+                containers.table.remove(&name)?;
                 Ok::<_, Failure>(exit)
             })?;
             wait_until_persisted(&mut cx).await;
@@ -84,7 +84,13 @@ fn exec(
 /// An unused name for an `exec` container, such as `web-2` for `web`.
 fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
     let names = (2..10).map(|number| Text::format(format_args!("{name}-{number}")));
-    let is_free = |name: &Name| containers.all.iter().all(|it| it.settings.name != *name);
+    let is_free = |name: &Name| {
+        containers
+            .table
+            .all
+            .iter()
+            .all(|it| it.settings.name != *name)
+    };
     names
         .into_iter()
         .find(|name| !name.is_truncated() && is_free(name))

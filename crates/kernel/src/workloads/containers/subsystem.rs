@@ -2,21 +2,19 @@
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
-use super::loader::ProgramLoader;
+use super::ports::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::Secrets;
+use super::volumes::ContainerVolumes;
 use super::{CONTAINERS_MAX, Containers};
 use crate::net::network::Network;
-use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem};
-use crate::workloads::compiler::Compiler;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use rayos_base::digest::Digest;
 use rayos_base::evidence::EvidenceQueue;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
@@ -33,85 +31,23 @@ const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Containers {
-    /// Whether a load should start. The disk key, the compiler and saved networks must be ready first.
-    fn is_loader_wanted(&self, cx: &KernelContext) -> bool {
-        let is_wanted = self.loader.is_none() && self.all.iter().any(|it| it.lacks_program());
-        is_wanted
-            && cx.machine.are_devices_started()
-            && !self.secrets.key.is_pending()
-            && cx.get::<Compiler>().is_done()
-    }
-
-    /// Loads the programs that containers are waiting for, one at a time.
-    fn load(&mut self, cx: &mut KernelContext) {
-        let now = cx.now();
-        if self.is_loader_wanted(cx) {
-            let mut all = self.all.iter();
-            let Some(first) = all.find(|it| it.lacks_program()) else {
-                return;
-            };
-            let digest = first.settings.digest;
-            let mut users = self.all.iter().filter(|it| it.settings.digest == digest);
-            if let Some(program) = users.find_map(|it| it.program.clone()) {
-                return self.on_loaded(now, digest, &Ok(program));
-            }
-            // Do not cache compiled code for scheduled containers: the scheduler removes its own images, and would
-            // leave the code behind.
-            let key = self
-                .secrets
-                .key
-                .key()
-                .unwrap_or_default()
-                .filter(|_| !first.settings.is_scheduled);
-            self.loader = Some(ProgramLoader::new(
-                digest,
-                cx,
-                key,
-                self.load_budget_bytes(cx),
-            ));
-        }
-        let result = self
-            .loader
-            .as_mut()
-            .and_then(|loader| Some((loader.digest, loader.step(cx)?)));
-        if let Some((digest, mut result)) = result {
-            self.loader = None;
-            if let Ok(Some(code)) = result.as_ref().map(Program::code) {
-                let measured = cx.get_mut::<Security>().measure_program(now, &code);
-                result = measured.map_err(ProgramError::from).and(result);
-            }
-            self.on_loaded(now, digest, &result);
-        }
-    }
-
-    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
-        for container in &mut self.all {
-            if container.settings.digest != digest || !container.lacks_program() {
-                continue;
-            }
-            match result {
-                Ok(program) => container.program = Some(program.clone()),
-                Err(error) => container.begin(now, Err(error.clone())),
-            }
-        }
-    }
-
     /// Starts containers whose program is loaded, and restarts those whose backoff has expired.
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        for index in 0..self.all.len() {
-            if !self.all[index].take_start(now) {
+        for index in 0..self.table.all.len() {
+            if !self.table.all[index].take_start(now) {
                 continue;
             }
-            if self.all[index].checked.is_none() {
-                self.all[index].volumes = self.volumes_of(&self.all[index].settings);
-                let joined = self.join_tenant(index, cx);
-                if let Err(why) = joined.and_then(|()| self.all[index].check_rights(cx)) {
-                    self.all[index].begin(now, Err(why));
+            if self.table.all[index].checked.is_none() {
+                self.table.all[index].volumes =
+                    self.table.volumes_of(&self.table.all[index].settings);
+                let joined = self.leases.join(&mut self.table.all, index, cx);
+                if let Err(why) = joined.and_then(|()| self.table.all[index].check_rights(cx)) {
+                    self.table.all[index].begin(now, Err(why));
                     continue;
                 }
             }
-            let container = &mut self.all[index];
+            let container = &mut self.table.all[index];
             match self.volumes.open_all(now, &container.volumes) {
                 Some(Ok(mounts)) => container.mounts = mounts,
                 Some(Err(why)) => {
@@ -125,8 +61,8 @@ impl Containers {
             }
             let instance = self.prepare(index, cx);
             self.counters.started +=
-                u64::from(instance.is_ok() && self.all[index].prober.is_none());
-            self.all[index].begin(now, instance);
+                u64::from(instance.is_ok() && self.table.all[index].prober.is_none());
+            self.table.all[index].begin(now, instance);
         }
     }
 
@@ -136,10 +72,10 @@ impl Containers {
         index: usize,
         cx: &mut KernelContext,
     ) -> Result<Box<Instance>, ProgramError> {
-        let program = self.all[index].program.clone();
+        let program = self.table.all[index].program.clone();
         let program = program.ok_or("its program is missing")?;
-        let free = self.free_bytes(program.is_compiled()) + self.all[index].reserved_bytes;
-        let container = &mut self.all[index];
+        let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
+        let container = &mut self.table.all[index];
         let settings = &container.settings;
         let min_bytes = program.footprint().limit_min(program.memory_bytes());
         container.reserved_bytes = settings.memory_limit(min_bytes, free)?;
@@ -153,13 +89,13 @@ impl Containers {
             return Err("the node is short of memory; see mem".into());
         }
         let instance = instance(cx, container, &program, &self.secrets)?;
-        container.open_ports(cx.now(), cx.get_mut(), &mut self.ports)?;
+        container.open_ports(cx.now(), cx.get_mut(), &mut self.network.ports)?;
         Ok(instance)
     }
 
     /// Collects finished slices from the worker cores.
     fn take_slices(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
-        for container in &mut self.all {
+        for container in &mut self.table.all {
             let InstanceSlot::OnWorker(receiver) = &container.instance else {
                 continue;
             };
@@ -184,16 +120,22 @@ impl Containers {
             self.counters.slices += 1;
         }
     }
+}
 
+impl ContainerNetwork {
     /// Serves the connections of all containers that are between slices.
-    fn exchange(&mut self, cx: &mut KernelContext) {
+    fn exchange(
+        &self,
+        all: &mut [Container],
+        volumes: &mut ContainerVolumes,
+        cx: &mut KernelContext,
+    ) {
         let now = cx.now();
-        let (all, ports, volumes) = (&mut self.all, &self.ports, &mut self.volumes);
         cx.with(|network: &mut Network, cx| {
             all.iter_mut()
                 .for_each(|it| it.accept_neighbours(now, network));
             let handlers = &mut *cx.handlers;
-            network.with_open_streams(now, ports, |streams| {
+            network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
                     let Container {
                         settings,
@@ -231,16 +173,32 @@ impl Containers {
             });
         });
     }
+}
 
+/// Decides which programs run next, and for how long.
+#[derive(Default)]
+pub struct SliceScheduler {
+    /// Round-robin cursor: the container that runs first in this tick.
+    round_robin: usize,
+    /// Slices are shortened until this time.
+    contended_until: Instant,
+}
+
+impl SliceScheduler {
     /// Starts a slice for each container that is due.
-    fn start_slices(&mut self, cx: &mut KernelContext) {
+    fn start_slices(
+        &mut self,
+        all: &mut [Container],
+        volumes: &mut ContainerVolumes,
+        cx: &mut KernelContext,
+    ) {
         let now = cx.now();
         // Rotate the order, so that no container can monopolise a shared volume.
-        let count = self.all.len();
+        let count = all.len();
         self.round_robin = (self.round_robin + 1) % count.max(1);
         let mut has_urgent = false;
         for offset in 0..count {
-            let container = &mut self.all[(self.round_robin + offset) % count];
+            let container = &mut all[(self.round_robin + offset) % count];
             container.maybe_end_forbidden(cx);
             let Some(mut instance) = container.take_due(now) else {
                 continue;
@@ -250,7 +208,7 @@ impl Containers {
                 container.due = Some(now + JOB_RETRY_INTERVAL);
                 continue;
             }
-            container.lacks_volume = !self.volumes.lend(instance.wasi_mut());
+            container.lacks_volume = !volumes.lend(instance.wasi_mut());
             if container.lacks_volume {
                 container.instance = InstanceSlot::Idle(instance);
                 continue;
@@ -277,15 +235,32 @@ impl Containers {
         }
         let is_on_worker =
             |it: &Container| it.is_busy() && matches!(it.instance, InstanceSlot::OnWorker(_));
-        if has_urgent && self.all.iter().any(is_on_worker) {
+        if has_urgent && all.iter().any(is_on_worker) {
             end_slices();
         }
     }
 
+    fn choose_length(&mut self, all: &[Container], is_throttled: bool, cx: &KernelContext) {
+        if all.is_empty() {
+            return;
+        }
+        let needs_short = |it: &Container| {
+            it.lacks_volume
+                || (it.settings.cpu_percent < 100
+                    && matches!(it.instance, InstanceSlot::OnWorker(_)))
+        };
+        if is_throttled || cx.jobs.pending() > 1 || all.iter().any(needs_short) {
+            self.contended_until = cx.now() + CONTENTION_HOLD;
+        }
+        set_alone(cx.now() >= self.contended_until);
+    }
+}
+
+impl Containers {
     /// Loads and writes back volumes, and wakes the programs waiting for them.
     fn step_volumes(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        let (all, volumes) = (&self.all, &mut self.volumes);
+        let (all, volumes) = (&self.table.all, &mut self.volumes);
         let is_used = |name: &Name| {
             let mut alive = all.iter().filter(|it| it.state.is_alive());
             alive.any(|it| it.volumes.iter().any(|(used, _)| used == name))
@@ -297,7 +272,7 @@ impl Containers {
             })
         });
         if has_changed {
-            let users = self.all.iter_mut();
+            let users = self.table.all.iter_mut();
             users
                 .filter(|it| !it.volumes.is_empty())
                 .filter(|it| matches!(it.state, State::Starting | State::Running))
@@ -308,15 +283,16 @@ impl Containers {
     /// Logs exits, and closes the ports of containers that will not restart.
     fn report_exits(&mut self, cx: &mut KernelContext) {
         for container in self
+            .table
             .all
             .iter_mut()
             .filter(|it| it.has_unreported_exit && it.prober.is_none())
         {
             container.has_unreported_exit = false;
             if !container.state.is_alive() {
-                self.persistence.is_dirty = true;
+                self.table.is_dirty = true;
                 container.reserved_bytes = 0;
-                container.close_ports(cx.now(), cx.get_mut(), &mut self.ports);
+                container.close_ports(cx.now(), cx.get_mut(), &mut self.network.ports);
             }
             if container.is_discarded {
                 self.counters.refused += 1;
@@ -328,7 +304,7 @@ impl Containers {
             let (name, why) = (&container.settings.name, &container.exit_reason);
             cx.write_log(level, "containers", format_args!("{name}: {why}"));
         }
-        self.all.retain(|it| !it.is_discarded);
+        self.table.all.retain(|it| !it.is_discarded);
     }
 }
 
@@ -385,54 +361,44 @@ impl Subsystem for Containers {
             self.secrets.key.begin(cx);
         }
         self.secrets.key.step(cx);
-        self.release_tenants(cx);
+        self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
         self.step_volumes(cx);
-        if self.all.is_empty() && self.migration.is_none() {
+        if self.is_idle(cx) {
             return;
         }
-        self.probe(cx.now());
-        self.exchange(cx);
-        self.dial(cx);
-        self.load(cx);
+        let table = &mut self.table;
+        self.counters.probes_failed += table.probe(cx.now());
+        self.network.exchange(&mut table.all, &mut self.volumes, cx);
+        self.network.dial(&mut table.all, &mut self.counters, cx);
+        self.loader.step(table, &self.secrets.key, cx);
         self.start_programs(cx);
-        self.migrate(cx);
-        self.start_slices(cx);
+        self.migration.step(&mut self.table, cx);
+        self.slices
+            .start_slices(&mut self.table.all, &mut self.volumes, cx);
         self.report_exits(cx);
-        self.collect_probes();
+        self.table.collect_probes();
     }
 
     /// All of this tick's jobs have been submitted by now.
     fn send(&mut self, cx: &mut KernelContext) {
-        if self.all.is_empty() {
-            return;
-        }
-        let needs_short = |it: &Container| {
-            it.lacks_volume
-                || (it.settings.cpu_percent < 100
-                    && matches!(it.instance, InstanceSlot::OnWorker(_)))
-        };
         let is_throttled = self.throttle.halvings > 0;
-        if is_throttled || cx.jobs.pending() > 1 || self.all.iter().any(needs_short) {
-            self.contended_until = cx.now() + CONTENTION_HOLD;
-        }
-        set_alone(cx.now() >= self.contended_until);
+        self.slices.choose_length(&self.table.all, is_throttled, cx);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.is_loader_wanted(cx)
+        if self.loader.is_due(&self.table, &self.secrets.key, cx)
             || self.secrets.key.is_due()
-            || (self.persistence.is_due() && !self.is_persisted(cx))
+            || (self.is_snapshot_due() && !self.is_persisted(cx))
         {
             return Some(Instant::ZERO);
         }
-        let loader = self.loader.as_ref().and_then(ProgramLoader::next_deadline);
-        let own = self.all.iter().filter_map(|it| it.next_deadline());
-        own.chain(loader).chain(self.volumes.next_deadline()).min()
+        let own = self.table.all.iter().filter_map(|it| it.next_deadline());
+        own.chain(self.volumes.next_deadline()).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.all.is_empty() && self.migration.is_none() && self.loader.is_none()
+        self.table.all.is_empty() && self.migration.is_empty() && self.loader.is_idle()
     }
 
     fn is_quiesced(&self, cx: &KernelContext) -> bool {
@@ -449,18 +415,18 @@ impl Subsystem for Containers {
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
-            CONTAINERS_MAX, used: self.listed().count(), high_water: self.high_water,
-            refused: self.too_many
+            CONTAINERS_MAX, used: self.table.listed().count(), high_water: self.table.high_water,
+            refused: self.table.too_many
         ));
         visit(&self.images.usage());
         visit(&self.volumes.usage());
         visit(&self.secrets.usage());
-        self.pod_usages().iter().for_each(visit);
+        self.table.pod_usages().iter().for_each(visit);
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
-        for container in self.listed() {
+        for container in self.table.listed() {
             let labels = [("container", container.settings.name.as_str())];
             emit(
                 &labels,

@@ -3,7 +3,6 @@
 //! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
 //! released together with the pod's last container.
 
-use super::Containers;
 use super::container::Container;
 use super::program::ProgramError;
 use crate::security::Security;
@@ -40,33 +39,35 @@ impl Container {
     }
 }
 
-impl Containers {
+/// The tenants that pods have leased.
+#[derive(Default)]
+pub struct TenantLeases(Vec<TenantLease>);
+
+impl TenantLeases {
     /// Assigns the tenant at a container's first start. A restart does not restore rights that an operator has revoked.
-    pub(super) fn join_tenant(
+    pub(super) fn join(
         &mut self,
+        all: &mut [Container],
         index: usize,
         cx: &mut KernelContext,
     ) -> Result<(), ProgramError> {
-        if self.all[index].tenant() != Tenant::KERNEL {
+        if all[index].tenant() != Tenant::KERNEL {
             return Ok(());
         }
-        let settings = &self.all[index].settings;
-        let mut pod = self
-            .all
-            .iter()
-            .filter(|it| it.settings.shares_with(settings));
+        let settings = &all[index].settings;
+        let mut pod = all.iter().filter(|it| it.settings.shares_with(settings));
         let shared = pod.find_map(|it| it.lease.clone());
         let brings_rights = shared.is_none() || settings.parent.is_none();
         let lease = shared.map_or_else(|| self.lease(cx), Ok)?;
         if brings_rights {
             let (now, subject) = (cx.now(), Subject::Tenant(*lease));
             let grants = cx.handlers.grants_mut();
-            let held = grants.standing(subject) | self.all[index].needs();
+            let held = grants.standing(subject) | all[index].needs();
             grants
                 .set_standing(now, Subject::KERNEL, subject, held)
                 .map_err(|it| it.reason())?;
         }
-        self.all[index].lease = Some(lease);
+        all[index].lease = Some(lease);
         Ok(())
     }
 
@@ -74,13 +75,13 @@ impl Containers {
         let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
         // Only the container's options limit the tenant, until an operator sets a quota.
         cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
-        self.leases.push(lease.clone());
+        self.0.push(lease.clone());
         Ok(lease)
     }
 
-    pub(super) fn release_tenants(&mut self, cx: &mut KernelContext) {
+    pub(super) fn release_unused(&mut self, cx: &mut KernelContext) {
         for lease in self
-            .leases
+            .0
             .extract_if(.., |it| TenantLease::strong_count(it) == 1)
         {
             Security::release_tenant(cx, *lease);

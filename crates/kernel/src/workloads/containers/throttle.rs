@@ -2,6 +2,7 @@
 //!
 //! Invariant: throttling is never persisted, and never changes a container's settings.
 
+use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
 use super::{Containers, RestartPolicy, commands, image_commands};
@@ -58,7 +59,7 @@ impl ContainerThrottle {
     }
 }
 
-impl Containers {
+impl ContainerTable {
     pub fn programs(&self) -> impl Iterator<Item = ProgramUsage<'_>> {
         let has_program = |it: &&Container| matches!(it.state, State::Running | State::Paused);
         self.listed().filter(has_program).map(|it| ProgramUsage {
@@ -86,12 +87,14 @@ impl Containers {
     pub fn shed_count(&self) -> usize {
         self.all.iter().filter(|it| it.is_shed).count()
     }
+}
 
+impl Containers {
     /// Undoes throttling, shedding and closing. Returns whether any was in effect.
     pub fn lift_throttle(&mut self, now: Instant) -> bool {
         let mut was_any = core::mem::take(&mut self.throttle.is_closed);
         was_any |= core::mem::take(&mut self.throttle.halvings) > 0;
-        for container in self.all.iter_mut().filter(|it| it.is_shed) {
+        for container in self.table.all.iter_mut().filter(|it| it.is_shed) {
             was_any |= container.resume(now).is_ok();
         }
         was_any
@@ -99,7 +102,7 @@ impl Containers {
 
     /// Images that no container uses, and that the scheduler has not pinned.
     pub fn unused_images(&self) -> usize {
-        self.prunable().count()
+        self.images.prunable(&self.table).count()
     }
 
     pub async fn restart(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
@@ -109,7 +112,10 @@ impl Containers {
 
     /// Removes the `unused_images`.
     pub async fn prune(cx: &mut TaskContext) {
-        let names = cx.with(|kernel, _| kernel.get::<Self>().prunable().cloned().collect());
+        let names = cx.with(|kernel, _| {
+            let Self { images, table, .. } = kernel.get();
+            images.prunable(table).cloned().collect()
+        });
         image_commands::remove_all(cx, names).await;
     }
 }

@@ -19,6 +19,7 @@ limits! {
     CONTAINER_VOLUMES_MAX = 8;
 }
 
+#[derive(Default)]
 pub struct ContainerVolumes {
     slots: [Option<ContainerVolume>; CONTAINER_VOLUMES_MAX],
     pub bytes_max: usize,

@@ -79,6 +79,7 @@ impl Client {
             Self::Container(name) => {
                 let container = cx
                     .get::<Containers>()
+                    .table
                     .listed()
                     .find(|it| it.settings.name == *name)?;
                 Some(container.tenant()).filter(|it| *it != Tenant::KERNEL)

@@ -87,7 +87,7 @@ impl Reclaim {
         (control.set_compressing)(is_on);
         self.due = is_on.then(|| cx.now() + self.policy.period());
         self.pass.take_if(|pass| pass.reply.is_none());
-        cx.get_mut::<Containers>().overcommit_percent = if is_on {
+        cx.get_mut::<Containers>().memory.overcommit_percent = if is_on {
             self.overcommit_percent as usize
         } else {
             100

@@ -55,7 +55,7 @@ impl ContainerAgent {
             .collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
-            let Some(container) = containers.scheduled(&started.name) else {
+            let Some(container) = containers.table.scheduled(&started.name) else {
                 return false;
             };
             let replica = own
@@ -64,7 +64,7 @@ impl ContainerAgent {
             let action = replica.map_or(ReplicaAction::Stop, |it| leases.action(now, it));
             let status = status(now, container);
             let is_removed = started.should_remove(now, action, container, tcp)
-                && containers.maybe_unschedule(now, &started.name);
+                && containers.table.maybe_unschedule(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);
             }
@@ -91,7 +91,7 @@ impl ContainerAgent {
         template: &ServiceTemplate,
         containers: &mut Containers,
     ) -> ReplicaStatus {
-        if !containers.has_image(&template.digest) {
+        if !containers.images.contains(&template.digest) {
             return ReplicaStatus::Pulling;
         }
         let name = replica.name();
@@ -123,6 +123,7 @@ impl ContainerAgent {
     pub fn savable(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
         let savable = self.started.iter().filter(|(_, it)| {
             containers
+                .table
                 .scheduled(&it.name)
                 .is_some_and(Container::can_migrate)
         });
@@ -146,7 +147,7 @@ pub struct ContainerMover<'a> {
 
 impl Mover for ContainerMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
-        self.containers.scheduled(&replica.name()).is_some()
+        self.containers.table.scheduled(&replica.name()).is_some()
     }
 
     fn maybe_begin(
@@ -187,16 +188,16 @@ impl Mover for ContainerMover<'_> {
         } else if !self.has(replica) {
             return Err("the container has stopped".into());
         }
-        self.containers.begin_migration(self.now, ticket);
+        self.containers.migration.begin(self.now, ticket);
         Ok(true)
     }
 
     fn cancel(&mut self, why: String) {
-        self.containers.cancel_migration(why);
+        self.containers.migration.cancel(why);
     }
 
     fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        self.containers.take_migration_outcome()
+        self.containers.migration.take_outcome()
     }
 }
 

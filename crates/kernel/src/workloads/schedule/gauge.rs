@@ -34,7 +34,7 @@ impl ResourceGauge {
             return;
         }
         let containers = cx.get::<Containers>();
-        let totals = containers.listed().map(|it| {
+        let totals = containers.table.listed().map(|it| {
             (
                 it.settings.name.clone(),
                 [it.busy.as_nanos(), it.links.meter.bytes],
@@ -51,7 +51,11 @@ impl ResourceGauge {
         });
         self.load = Resources {
             cpu_percent: busy_ns / 10_000_000 / CPU_STEP_PERCENT * CPU_STEP_PERCENT,
-            memory_bytes: containers.listed().map(|it| it.memory_bytes as u64).sum(),
+            memory_bytes: containers
+                .table
+                .listed()
+                .map(|it| it.memory_bytes as u64)
+                .sum(),
             network_bytes_per_s: bytes - bytes % NETWORK_STEP_BYTES,
             ..Resources::NONE
         };

@@ -106,13 +106,13 @@ impl ImageReplicator {
             .filter(|it| !it.needs.is_machine())
             .map(|it| it.digest)
             .collect();
-        let containers = cx.get_mut::<Containers>();
+        let Containers { images, table, .. } = cx.get_mut::<Containers>();
         let (present, missing): (Vec<Digest>, Vec<Digest>) =
-            needed.iter().partition(|it| containers.maybe_pin(it));
+            needed.iter().partition(|it| images.maybe_pin(it));
         self.failure
             .take_if(|(digest, ..)| !missing.contains(digest));
         if is_current && self.fetch.is_none() && self.removal.is_none() {
-            let unused = containers.unpin_unused(&needed);
+            let unused = images.unpin_unused(&needed, table);
             let files = &mut cx.get_mut::<Storage>().files;
             self.removal = unused.and_then(|it| {
                 FileTask::write(files, &image_path(&it), FileAction::Remove, Vec::new()).ok()
@@ -319,6 +319,7 @@ impl Fetch {
             Self::Writing(work, size) => {
                 if work.step(files).transpose()?.is_some() {
                     cx.get_mut::<Containers>()
+                        .images
                         .pin(digest, *size)
                         .map_err(ToString::to_string)?;
                     return Ok(true);

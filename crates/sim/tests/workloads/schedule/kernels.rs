@@ -56,7 +56,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
             let containers = world.kernel(*node).cx().get::<Containers>();
             names
                 .iter()
-                .any(|name| containers.scheduled(name).is_some())
+                .any(|name| containers.table.scheduled(name).is_some())
         };
         hosts = (0..3)
             .filter(|node| Some(*node) != off)
@@ -87,7 +87,15 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
     world.ask(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
-        [0, 1, 2].map(|it| world.kernel(it).cx().get::<Containers>().programs().count())
+        [0, 1, 2].map(|it| {
+            world
+                .kernel(it)
+                .cx()
+                .get::<Containers>()
+                .table
+                .programs()
+                .count()
+        })
     };
     assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
     let other = (host + 1) % 3;

@@ -29,7 +29,12 @@ impl History {
         for instance @ (node, name) in
             (0..3).flat_map(|node| [(node, "one-1"), (node, "one-2"), (node, "one-3")])
         {
-            let container = world.kernel(node).cx().get::<Containers>().scheduled(name);
+            let container = world
+                .kernel(node)
+                .cx()
+                .get::<Containers>()
+                .table
+                .scheduled(name);
             let output_bytes = container.map_or(0, |it| it.stdout.total);
             if output_bytes
                 > self
@@ -177,6 +182,7 @@ fn an_outgoing_connection_migrates_with_its_container() {
             .kernel(node)
             .cx()
             .get::<Containers>()
+            .table
             .scheduled("one-1");
         let bytes = container.unwrap().links.meter.bytes;
         assert!(bytes > 60, "{bytes} bytes went there and back");

@@ -16,7 +16,7 @@ pub mod wire;
 use self::destination::MigrationDestination;
 use self::source::MigrationSource;
 use self::wire::{MigrationMessage, MigrationStream};
-use super::Containers;
+use super::ContainerTable;
 use super::container::{Container, InstanceSlot};
 use super::probe::Probes;
 use super::program::ProgramError;
@@ -89,9 +89,17 @@ struct Transfer {
     must_remove: bool,
 }
 
-impl Containers {
+/// The migration that this node takes part in, if any.
+#[derive(Default)]
+pub struct MigrationSlot(Option<Box<Migration>>);
+
+impl MigrationSlot {
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// At the destination, the container must have been added in this tick.
-    pub fn begin_migration(&mut self, now: Instant, ticket: MigrationTicket) {
+    pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
         let side = match ticket.is_source {
             true => Side::Source(MigrationSource::default()),
             false => Side::Destination(MigrationDestination::Starting),
@@ -106,30 +114,30 @@ impl Containers {
             outcome: None,
             must_remove: false,
         };
-        self.migration = Some(Box::new(Migration { side, transfer }));
+        self.0 = Some(Box::new(Migration { side, transfer }));
     }
 
     /// Requests cancellation; the outcome shows whether it came in time.
-    pub fn cancel_migration(&mut self, why: String) {
-        if let Some(migration) = &mut self.migration {
+    pub fn cancel(&mut self, why: String) {
+        if let Some(migration) = &mut self.0 {
             migration.transfer.failure.get_or_insert(why);
         }
     }
 
-    pub fn take_migration_outcome(&mut self) -> Option<MigrationOutcome> {
+    pub fn take_outcome(&mut self) -> Option<MigrationOutcome> {
         let over = self
-            .migration
+            .0
             .take_if(|it| it.transfer.outcome.is_some() && !it.transfer.must_remove);
         over?.transfer.outcome
     }
 
     /// Advances the migration. Call after starting programs and before running their slices.
-    pub(super) fn migrate(&mut self, cx: &mut KernelContext) {
-        let Some(mut migration) = self.migration.take() else {
+    pub(super) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
+        let Some(migration) = &mut self.0 else {
             return;
         };
         if migration.transfer.outcome.is_none() {
-            let container = self.find(&migration.transfer.ticket.container).ok();
+            let container = table.find(&migration.transfer.ticket.container).ok();
             migration.step(container, cx);
         }
         let Transfer {
@@ -138,9 +146,8 @@ impl Containers {
             ..
         } = &mut migration.transfer;
         *must_remove = *must_remove
-            && self.scheduled(&ticket.container).is_some()
-            && !self.maybe_unschedule(cx.now(), &ticket.container);
-        self.migration = Some(migration);
+            && table.scheduled(&ticket.container).is_some()
+            && !table.maybe_unschedule(cx.now(), &ticket.container);
     }
 }
 
