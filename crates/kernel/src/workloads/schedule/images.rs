@@ -7,12 +7,15 @@ use super::records::{decode, encode};
 use super::state::{NodeNumber, ScheduleState};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
-use crate::subsystem::KernelContext;
-use crate::workloads::containers::{Containers, IMAGE_FOLDER, image_path};
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::{
+    Containers, IMAGE_FOLDER, LOAD_TIMEOUT, finish_file, image_path,
+};
 use alloc::collections::BTreeSet;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
@@ -54,17 +57,15 @@ pub struct ImageReplicator {
     pub failure: Option<(Digest, String, Instant)>,
 }
 
-enum Fetch {
-    Requesting {
-        bytes: Vec<u8>,
-        size: Option<usize>,
-        from: Option<NodeNumber>,
-        tries: usize,
-        resend_at: Instant,
-    },
-    Checking(Receiver<Option<Vec<u8>>>),
-    MakingFolder(FileTask, Vec<u8>),
-    Writing(FileTask, u64),
+#[derive(Default)]
+struct Fetch {
+    bytes: Vec<u8>,
+    size: Option<usize>,
+    from: Option<NodeNumber>,
+    tries: usize,
+    resend_at: Instant,
+    /// Set once all bytes have arrived.
+    storing: Option<Receiver<Result<(), Failure>>>,
 }
 
 enum Offer {
@@ -127,16 +128,9 @@ impl ImageReplicator {
                 let offered = missing
                     .iter()
                     .filter(|it| holders(state, it).next().is_some());
-                let requesting = Fetch::Requesting {
-                    bytes: Vec::new(),
-                    size: None,
-                    from: None,
-                    tries: 0,
-                    resend_at: now,
-                };
                 self.fetch = offered
                     .min_by_key(|it| Some(*it) <= failed)
-                    .map(|digest| (*digest, requesting));
+                    .map(|digest| (*digest, Fetch::default()));
             }
         }
         present.iter().map(short_id).collect()
@@ -216,24 +210,15 @@ impl ImageReplicator {
                     Message::Part {
                         digest,
                         offset,
-                        size: total,
+                        size,
                     },
                     part,
                 ),
                 _,
-                Some((
-                    wanted,
-                    Fetch::Requesting {
-                        bytes,
-                        size,
-                        tries,
-                        resend_at,
-                        ..
-                    },
-                )),
-            ) if (digest, offset) == (*wanted, bytes.len()) => {
-                bytes.extend_from_slice(part);
-                (*size, *tries, *resend_at) = (Some(total), 0, now);
+                Some((wanted, fetch)),
+            ) if (digest, offset) == (*wanted, fetch.bytes.len()) && fetch.storing.is_none() => {
+                fetch.bytes.extend_from_slice(part);
+                (fetch.size, fetch.tries, fetch.resend_at) = (Some(size), 0, now);
             }
             _ => {}
         }
@@ -250,82 +235,61 @@ impl Fetch {
         cx: &mut KernelContext,
     ) -> Result<bool, String> {
         let now = cx.now();
-        let files = &mut cx.get_mut::<Storage>().files;
-        match self {
-            Self::Requesting { resend_at, .. } if now < *resend_at => {}
-            Self::Requesting {
-                bytes,
-                size: Some(size),
-                ..
-            } if bytes.len() >= *size => {
-                let bytes = core::mem::take(bytes);
-                let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
-                let checked = cx.start_job(JobOptions::normal(Duration::from_millis(5)), check);
-                *self = Self::Checking(checked.map_err(|_| "all cores are busy")?);
-            }
-            Self::Requesting {
-                bytes,
-                size,
-                from,
-                tries,
-                resend_at,
-            } => {
-                let size = size.unwrap_or(0);
-                if size > Containers::file_bytes_max(cx)
-                    || bytes.try_grow_exact(size - bytes.len()).is_err()
-                {
-                    return Err("it is too large for this node's memory".into());
-                }
-                // A node needs time to read the file, so retry it several times before trying the next node.
-                if from.is_none() || *tries % 4 == 3 {
-                    *from = holders(state, &digest).min_by_key(|node| Some(*node) <= *from);
-                }
-                let node = from
-                    .filter(|_| *tries < TRIES_MAX)
-                    .ok_or("no node sends it")?;
-                let request = encode(&Message::Request {
-                    digest,
-                    offset: bytes.len(),
-                });
-                // The request is retried anyway.
-                let _ = cx
-                    .get_mut::<Cluster>()
-                    .send(node, ClusterChannel::Images, &request);
-                (*tries, *resend_at) = (*tries + 1, now + RESEND_INTERVAL);
-            }
-            Self::Checking(response) => {
-                let Some(checked) = response.try_recv() else {
-                    return Ok(false);
-                };
-                let bytes = checked
-                    .ok()
-                    .flatten()
-                    .ok_or("it does not match its digest")?;
-                *self = Self::MakingFolder(
-                    FileTask::write(files, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?,
-                    bytes,
-                );
-            }
-            // The directory may exist already.
-            Self::MakingFolder(work, bytes) => {
-                if work.step(files).is_some() {
-                    let (size, bytes) = (bytes.len() as u64, core::mem::take(bytes));
-                    *self = Self::Writing(
-                        FileTask::write(files, &image_path(&digest), FileAction::Receive, bytes)?,
-                        size,
-                    );
-                }
-            }
-            Self::Writing(work, size) => {
-                if work.step(files).transpose()?.is_some() {
-                    cx.get_mut::<Containers>()
-                        .images
-                        .pin(digest, *size)
-                        .map_err(ToString::to_string)?;
-                    return Ok(true);
-                }
-            }
+        if let Some(task) = &self.storing {
+            let result = task.try_recv().map(|it| it?).transpose();
+            return result.map(|it| it.is_some()).map_err(|it| it.text);
         }
+        if now < self.resend_at {
+            return Ok(false);
+        }
+        if self.size.is_some_and(|size| self.bytes.len() >= size) {
+            let bytes = core::mem::take(&mut self.bytes);
+            let task = async move |mut cx| store(&mut cx, digest, bytes).await;
+            self.storing = Some(cx.start_task(LOAD_TIMEOUT, task));
+            return Ok(false);
+        }
+        let size = self.size.unwrap_or(0);
+        if size > Containers::file_bytes_max(cx)
+            || self.bytes.try_grow_exact(size - self.bytes.len()).is_err()
+        {
+            return Err("it is too large for this node's memory".into());
+        }
+        // A node needs time to read the file, so retry it several times before trying the next node.
+        if self.from.is_none() || self.tries % 4 == 3 {
+            self.from = holders(state, &digest).min_by_key(|node| Some(*node) <= self.from);
+        }
+        let node = self
+            .from
+            .filter(|_| self.tries < TRIES_MAX)
+            .ok_or("no node sends it")?;
+        let request = encode(&Message::Request {
+            digest,
+            offset: self.bytes.len(),
+        });
+        // The request is retried anyway.
+        let _ = cx
+            .get_mut::<Cluster>()
+            .send(node, ClusterChannel::Images, &request);
+        (self.tries, self.resend_at) = (self.tries + 1, now + RESEND_INTERVAL);
         Ok(false)
     }
+}
+
+/// Verifies an image, writes it to the disk and pins it.
+async fn store(cx: &mut TaskContext, digest: Digest, bytes: Vec<u8>) -> Result<(), Failure> {
+    let size = bytes.len() as u64;
+    let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
+    let options = JobOptions::normal(Duration::from_millis(5));
+    let checked = cx.with(|kernel, _| kernel.start_job(options, check));
+    let checked = checked.map_err(|_| "all cores are busy")?.await.ok();
+    let bytes = checked.flatten().ok_or("it does not match its digest")?;
+    let start = |cx: &mut TaskContext, path: &str, action, bytes| {
+        cx.with(|it, _| FileTask::write(&mut it.get_mut::<Storage>().files, path, action, bytes))
+    };
+    let folder = start(cx, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?;
+    // The directory may exist already.
+    let _ = finish_file(cx, folder).await;
+    let file = start(cx, &image_path(&digest), FileAction::Receive, bytes)?;
+    finish_file(cx, file).await?;
+    Ok(cx.with(|kernel, _| kernel.get_mut::<Containers>().images.pin(digest, size))?)
 }
