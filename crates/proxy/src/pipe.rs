@@ -49,18 +49,19 @@ impl Pipe {
     pub fn step(
         &mut self,
         now: Instant,
-        (client, server): (StreamId, StreamId),
+        client: StreamId,
+        server: StreamId,
         streams: &mut dyn Streams,
     ) -> PipeProgress {
-        let (up, has_client_ended) = relay((client, self.is_down_finished), server, streams);
-        let (down, has_server_ended) = relay((server, self.is_up_finished), client, streams);
+        let (up, has_client_ended) = relay(client, self.is_down_finished, server, streams);
+        let (down, has_server_ended) = relay(server, self.is_up_finished, client, streams);
         if has_client_ended && !core::mem::replace(&mut self.is_up_finished, true) {
             streams.finish(server);
         }
         if has_server_ended && !core::mem::replace(&mut self.is_down_finished, true) {
             streams.finish(client);
         }
-        let state = self.state(now, (client, server), streams);
+        let state = self.state(now, client, server, streams);
         let is_long = up >= STEP_BYTES || down >= STEP_BYTES;
         let state = match state {
             PipeState::Open if is_long => PipeState::HasMore,
@@ -72,7 +73,8 @@ impl Pipe {
     fn state(
         &mut self,
         now: Instant,
-        (client, server): (StreamId, StreamId),
+        client: StreamId,
+        server: StreamId,
         streams: &mut dyn Streams,
     ) -> PipeState {
         let has_failed = |id: StreamId, is_finished: bool| {
@@ -100,7 +102,8 @@ impl Pipe {
 
 /// Returns the number of bytes relayed, and whether `from` has reached EOF.
 fn relay(
-    (from, is_finished): (StreamId, bool),
+    from: StreamId,
+    is_finished: bool,
     to: StreamId,
     streams: &mut dyn Streams,
 ) -> (usize, bool) {
@@ -141,7 +144,7 @@ mod tests {
         let mut streams = MemoryStreams::default();
         let [client, near, far, server] = ends(&mut streams);
         let mut pipe = Pipe::default();
-        let mut step = |streams: &mut MemoryStreams| pipe.step(Instant::ZERO, (near, far), streams);
+        let mut step = |streams: &mut MemoryStreams| pipe.step(Instant::ZERO, near, far, streams);
         streams.write(client, b"question");
         streams.finish(client);
         let progress = step(&mut streams);
@@ -168,7 +171,7 @@ mod tests {
         let (mut sent, mut received) = (0, 0);
         for round in 0..1000 {
             sent += streams.write(server, &[7; 700]);
-            pipe.step(Instant::ZERO, (near, far), &mut streams);
+            pipe.step(Instant::ZERO, near, far, &mut streams);
             assert!(sent <= received + 2000, "somebody stores what nobody reads");
             if round % 5 == 0 {
                 received += streams.take(client).len();
@@ -183,12 +186,12 @@ mod tests {
         let [client, near, far, server] = ends(&mut streams);
         let mut pipe = Pipe::default();
         streams.write(server, b"half");
-        pipe.step(Instant::ZERO, (near, far), &mut streams);
+        pipe.step(Instant::ZERO, near, far, &mut streams);
         streams.abort(server);
-        let progress = pipe.step(Instant::ZERO, (near, far), &mut streams);
+        let progress = pipe.step(Instant::ZERO, near, far, &mut streams);
         assert!(matches!(progress.state, PipeState::Lingering(_)));
         assert_eq!(streams.take(client), b"half");
-        let progress = pipe.step(Instant::ZERO, (near, far), &mut streams);
+        let progress = pipe.step(Instant::ZERO, near, far, &mut streams);
         assert_eq!(progress.state, PipeState::Broken);
         assert_eq!(streams.state(client), StreamState::Closed);
     }

@@ -155,7 +155,7 @@ impl Session {
         let GatewayStage::Upgraded(upstream, pipe) = &mut self.stage else {
             return SessionPoll::Done;
         };
-        let progress = pipe.step(cx.now, (self.client, upstream.server), streams);
+        let progress = pipe.step(cx.now, self.client, upstream.server, streams);
         match progress.state {
             PipeState::Open => SessionPoll::Wait(cx.now + Duration::from_secs(3600)),
             PipeState::HasMore => SessionPoll::Again,

@@ -107,7 +107,7 @@ fn create(
     let seed = u64::from_le_bytes(cx.seed());
     cx.with(|balancers: &mut Balancers, cx| {
         let network = cx.get_mut::<Network>();
-        balancers.create(name, port, (settings, seed), network)
+        balancers.create(name, port, settings, seed, network)
     })?;
     report.text("").line(format_args!("created {word}"));
     Ok(CommandOutcome::Done)

@@ -56,7 +56,7 @@ impl UdpFlows {
             while let Some(socket) = balancers[index].socket
                 && let Some(client) = receive(socket, &mut payload, datagrams)
             {
-                match self.flow_of(now, client, (balancers, index), datagrams) {
+                match self.flow_of(now, client, balancers, index, datagrams) {
                     Some(flow) => flow.send(now, &mut balancers[index], &payload, datagrams),
                     None => balancers[index].counters.refused += 1,
                 }
@@ -69,7 +69,8 @@ impl UdpFlows {
         &mut self,
         now: Instant,
         client: Endpoint,
-        (balancers, index): (&mut [Balancer], usize),
+        balancers: &mut [Balancer],
+        index: usize,
         datagrams: &mut dyn DatagramSockets,
     ) -> Option<&mut Flow> {
         let key = (balancers[index].id, client);

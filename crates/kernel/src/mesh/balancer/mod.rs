@@ -98,7 +98,8 @@ impl Balancers {
         &mut self,
         name: Name,
         port: u16,
-        (settings, seed): (ProxySettings, u64),
+        settings: ProxySettings,
+        seed: u64,
         network: &mut Network,
     ) -> Result<(), Failure> {
         if self.find(&name).is_ok() {

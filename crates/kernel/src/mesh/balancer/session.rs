@@ -81,7 +81,7 @@ impl Session {
             let next = match self.stage {
                 Stage::Choosing => self.choose(now, balancer, streams),
                 Stage::Connecting(upstream, since) => {
-                    self.await_server(now, (upstream, since), balancer, streams)
+                    self.await_server(now, upstream, since, balancer, streams)
                 }
                 Stage::Proxying(..) => Some(self.relay(now, balancer, streams)),
             };
@@ -126,7 +126,8 @@ impl Session {
     fn await_server(
         &mut self,
         now: Instant,
-        (upstream, since): (Upstream, Instant),
+        upstream: Upstream,
+        since: Instant,
         balancer: &mut Balancer,
         streams: &mut dyn Streams,
     ) -> Option<SessionPoll> {
@@ -204,7 +205,7 @@ impl Session {
                 return SessionPoll::Wait(now + CONNECT_TIMEOUT);
             }
         }
-        let progress = exchange.pipe.step(now, (self.client, server), streams);
+        let progress = exchange.pipe.step(now, self.client, server, streams);
         backend.counters.sent_bytes += progress.up as u64;
         backend.counters.received_bytes += progress.down as u64;
         if progress.up > 0 && exchange.requested_at.is_none() {

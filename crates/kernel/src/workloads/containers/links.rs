@@ -68,7 +68,8 @@ impl Links {
     pub fn exchange(
         &mut self,
         instance: &mut Instance,
-        (ports, is_accepting): (&[u16], bool),
+        ports: &[u16],
+        is_accepting: bool,
         io: &mut LinkIo<'_>,
     ) -> bool {
         let connections = &mut instance.wasi_mut().connections;
@@ -199,7 +200,7 @@ impl Link {
             handlers,
         } = io;
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
-            meter.take((*now, handlers), self.port, wanted, operation)
+            meter.take(*now, handlers, self.port, wanted, operation)
         };
         let (id, mut has_moved) = (self.stream, false);
         while !connection.sent.is_empty() {

@@ -44,7 +44,8 @@ impl TrafficMeter {
     /// How many of the wanted bytes may pass now.
     pub fn take(
         &mut self,
-        (now, handlers): (Instant, &mut DeviceHandlers),
+        now: Instant,
+        handlers: &mut DeviceHandlers,
         port: u16,
         wanted: usize,
         operation: fn(usize) -> Operation,

@@ -113,14 +113,15 @@ impl Program {
     }
 
     pub fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
-        let program = Self::load((&LINKER, STACK_BYTES), code, &code.digest());
+        let program = Self::load(&LINKER, STACK_BYTES, code, &code.digest());
         program.map_err(|error| error.to_string())
     }
 
     /// Loads the compiler itself.
     pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
         let program = Self::load(
-            (&COMPILER_LINKER, COMPILER_STACK_BYTES),
+            &COMPILER_LINKER,
+            COMPILER_STACK_BYTES,
             Hashed::new(code),
             digest,
         );
@@ -128,7 +129,8 @@ impl Program {
     }
 
     fn load(
-        (shared, stack_bytes): (&Once<Linker<HostState>>, usize),
+        shared: &Once<Linker<HostState>>,
+        stack_bytes: usize,
         code: Hashed<'_>,
         digest: &Digest,
     ) -> wasmtime::Result<Self> {

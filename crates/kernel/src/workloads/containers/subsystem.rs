@@ -152,13 +152,13 @@ impl ContainerNetwork {
                             if matches!(state, State::Running | State::Paused) =>
                         {
                             // New clients wait until the container is ready.
-                            let ports = (&settings.ports[..], probes.is_ready());
+                            let is_accepting = probes.is_ready();
                             let mut io = LinkIo {
                                 now,
                                 streams,
                                 handlers,
                             };
-                            if links.exchange(instance, ports, &mut io) {
+                            if links.exchange(instance, &settings.ports, is_accepting, &mut io) {
                                 *due = Some(now);
                             }
                         }

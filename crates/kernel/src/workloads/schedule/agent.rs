@@ -44,7 +44,9 @@ impl ContainerAgent {
     pub fn step(
         &mut self,
         now: Instant,
-        (node, plan, leases): (NodeNumber, &Plan, &NodeLeases),
+        node: NodeNumber,
+        plan: &Plan,
+        leases: &NodeLeases,
         tcp: &Tcp,
         containers: &mut Containers,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {

@@ -42,7 +42,9 @@ impl MachineAgent {
     /// Returns the status of each machine that is on this node or assigned to it.
     pub fn step(
         &mut self,
-        (node, plan, leases): (NodeNumber, &Plan, &NodeLeases),
+        node: NodeNumber,
+        plan: &Plan,
+        leases: &NodeLeases,
         cx: &mut KernelContext,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {
         let (now, guests) = (cx.now(), cx.get_mut::<Guests>());

@@ -219,9 +219,9 @@ impl Scheduler {
             .follow(&self.state, self.leases.is_held(now), cx);
         let mut replicas = cx.with(|network: &mut Network, cx| {
             self.agent
-                .step(now, (node, plan, &self.leases), network.tcp(), cx.get_mut())
+                .step(now, node, plan, &self.leases, network.tcp(), cx.get_mut())
         });
-        replicas.extend(self.machines.step((node, plan, &self.leases), cx));
+        replicas.extend(self.machines.step(node, plan, &self.leases, cx));
         let config = &cx.boot().config;
         NodeReport {
             plan: plan.number,
