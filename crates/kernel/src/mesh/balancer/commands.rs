@@ -42,10 +42,13 @@ pub const ROWS: CommandTable = &[command(
         ] "add a server", ADMINISTER, change(add);
         "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, change(remove);
         "drain" [NAME, BACKEND]
-            "give a server no new connections, and let the open ones end", ADMINISTER, change(drain);
+            "give a server no new connections, and let the open ones end", ADMINISTER,
+            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Draining));
         "disable" [NAME, BACKEND]
-            "give a server no new connections, and close the open ones", ADMINISTER, change(disable);
-        "enable" [NAME, BACKEND] "give a server connections again", ADMINISTER, change(enable);
+            "give a server no new connections, and close the open ones", ADMINISTER,
+            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Offline));
+        "enable" [NAME, BACKEND] "give a server connections again", ADMINISTER,
+            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Active));
     },
 )];
 
@@ -190,30 +193,6 @@ fn remove(
     balancer.group.remove(address)?;
     report.text("").line(format_args!("removed {address}"));
     Ok(CommandOutcome::Done)
-}
-
-fn drain(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    set_admin_state(call, cx, report, AdminState::Draining)
-}
-
-fn disable(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    set_admin_state(call, cx, report, AdminState::Offline)
-}
-
-fn enable(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    set_admin_state(call, cx, report, AdminState::Active)
 }
 
 fn set_admin_state(

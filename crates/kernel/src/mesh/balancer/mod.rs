@@ -69,6 +69,7 @@ pub struct Balancer {
     is_deleted: bool,
 }
 
+#[derive(Default)]
 pub struct Balancers {
     all: Vec<Balancer>,
     sessions: ProxySessions<Session>,
@@ -84,13 +85,8 @@ const UNKNOWN: &str = "no load balancer has that name; see lb status";
 impl Balancers {
     fn new() -> Self {
         Self {
-            all: Vec::new(),
-            sessions: ProxySessions::default(),
-            flows: UdpFlows::default(),
             ports: ServicePorts::owned_by(SOCKET_OWNER),
-            last_id: 0,
-            high_water: 0,
-            refused: 0,
+            ..Self::default()
         }
     }
 
@@ -115,8 +111,7 @@ impl Balancers {
         let socket = settings
             .is_udp
             .then(|| network.open_datagrams(port))
-            .transpose();
-        let socket = socket.map_err(|why| Failure::new(format_args!("{why}")))?;
+            .transpose()?;
         if socket.is_none() {
             let opened = match settings.terminates_tls {
                 true => network.open_tls(port, TlsPort::Standalone(settings.alpn)),
@@ -206,18 +201,5 @@ impl Balancers {
                 None => session.abort(streams),
             }
         });
-    }
-
-    fn next_deadline(&self) -> Option<Instant> {
-        let checks = self.all.iter().filter_map(|it| match it.is_deleted {
-            true => Some(Instant::ZERO),
-            false => it.group.next_deadline(),
-        });
-        let others = [self.sessions.next_deadline(), self.flows.next_deadline()];
-        checks.chain(others.into_iter().flatten()).min()
-    }
-
-    fn is_idle(&self) -> bool {
-        self.all.is_empty() && self.sessions.is_empty()
     }
 }

@@ -42,7 +42,7 @@ impl BackendGroups for Balancers {
 
 impl Subsystem for Balancers {
     fn step(&mut self, cx: &mut KernelContext) {
-        if self.is_idle() {
+        if self.is_idle(cx) {
             return;
         }
         let now = cx.now();
@@ -58,11 +58,16 @@ impl Subsystem for Balancers {
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        Balancers::next_deadline(self)
+        let checks = self.all.iter().filter_map(|it| match it.is_deleted {
+            true => Some(Instant::ZERO),
+            false => it.group.next_deadline(),
+        });
+        let others = [self.sessions.next_deadline(), self.flows.next_deadline()];
+        checks.chain(others.into_iter().flatten()).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.is_idle()
+        self.all.is_empty() && self.sessions.is_empty()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

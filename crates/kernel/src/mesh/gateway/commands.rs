@@ -4,6 +4,7 @@ use super::Mesh;
 use crate::cluster::kv::{self, FieldCondition, TableUpdate};
 use crate::mesh::overview;
 use crate::subsystem::*;
+use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::options::{complete_options, read};
 use rayos_base::report::Report;
@@ -62,8 +63,10 @@ pub const ROWS: CommandTable = &[command(
             any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[ROUTE_OPTIONS], say))),
         ] "add a route, or replace it", ADMINISTER, change(route);
         "unroute" [ROUTE] "remove a route", ADMINISTER, change(unroute);
-        "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER, change(canary);
-        "mirror" [SERVICE, TARGET, PERCENT] "copy requests to another service and discard its answers", ADMINISTER, change(mirror);
+        "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER,
+            change(|call, cx, _| divert(call, cx, "canary", "go to"));
+        "mirror" [SERVICE, TARGET, PERCENT] "copy requests to another service and discard its answers", ADMINISTER,
+            change(|call, cx, _| divert(call, cx, "mirror", "are copied to"));
     },
 )];
 
@@ -94,7 +97,7 @@ fn services(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     );
     for service in &cx.get::<Mesh>().gateway.registry.services {
         let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {
-            Some(Diversion { to, percent }) => alloc::format!("{percent} % to {to}"),
+            Some(Diversion { to, percent }) => format!("{percent} % to {to}"),
             None => "none".into(),
         });
         table.row(cells! {
@@ -144,9 +147,9 @@ fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             pairs.join(" ")
         };
         let headers = route.headers.iter();
-        let headers = join(&mut headers.map(|(name, value)| alloc::format!("{name}={value}")));
+        let headers = join(&mut headers.map(|(name, value)| format!("{name}={value}")));
         let to = route.to.iter();
-        let to = join(&mut to.map(|(name, weight)| alloc::format!("{name}={weight}")));
+        let to = join(&mut to.map(|(name, weight)| format!("{name}={weight}")));
         table.row(
             cells! { &*route.name, &*route.host, &*route.path, headers.as_str(), to.as_str() },
         );
@@ -190,7 +193,7 @@ fn register(
     {
         return Err("too many instances or services; see limits".into());
     }
-    let done = alloc::format!(
+    let done = format!(
         "requests for {} come to port {MESH_PORT} of every node",
         call.excerpt(0)
     );
@@ -209,11 +212,11 @@ fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     let (name, options) = (name(call)?, options(call, 1));
     let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
     read(options, choices, &mut ProxySettings::of_service())?;
-    let field = alloc::format!("service {name}");
+    let field = format!("service {name}");
     Ok(write(
         &field,
         Some(&options.join(" ")),
-        alloc::format!("replaced all options of {name}"),
+        format!("replaced all options of {name}"),
     ))
 }
 
@@ -234,11 +237,11 @@ fn route(
     if routes.len() >= ROUTES_MAX && !routes.iter().any(|it| *it.name == *name) {
         return Err("too many routes; remove one with mesh unroute".into());
     }
-    let field = alloc::format!("route {name}");
+    let field = format!("route {name}");
     Ok(write(
         &field,
         Some(&options.join(" ")),
-        alloc::format!("added {name}"),
+        format!("added {name}"),
     ))
 }
 
@@ -249,26 +252,10 @@ fn unroute(
 ) -> Result<CommandOutcome, Failure> {
     let name = name(call)?;
     Ok(write(
-        &alloc::format!("route {name}"),
+        &format!("route {name}"),
         None,
-        alloc::format!("removed {name}"),
+        format!("removed {name}"),
     ))
-}
-
-fn canary(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    divert(call, cx, "canary", "go to")
-}
-
-fn mirror(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    divert(call, cx, "mirror", "are copied to")
 }
 
 fn divert(
@@ -278,13 +265,9 @@ fn divert(
     verb: &str,
 ) -> Result<CommandOutcome, Failure> {
     let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
-    let field = alloc::format!("{kind} {name}");
+    let field = format!("{kind} {name}");
     let Some(percent @ 1..) = call.number(2) else {
-        return Ok(write(
-            &field,
-            None,
-            alloc::format!("removed the {kind} of {name}"),
-        ));
+        return Ok(write(&field, None, format!("removed the {kind} of {name}")));
     };
     let registry = &cx.get::<Mesh>().gateway.registry;
     if let Some(unknown) = [&name, target]
@@ -301,12 +284,8 @@ fn divert(
             "a service cannot be its own {kind}"
         )));
     }
-    let done = alloc::format!("{percent} % of the requests for {name} {verb} {target}");
-    Ok(write(
-        &field,
-        Some(&alloc::format!("{target} {percent}")),
-        done,
-    ))
+    let done = format!("{percent} % of the requests for {name} {verb} {target}");
+    Ok(write(&field, Some(&format!("{target} {percent}")), done))
 }
 
 fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
@@ -322,7 +301,7 @@ fn name(call: &Call<'_>) -> Result<settings::Name, Failure> {
 fn instance(call: &Call<'_>) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
     let address = endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
-    Ok(alloc::format!("instance {name} {address}"))
+    Ok(format!("instance {name} {address}"))
 }
 
 /// Sets or removes a field of the mesh's table in the replicated store.

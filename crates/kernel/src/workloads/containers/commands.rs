@@ -28,9 +28,9 @@ pub const ROWS: CommandTable = &[command(
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "run a program in a new container", ADMINISTER_FROM_FILE, change(run);
+            "run a program in a new container", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, true));
         "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "create a container without starting it", ADMINISTER_FROM_FILE, change(create_only);
+            "create a container without starting it", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, false));
         "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
         "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(start);
         "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
@@ -101,18 +101,6 @@ pub fn is_file(argument: &str) -> bool {
     [".wasm", ".native"]
         .iter()
         .any(|end| argument.ends_with(end))
-}
-
-fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    new_container(call, true)
-}
-
-fn create_only(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    new_container(call, false)
 }
 
 fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Failure> {

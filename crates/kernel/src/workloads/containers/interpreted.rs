@@ -11,7 +11,6 @@ use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::digest::Digest;
 use rayos_base::heap;
 use rayos_wasi::transit::{self, InstanceState, Transit};
@@ -66,14 +65,9 @@ enum Next {
 }
 
 /// Ends a slice inside a host call; the reason is in `HostState::stop`.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the program pauses")]
 struct Pause;
-
-impl fmt::Display for Pause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the program pauses")
-    }
-}
 
 impl wasmi::errors::HostError for Pause {}
 

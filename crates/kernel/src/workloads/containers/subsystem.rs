@@ -35,45 +35,35 @@ impl Containers {
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         for index in 0..self.table.all.len() {
-            if !self.table.all[index].take_start(now) {
-                continue;
+            if self.table.all[index].take_start(now)
+                && let Some(instance) = self.prepare(index, cx).transpose()
+            {
+                let container = &mut self.table.all[index];
+                self.counters.started += u64::from(instance.is_ok() && container.prober.is_none());
+                container.begin(now, instance);
             }
-            if self.table.all[index].checked.is_none() {
-                self.table.all[index].volumes =
-                    self.table.volumes_of(&self.table.all[index].settings);
-                let joined = self.leases.join(&mut self.table.all, index, cx);
-                if let Err(why) = joined.and_then(|()| self.table.all[index].check_rights(cx)) {
-                    self.table.all[index].begin(now, Err(why));
-                    continue;
-                }
-            }
-            let container = &mut self.table.all[index];
-            match self.volumes.open_all(now, &container.volumes) {
-                Some(Ok(mounts)) => container.mounts = mounts,
-                Some(Err(why)) => {
-                    container.begin(now, Err(why));
-                    continue;
-                }
-                None => {
-                    container.due = None;
-                    continue;
-                }
-            }
-            let instance = self.prepare(index, cx);
-            self.counters.started +=
-                u64::from(instance.is_ok() && self.table.all[index].prober.is_none());
-            self.table.all[index].begin(now, instance);
         }
     }
 
-    /// Reserves memory, creates the instance and opens the ports.
+    /// Reserves memory, creates the instance and opens the ports. Returns `None` while volumes are loading.
     fn prepare(
         &mut self,
         index: usize,
         cx: &mut KernelContext,
-    ) -> Result<Box<Instance>, ProgramError> {
-        let program = self.table.all[index].program.clone();
-        let program = program.ok_or("its program is missing")?;
+    ) -> Result<Option<Box<Instance>>, ProgramError> {
+        let table = &mut self.table;
+        if table.all[index].checked.is_none() {
+            table.all[index].volumes = table.volumes_of(&table.all[index].settings);
+            self.leases.join(&mut table.all, index, cx)?;
+            table.all[index].check_rights(cx)?;
+        }
+        let container = &mut table.all[index];
+        let Some(mounts) = self.volumes.open_all(cx.now(), &container.volumes)? else {
+            container.due = None;
+            return Ok(None);
+        };
+        container.mounts = mounts;
+        let program = container.program.clone().ok_or("its program is missing")?;
         let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
         let container = &mut self.table.all[index];
         let settings = &container.settings;
@@ -90,7 +80,7 @@ impl Containers {
         }
         let instance = instance(cx, container, &program, &self.secrets)?;
         container.open_ports(cx.now(), cx.get_mut(), &mut self.network.ports)?;
-        Ok(instance)
+        Ok(Some(instance))
     }
 
     /// Collects finished slices from the worker cores.

@@ -25,13 +25,6 @@ pub struct ContainerVolumes {
     pub bytes_max: usize,
 }
 
-/// The state of a volume being opened.
-pub enum VolumeOpenState {
-    Ready(u8),
-    Pending,
-    Failed(String),
-}
-
 impl ContainerVolumes {
     pub const fn new(bytes_max: usize) -> Self {
         Self {
@@ -46,26 +39,21 @@ impl ContainerVolumes {
     }
 
     /// Opens a volume; yields its tree number once it is loaded.
-    pub fn open(&mut self, now: Instant, name: &Name) -> VolumeOpenState {
+    fn open(&mut self, now: Instant, name: &Name) -> Result<Option<u8>, String> {
         let has_name =
             |it: &Option<ContainerVolume>| it.as_ref().is_some_and(|it| it.name == *name);
         let known = self.slots.iter().position(has_name);
         let slot = known.or_else(|| self.slots.iter().position(Option::is_none));
-        let Some(index) = slot else {
-            return VolumeOpenState::Failed("too many volumes are in use; stop a container".into());
-        };
+        let index = slot.ok_or("too many volumes are in use; stop a container")?;
         let (number, bytes_max) = (index as u8 + 1, self.bytes_max);
         let slot = &mut self.slots[index];
         let volume =
             slot.get_or_insert_with(|| ContainerVolume::new(name.clone(), number, bytes_max, now));
         if let Some(why) = volume.failure.take() {
             *slot = None;
-            return VolumeOpenState::Failed(format!("volume {name}: {why}"));
+            return Err(format!("volume {name}: {why}"));
         }
-        match volume.is_loaded {
-            true => VolumeOpenState::Ready(number),
-            false => VolumeOpenState::Pending,
-        }
+        Ok(volume.is_loaded.then_some(number))
     }
 
     /// Opens a container's volumes; yields the mounts once all are loaded.
@@ -73,19 +61,13 @@ impl ContainerVolumes {
         &mut self,
         now: Instant,
         wanted: &[(Name, String)],
-    ) -> Option<Result<Vec<Mount>, String>> {
+    ) -> Result<Option<Vec<Mount>>, String> {
         let mut mounts = Vec::new();
         for (name, path) in wanted {
-            match self.open(now, name) {
-                VolumeOpenState::Failed(why) => return Some(Err(why)),
-                VolumeOpenState::Pending => {}
-                VolumeOpenState::Ready(number) => mounts.push(Mount {
-                    number,
-                    path: path.clone(),
-                }),
-            }
+            let path = path.clone();
+            mounts.extend(self.open(now, name)?.map(|number| Mount { number, path }));
         }
-        (mounts.len() == wanted.len()).then_some(Ok(mounts))
+        Ok((mounts.len() == wanted.len()).then_some(mounts))
     }
 
     /// Lends a program its volumes for one slice. Returns `false` if any is unavailable.

@@ -4,7 +4,6 @@ use super::state::{
     NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
 };
 use alloc::vec::Vec;
-use core::fmt;
 
 type Dimension = fn(&Resources) -> u64;
 
@@ -15,47 +14,28 @@ const NETWORK: Dimension = |it| it.network_bytes_per_s;
 const DISK: Dimension = |it| it.disk_bytes;
 
 /// The first test that a node fails.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IneligibleReason {
+    #[error("the node does not report")]
     Gone,
+    #[error("the node is drained")]
     Drained,
+    #[error("--node names another node")]
     Pinned,
+    #[error("--placement forbids it beside another container of its group")]
     Group,
+    #[error("too many containers")]
     Containers,
+    #[error("not enough memory: {} KiB free", .free_bytes >> 10)]
     Memory { free_bytes: u64 },
+    #[error("not enough CPU: {free_percent} % of a core free")]
     Cpu { free_percent: u64 },
+    #[error("not enough GPUs: {free} free")]
     Gpus { free: u64 },
+    #[error("not enough bandwidth: {} KiB/s free", .free_bytes_per_s >> 10)]
     Bandwidth { free_bytes_per_s: u64 },
+    #[error("not enough disk space: {} MiB free", .free_bytes >> 20)]
     Disk { free_bytes: u64 },
-}
-
-impl fmt::Display for IneligibleReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Gone => f.write_str("the node does not report"),
-            Self::Drained => f.write_str("the node is drained"),
-            Self::Pinned => f.write_str("--node names another node"),
-            Self::Group => {
-                f.write_str("--placement forbids it beside another container of its group")
-            }
-            Self::Containers => f.write_str("too many containers"),
-            Self::Memory { free_bytes } => {
-                write!(f, "not enough memory: {} KiB free", free_bytes >> 10)
-            }
-            Self::Gpus { free } => write!(f, "not enough GPUs: {free} free"),
-            Self::Bandwidth { free_bytes_per_s } => write!(
-                f,
-                "not enough bandwidth: {} KiB/s free",
-                free_bytes_per_s >> 10
-            ),
-            Self::Disk { free_bytes } => {
-                write!(f, "not enough disk space: {} MiB free", free_bytes >> 20)
-            }
-            Self::Cpu { free_percent } => {
-                write!(f, "not enough CPU: {free_percent} % of a core free")
-            }
-        }
-    }
 }
 
 /// A replica to be placed.
