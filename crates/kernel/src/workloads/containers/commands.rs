@@ -3,7 +3,7 @@
 use super::Containers;
 use super::image_commands::{self, COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
 use super::images::{Image, parse_name, stem};
-use super::options::{CHANGEABLE, OPTIONS};
+use super::options::ContainerOptions::{All, Changeable};
 use super::program::Program;
 use super::pull::ImageDownload;
 use super::registry::ImageReference;
@@ -28,9 +28,9 @@ pub const ROWS: CommandTable = &[command(
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "run a program in a new container", ADMINISTER_FROM_FILE, change(run);
+            "run a program in a new container", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, true));
         "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "create a container without starting it", ADMINISTER_FROM_FILE, change(create_only);
+            "create a container without starting it", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, false));
         "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
         "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(start);
         "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
@@ -45,7 +45,7 @@ pub const ROWS: CommandTable = &[command(
 
 fn offer_changeable(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     self::offer(arguments, &mut |argument| {
-        if !OPTIONS.contains(&argument) || CHANGEABLE.contains(&argument) {
+        if !All.contains(argument) || Changeable.contains(argument) {
             offer(argument);
         }
     });
@@ -57,8 +57,8 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
             .into_iter()
             .for_each(offer),
         Some(&"--handler") => offer("cgi"),
-        Some(last) if OPTIONS.contains(last) => {}
-        _ => OPTIONS.iter().copied().for_each(offer),
+        Some(last) if All.contains(last) => {}
+        _ => All.names().for_each(offer),
     }
 }
 
@@ -77,7 +77,7 @@ pub fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     ];
     let now = cx.now();
     let mut table = report.table("containers", columns);
-    for container in cx.get::<Containers>().listed() {
+    for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
         let ports = settings.published().collect::<Vec<_>>().join(" ");
         table.row(cells! {
@@ -103,18 +103,6 @@ pub fn is_file(argument: &str) -> bool {
         .any(|end| argument.ends_with(end))
 }
 
-fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    new_container(call, true)
-}
-
-fn create_only(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    new_container(call, false)
-}
-
 fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Failure> {
     let subject = call.subject;
     let (image, arguments) = super::docker::split_image(call.arguments)
@@ -124,7 +112,7 @@ fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Fa
         COMMAND_TIMEOUT,
         async move |mut cx| {
             cx.until(files::is_ready).await;
-            cx.with(|kernel, _| kernel.get::<Containers>().check_name(&settings))?;
+            cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
             resolve(&mut cx, subject, &mut settings).await?;
             let name = settings.name.clone();
             if is_started {
@@ -194,7 +182,7 @@ pub async fn create(cx: &mut TaskContext, settings: ContainerSettings) -> Result
 }
 
 fn inspect(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let container = cx.get::<Containers>().named_by(call)?;
+    let container = cx.get::<Containers>().table.named_by(call)?;
     let settings = &container.settings;
     let digest = Hex(&settings.digest);
     let mut fields = report.fields("container");
@@ -250,8 +238,8 @@ pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Fai
     let started = cx.request(|kernel, reply| {
         let now = kernel.now();
         let containers = kernel.get_mut::<Containers>();
-        containers.find(name)?.start(now, reply)?;
-        containers.persistence.is_dirty = true;
+        containers.table.find(name)?.start(now, reply)?;
+        containers.table.is_dirty = true;
         Ok::<_, &str>(())
     });
     started.await??;
@@ -285,6 +273,7 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
         // It may have ended already.
         let _ = kernel
             .get_mut::<Containers>()
+            .table
             .find(name)
             .and_then(|it| it.stop(now));
     });
@@ -293,8 +282,8 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
 
 /// Waits until the program has ended and that state is persisted.
 pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
-    while !cx.with(|kernel, _| kernel.get::<Containers>().has_ended(name)) {
-        cx.until(|kernel| kernel.get::<Containers>().has_ended(name))
+    while !cx.with(|kernel, _| kernel.get::<Containers>().table.has_ended(name)) {
+        cx.until(|kernel| kernel.get::<Containers>().table.has_ended(name))
             .await;
     }
     wait_until_persisted(cx).await;
@@ -331,10 +320,10 @@ fn limit(
     }
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.change(arguments, CHANGEABLE)?;
+    settings.change(arguments, Changeable)?;
     container.settings = settings;
     container.apply_bandwidth();
-    cx.get_mut::<Containers>().persistence.is_dirty = true;
+    cx.get_mut::<Containers>().table.is_dirty = true;
     if is_later {
         report
             .text("")
@@ -383,8 +372,8 @@ fn remove(
 pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let digest = cx.with(|kernel, _| {
         let containers = kernel.get_mut::<Containers>();
-        let digest = containers.find(name)?.settings.digest;
-        containers.remove(name).map(|()| digest)
+        let digest = containers.table.find(name)?.settings.digest;
+        containers.table.remove(name).map(|()| digest)
     })?;
     remove_if_unused(cx, digest).await;
     wait_until_persisted(cx).await;
@@ -396,7 +385,7 @@ fn container<'a>(
     cx: &'a mut KernelContext,
 ) -> Result<&'a mut super::container::Container, Failure> {
     let name = call.text(0).unwrap_or_default();
-    Ok(cx.get_mut::<Containers>().find(name)?)
+    Ok(cx.get_mut::<Containers>().table.find(name)?)
 }
 
 fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<CommandOutcome, Failure> {

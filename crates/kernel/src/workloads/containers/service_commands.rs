@@ -28,7 +28,7 @@ fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         "health",
         columns![name probe health failures answered_ago_ns error],
     );
-    for container in containers.listed() {
+    for container in containers.table.listed() {
         for probe in &container.probes.0 {
             let health = match container.state {
                 State::Running => probe.state(),
@@ -36,7 +36,7 @@ fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             };
             let last_passed = probe.last_passed.map(|at| now.since(at).into());
             table.row(cells! {
-                container.settings.name.as_str(), probe.settings.kind.name(), health, probe.failures,
+                container.settings.name.as_str(), probe.settings.kind.name(), health, probe.health.failures,
                 last_passed.unwrap_or(Value::Unknown), probe.error.as_str()
             });
         }
@@ -50,7 +50,7 @@ fn exec(
     _: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let containers = kernel.get::<Containers>();
-    let settings = &containers.named_by(call)?.settings;
+    let settings = &containers.table.named_by(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
     let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
@@ -61,21 +61,21 @@ fn exec(
             let name = settings.name.clone();
             create(&mut cx, settings).await?;
             wait_until_ended(&mut cx, &name).await;
-            let exit_reason = cx.with(|kernel, report| {
+            let (state, exit_reason) = cx.with(|kernel, report| {
                 let containers = kernel.get_mut::<Containers>();
-                let container = containers.find(&name)?;
+                let container = containers.table.find(&name)?;
                 let mut text = report.text("");
                 container.stdout.visit_lines(usize::MAX, |line| {
                     text.line(line);
                 });
-                let exit_reason = container.exit_reason.clone();
-                containers.remove(&name)?;
-                Ok::<_, Failure>(exit_reason)
+                let exit = (container.state, container.exit_reason.clone());
+                containers.table.remove(&name)?;
+                Ok::<_, Failure>(exit)
             })?;
             wait_until_persisted(&mut cx).await;
-            match exit_reason.as_str() {
-                "exited" => Ok(()),
-                exit_reason => Err(Failure::new(format_args!("{exit_reason}"))),
+            match state {
+                State::Exited => Ok(()),
+                _ => Err(exit_reason.into()),
             }
         },
     ))
@@ -84,7 +84,13 @@ fn exec(
 /// An unused name for an `exec` container, such as `web-2` for `web`.
 fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
     let names = (2..10).map(|number| Text::format(format_args!("{name}-{number}")));
-    let is_free = |name: &Name| containers.all.iter().all(|it| it.settings.name != *name);
+    let is_free = |name: &Name| {
+        containers
+            .table
+            .all
+            .iter()
+            .all(|it| it.settings.name != *name)
+    };
     names
         .into_iter()
         .find(|name| !name.is_truncated() && is_free(name))
