@@ -24,17 +24,19 @@ pub use view::{Counters, TpmClientState, TpmClientView};
 use crate::codec::bank::BankSet;
 use crate::codec::capability::{ActiveBanks, TpmIdentity};
 use alloc::boxed::Box;
+use alloc::rc::Rc;
 use alloc::vec;
-use procedure::{CommandWriter, EncodedCommand, LastResponse, Next, Nonces, Procedure};
+use procedure::{EncodedCommand, Response, Tpm};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::{Full, Table};
 use rayos_base::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
+use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
-use start::Start;
-use verdict::{is_fatal, may_retry, parse_response, retry_delay};
+use start::{StartResult, start};
+use verdict::{is_fatal, may_retry, retry_delay};
 
 /// Maximum number of commands sent or completed in one step.
 const EVENTS_PER_STEP: usize = 4;
@@ -45,9 +47,15 @@ const START_DURATION_MAX: Duration = Duration::from_secs(90);
 /// Extra time for a late job to flush its keys and sessions.
 const GRACE: Duration = Duration::from_secs(10);
 
+enum Procedure {
+    Start(LocalBoxFuture<'static, StartResult>),
+    Job(
+        TpmJobId,
+        LocalBoxFuture<'static, Result<TpmOutput, TpmError>>,
+    ),
+}
+
 struct Running {
-    /// `None` for the startup, which is not a job.
-    id: Option<TpmJobId>,
     procedure: Procedure,
     deadline: Instant,
     /// The job has timed out and is cleaning up.
@@ -62,12 +70,10 @@ enum Exchange {
     ToSend {
         pending: EncodedCommand,
         at: Instant,
-        retries: u32,
     },
     Sent {
         pending: EncodedCommand,
         at: Instant,
-        retries: u32,
     },
     /// The job has ended, but the port is busy until the response arrives.
     Abandoned {
@@ -89,9 +95,8 @@ pub struct TpmClient {
     starts: u32,
     start_at: Instant,
     done: Option<(TpmJobId, Result<TpmOutput, TpmError>)>,
-    command: Box<[u8]>,
+    tpm: Rc<Tpm>,
     response: Box<[u8]>,
-    nonces: Nonces,
     counters: Counters,
     /// When to poll the port next.
     port_deadline: Option<Instant>,
@@ -114,9 +119,8 @@ impl TpmClient {
             starts: 0,
             start_at: Instant::ZERO,
             done: None,
-            command: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
+            tpm: Rc::new(Tpm::new(seed)),
             response: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
-            nonces: Nonces::new(seed),
             counters: Counters::default(),
             port_deadline: None,
             is_probed: false,
@@ -231,8 +235,10 @@ impl TpmClient {
         self.port_deadline = None;
         self.facts = None;
         self.state = TpmClientState::Absent;
-        if let Some(running) = self.running.take() {
-            self.complete_job(running.id, Err(TpmError::Fault(TpmFault::Gone)));
+        if let Some(running) = self.running.take()
+            && let Procedure::Job(id, _) = running.procedure
+        {
+            self.complete_job(id, Err(TpmError::Fault(TpmFault::Gone)));
         }
     }
 
@@ -246,7 +252,7 @@ impl TpmClient {
         if self.done.is_none()
             && let Some((id, _)) = self.queue.remove(0)
         {
-            self.complete_job(Some(id), Err(reason));
+            self.complete_job(id, Err(reason));
         }
     }
 
@@ -254,26 +260,18 @@ impl TpmClient {
     fn advance(&mut self, now: Instant, port: &mut dyn TpmPort) -> bool {
         match self.exchange {
             Exchange::None => self.maybe_begin(now),
-            Exchange::ToSend {
-                pending,
-                at,
-                retries,
-            } => {
+            Exchange::ToSend { pending, at } => {
                 if now < at {
                     return self.check_timeout(now);
                 }
-                self.send(now, port, pending, retries);
+                self.send(now, port, pending);
                 true
             }
-            Exchange::Sent {
-                pending,
-                at,
-                retries,
-            } => match port.poll(now, &mut self.response) {
+            Exchange::Sent { pending, at } => match port.poll(now, &mut self.response) {
                 None => self.check_timeout(now),
                 Some(result) => {
                     self.counters.latency.add(now.since(at));
-                    self.on_exchange(now, pending, retries, result);
+                    self.on_exchange(now, pending, result);
                     true
                 }
             },
@@ -298,77 +296,57 @@ impl TpmClient {
         if self.done.is_some() {
             return false;
         }
-        let running = match self.state {
-            TpmClientState::Starting if now >= self.start_at => Running {
-                id: None,
-                procedure: Procedure::Start(Start::default()),
-                deadline: now + START_DURATION_MAX,
-                is_timed_out: false,
-            },
-            TpmClientState::Ready => match self.queue.remove(0) {
-                Some((id, job)) => Running {
-                    id: Some(id),
-                    deadline: now + job.duration_max(),
-                    procedure: Procedure::of(job),
-                    is_timed_out: false,
-                },
-                None => return false,
-            },
+        let (duration_max, procedure) = match self.state {
+            TpmClientState::Starting if now >= self.start_at => {
+                let task = start(self.tpm.clone());
+                (START_DURATION_MAX, Procedure::Start(Box::pin(task)))
+            }
+            TpmClientState::Ready if let Some((id, job)) = self.queue.remove(0) => {
+                let duration_max = job.duration_max();
+                let task = procedure::run(self.tpm.clone(), job, self.banks.active);
+                (duration_max, Procedure::Job(id, Box::pin(task)))
+            }
             _ => return false,
         };
-        self.running = Some(running);
-        self.feed(now, None);
+        self.running = Some(Running {
+            procedure,
+            deadline: now + duration_max,
+            is_timed_out: false,
+        });
+        self.resume(now, None);
         true
     }
 
-    fn send(
-        &mut self,
-        now: Instant,
-        port: &mut dyn TpmPort,
-        pending: EncodedCommand,
-        retries: u32,
-    ) {
+    fn send(&mut self, now: Instant, port: &mut dyn TpmPort, pending: EncodedCommand) {
         self.counters.commands += 1;
-        let command = &self.command[..pending.bytes];
-        match port.send(now, command) {
-            Ok(()) => {
-                self.exchange = Exchange::Sent {
-                    pending,
-                    at: now,
-                    retries,
-                };
-            }
+        let sent = port.send(now, &self.tpm.buffer.borrow()[..pending.bytes]);
+        match sent {
+            Ok(()) => self.exchange = Exchange::Sent { pending, at: now },
             Err(fault) => self.on_fault(now, fault),
         }
     }
 
     fn on_fault(&mut self, now: Instant, fault: TpmFault) {
         self.counters.faults += 1;
-        self.feed(now, Some(Err(fault.into())));
+        self.resume(now, Some(Err(fault.into())));
     }
 
     fn on_exchange(
         &mut self,
         now: Instant,
-        pending: EncodedCommand,
-        retries: u32,
+        mut pending: EncodedCommand,
         result: Result<usize, TpmFault>,
     ) {
         let bytes = match result {
             Ok(bytes) => bytes,
             Err(fault) => return self.on_fault(now, fault),
         };
-        // The buffer is moved out temporarily, because the next command is built from it.
-        let response = core::mem::take(&mut self.response);
-        let bytes = response.get(..bytes).unwrap_or_default();
-        match parse_response(pending, bytes) {
-            Err(TpmError::Refused { code, .. }) if may_retry(pending, code, retries) => {
+        match Response::parse(pending, self.response.get(..bytes).unwrap_or_default()) {
+            Err(TpmError::Refused { code, .. }) if may_retry(pending, code) => {
                 self.counters.retries += 1;
-                self.exchange = Exchange::ToSend {
-                    pending,
-                    at: now + retry_delay(retries),
-                    retries: retries + 1,
-                };
+                let at = now + retry_delay(pending.retries);
+                pending.retries += 1;
+                self.exchange = Exchange::ToSend { pending, at };
             }
             received => {
                 match &received {
@@ -376,58 +354,41 @@ impl TpmClient {
                     Err(_) => self.counters.malformed += 1,
                     Ok(_) => {}
                 }
-                self.feed(now, Some(received));
+                self.resume(now, Some(received));
             }
         }
-        self.response = response;
     }
 
     /// Passes the response to the procedure, and takes its next command.
-    fn feed(&mut self, now: Instant, received: LastResponse<'_>) {
+    fn resume(&mut self, now: Instant, response: Option<Result<Response, TpmError>>) {
         self.exchange = Exchange::None;
-        let Some(running) = &mut self.running else {
-            return;
+        self.tpm.response.set(response);
+        let mut running = self.running.take().expect("a procedure is running");
+        let finished = match &mut running.procedure {
+            Procedure::Start(task) => poll_once(task).map(|result| self.on_started(now, result)),
+            Procedure::Job(id, task) => poll_once(task).map(|result| self.finish(*id, result)),
         };
-        let mut out = CommandWriter {
-            buffer: &mut self.command,
-            nonces: &mut self.nonces,
-            banks: self.banks.active,
-        };
-        match running.procedure.step(received, &mut out) {
-            Next::Send(pending) => {
-                self.exchange = Exchange::ToSend {
-                    pending,
-                    at: now,
-                    retries: 0,
-                };
-            }
-            Next::End(result) => self.finish(now, result),
+        if finished.is_none() {
+            let pending = self.tpm.command.take().expect("only commands are awaited");
+            self.exchange = Exchange::ToSend { pending, at: now };
+            self.running = Some(running);
         }
     }
 
-    fn finish(&mut self, now: Instant, result: Result<TpmOutput, TpmError>) {
-        let Some(running) = self.running.take() else {
-            return;
-        };
-        match running.procedure {
-            Procedure::Start(start) => self.on_started(now, start, result.map(drop)),
-            _ => {
-                if let Err(error) = &result
-                    && is_fatal(error)
-                {
-                    self.state = TpmClientState::Failed(*error);
-                }
-                self.complete_job(running.id, result);
-            }
+    fn finish(&mut self, id: TpmJobId, result: Result<TpmOutput, TpmError>) {
+        if let Err(error) = &result
+            && is_fatal(error)
+        {
+            self.state = TpmClientState::Failed(*error);
         }
+        self.complete_job(id, result);
     }
 
-    fn on_started(&mut self, now: Instant, start: Start, result: Result<(), TpmError>) {
+    fn on_started(&mut self, now: Instant, result: StartResult) {
         self.starts += 1;
         match result {
-            Ok(()) => {
-                self.identity = start.identity;
-                self.banks = start.banks;
+            Ok(started) => {
+                (self.identity, self.banks) = started;
                 self.state = TpmClientState::Ready;
             }
             Err(error) if self.starts >= STARTS_MAX || is_fatal(&error) => {
@@ -437,8 +398,7 @@ impl TpmClient {
         }
     }
 
-    fn complete_job(&mut self, id: Option<TpmJobId>, result: Result<TpmOutput, TpmError>) {
-        let Some(id) = id else { return };
+    fn complete_job(&mut self, id: TpmJobId, result: Result<TpmOutput, TpmError>) {
         match &result {
             Ok(_) => self.counters.jobs_done += 1,
             Err(_) => self.counters.jobs_failed += 1,
@@ -448,27 +408,24 @@ impl TpmClient {
 
     /// Ends a job that has timed out; returns whether anything changed.
     fn check_timeout(&mut self, now: Instant) -> bool {
-        let Some(running) = &mut self.running else {
+        let Some(mut running) = self.running.take_if(|running| now >= running.deadline) else {
             return false;
         };
-        if now < running.deadline {
-            return false;
-        }
-        match self.exchange {
+        self.exchange = match self.exchange {
             // No command is in flight, so the job gets one chance to clean up.
             Exchange::ToSend { .. } if !running.is_timed_out => {
                 running.is_timed_out = true;
                 running.deadline = now + GRACE;
-                self.feed(now, Some(Err(TpmError::TimedOut)));
+                self.running = Some(running);
+                self.resume(now, Some(Err(TpmError::TimedOut)));
+                return true;
             }
-            Exchange::Sent { .. } => {
-                self.finish(now, Err(TpmError::TimedOut));
-                self.exchange = Exchange::Abandoned { until: now + GRACE };
-            }
-            _ => {
-                self.finish(now, Err(TpmError::TimedOut));
-                self.exchange = Exchange::None;
-            }
+            Exchange::Sent { .. } => Exchange::Abandoned { until: now + GRACE },
+            _ => Exchange::None,
+        };
+        match running.procedure {
+            Procedure::Start(_) => self.on_started(now, Err(TpmError::TimedOut)),
+            Procedure::Job(id, _) => self.complete_job(id, Err(TpmError::TimedOut)),
         }
         true
     }

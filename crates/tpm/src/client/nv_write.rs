@@ -4,216 +4,113 @@
 //! it. The session is closed by its last command, or flushed after a failure.
 
 use super::job::{TpmError, TpmOutput};
-use super::nv_load::parse_read_public;
-use super::procedure::{CommandWriter, LastResponse, Next};
-use crate::codec::codes::{CommandCode, handle};
-use crate::codec::nv::{NvDefineSpace, NvPublic, NvReadPublic, NvUndefineSpace, NvWrite};
-use crate::codec::packet::{ResponseParts, TpmCommand};
+use super::nv_load::read_public;
+use super::procedure::Tpm;
+use crate::codec::codes::handle;
+use crate::codec::nv::{NvDefineSpace, NvPublic, NvUndefineSpace, NvWrite};
+use crate::codec::packet::TpmCommand;
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::FlushContext;
 use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 
-pub(crate) struct NvUpdate {
-    stage: Stage,
-    public: NvPublic,
+pub(crate) async fn store(
+    tpm: &Tpm,
+    index: u32,
     owner: Option<Secret>,
-    /// The data to write; `None` to remove the index.
-    data: Option<[u8; TPM_NV_BYTES]>,
-    is_new: bool,
-    /// The session, while it is loaded in the TPM.
-    session: Option<Session>,
-    result: Result<(), TpmError>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Begin,
-    ReadPublic,
-    StartSession,
-    Define,
-    Write,
-    Remove,
-    Close,
-    End,
-}
-
-impl NvUpdate {
-    pub(crate) const fn store(index: u32, owner: Option<Secret>, data: [u8; TPM_NV_BYTES]) -> Self {
-        Self::new(index, owner, Some(data))
-    }
-
-    pub(crate) const fn remove(index: u32, owner: Option<Secret>) -> Self {
-        Self::new(index, owner, None)
-    }
-
-    const fn new(index: u32, owner: Option<Secret>, data: Option<[u8; TPM_NV_BYTES]>) -> Self {
-        Self {
-            stage: Stage::Begin,
-            public: NvPublic::owned(index, TPM_NV_BYTES as u16),
-            owner,
-            data,
-            is_new: false,
-            session: None,
-            result: Ok(()),
-        }
-    }
-
-    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
-        let result = match response {
-            None => Ok(Stage::ReadPublic),
-            // A failure to close the session does not change the result.
-            Some(_) if self.stage == Stage::Close => Ok(Stage::End),
-            Some(response) => self.on_response(response),
+    data: &[u8; TPM_NV_BYTES],
+) -> Result<TpmOutput, TpmError> {
+    let existing = find(tpm, index).await?;
+    let public = existing.unwrap_or(NvPublic::owned(index, TPM_NV_BYTES as u16));
+    let mut session = OwnerSession::start(tpm, owner, public).await?;
+    let is_new = existing.is_none();
+    if is_new {
+        let request = NvDefineSpace {
+            auth_handle: handle::OWNER,
+            public,
         };
-        self.stage = result.unwrap_or_else(|error| {
-            self.result = Err(error);
-            Stage::Close
-        });
-        self.send(out)
+        session.send(tpm, &request, true).await?;
     }
+    let request = NvWrite {
+        auth_handle: handle::OWNER,
+        index,
+        data,
+        offset: 0,
+    };
+    session.send(tpm, &request, false).await?;
+    Ok(TpmOutput::NvStored { is_new })
+}
 
-    fn send(&mut self, out: &mut CommandWriter<'_>) -> Next {
-        let (auth_handle, index) = (handle::OWNER, self.public.index);
-        let data = self.data.unwrap_or([0; TPM_NV_BYTES]);
-        match self.stage {
-            Stage::Begin | Stage::ReadPublic => out.without_auth(&NvReadPublic { index }),
-            Stage::StartSession => {
-                let nonce = out.nonces.next();
-                out.without_auth(&StartAuthSession { nonce })
-            }
-            Stage::Define => {
-                let public = self.public;
-                self.authorised(
-                    &NvDefineSpace {
-                        auth_handle,
-                        public,
-                    },
-                    true,
-                    out,
-                )
-            }
-            Stage::Write => {
-                let request = NvWrite {
-                    auth_handle,
-                    index,
-                    data: &data,
-                    offset: 0,
-                };
-                self.authorised(&request, false, out)
-            }
-            Stage::Remove => self.authorised(&NvUndefineSpace { auth_handle, index }, false, out),
-            Stage::Close => match self.session.take() {
-                Some(session) => out.without_auth(&FlushContext {
-                    handle: session.handle,
-                }),
-                None => self.end(),
-            },
-            Stage::End => self.end(),
+pub(crate) async fn remove(
+    tpm: &Tpm,
+    index: u32,
+    owner: Option<Secret>,
+) -> Result<TpmOutput, TpmError> {
+    let existing = find(tpm, index).await?;
+    let public = existing.ok_or(TpmError::NotStored { index })?;
+    let mut session = OwnerSession::start(tpm, owner, public).await?;
+    let request = NvUndefineSpace {
+        auth_handle: handle::OWNER,
+        index,
+    };
+    session.send(tpm, &request, false).await?;
+    Ok(TpmOutput::NvRemoved)
+}
+
+async fn find(tpm: &Tpm, index: u32) -> Result<Option<NvPublic>, TpmError> {
+    match read_public(tpm, index).await? {
+        // An index of another size was not created by this kernel.
+        Some(public) if usize::from(public.bytes) != TPM_NV_BYTES => {
+            Err(TpmError::Foreign { index })
         }
+        public => Ok(public),
+    }
+}
+
+/// An HMAC session that authorises the owner's commands on one index.
+struct OwnerSession {
+    session: Session,
+    owner: Option<Secret>,
+    public: NvPublic,
+}
+
+impl OwnerSession {
+    async fn start(tpm: &Tpm, owner: Option<Secret>, public: NvPublic) -> Result<Self, TpmError> {
+        let response = tpm.send(&StartAuthSession { nonce: tpm.nonce() }).await?;
+        let parts = response.parts();
+        Ok(Self {
+            session: Session::parse(parts.handle, parts.parameters)?,
+            owner,
+            public,
+        })
     }
 
-    fn authorised<'r, R: TpmCommand<'r>>(
+    /// Sends a command and verifies the HMAC of its response. The session is flushed on error.
+    async fn send<'r, R: TpmCommand<'r>>(
         &mut self,
+        tpm: &Tpm,
         request: &R,
         is_continued: bool,
-        out: &mut CommandWriter<'_>,
-    ) -> Next {
-        let Some(session) = &mut self.session else {
-            return self.end();
-        };
-        let nonce = out.nonces.next();
-        let name = self.public.name();
-        let mut authorisation = Authorisation::Session {
+    ) -> Result<(), TpmError> {
+        let session = &mut self.session;
+        let secret = self.owner.as_ref().map_or(&[][..], Secret::expose);
+        let authorisation = Authorisation::Session {
             session,
-            secret: self.owner.as_ref().map_or(&[], Secret::expose),
-            index_name: &name,
-            nonce,
+            secret,
+            index_name: &self.public.name(),
+            nonce: tpm.nonce(),
             is_continued,
         };
-        out.send(request, &mut authorisation)
-    }
-
-    fn end(&self) -> Next {
-        Next::End(self.result.map(|()| match self.data {
-            Some(_) => TpmOutput::NvStored {
-                is_new: self.is_new,
-            },
-            None => TpmOutput::NvRemoved,
-        }))
-    }
-
-    /// Decides on the next stage.
-    fn on_response(
-        &mut self,
-        response: Result<ResponseParts<'_>, TpmError>,
-    ) -> Result<Stage, TpmError> {
-        match self.stage {
-            Stage::ReadPublic => self.on_read_public(response),
-            Stage::StartSession => {
-                let parts = response?;
-                self.session = Some(Session::parse(parts.handle, parts.parameters)?);
-                Ok(match (self.data, self.is_new) {
-                    (None, _) => Stage::Remove,
-                    (Some(_), true) => Stage::Define,
-                    (Some(_), false) => Stage::Write,
-                })
+        let error = match tpm.send_with(request, authorisation).await {
+            Ok(response) if session.verify_response(R::CODE, secret, &response.parts()) => {
+                return Ok(());
             }
-            Stage::Define => {
-                self.check(CommandCode::NvDefineSpace, response)?;
-                Ok(Stage::Write)
-            }
-            Stage::Write => self.check_last(CommandCode::NvWrite, response),
-            Stage::Remove => self.check_last(CommandCode::NvUndefineSpace, response),
-            Stage::Begin | Stage::Close | Stage::End => Ok(Stage::End),
-        }
-    }
-
-    fn on_read_public(
-        &mut self,
-        response: Result<ResponseParts<'_>, TpmError>,
-    ) -> Result<Stage, TpmError> {
-        let index = self.public.index;
-        match parse_read_public(index, response)? {
-            // An index of another size was not created by this kernel.
-            Some(public) if usize::from(public.bytes) != TPM_NV_BYTES => {
-                Err(TpmError::Foreign { index })
-            }
-            Some(public) => {
-                self.public = public;
-                Ok(Stage::StartSession)
-            }
-            None if self.data.is_none() => Err(TpmError::NotStored { index }),
-            None => {
-                self.is_new = true;
-                Ok(Stage::StartSession)
-            }
-        }
-    }
-
-    /// Like `check`, for the last command, which also closes the session.
-    fn check_last(
-        &mut self,
-        code: CommandCode,
-        response: Result<ResponseParts<'_>, TpmError>,
-    ) -> Result<Stage, TpmError> {
-        self.check(code, response)?;
-        self.session = None;
-        Ok(Stage::End)
-    }
-
-    /// Verifies the HMAC of the response.
-    fn check(
-        &mut self,
-        code: CommandCode,
-        response: Result<ResponseParts<'_>, TpmError>,
-    ) -> Result<(), TpmError> {
-        let parts = response?;
-        let secret = self.owner.as_ref().map_or(&[][..], Secret::expose);
-        let session = self.session.as_mut().ok_or(TpmError::Forged)?;
-        match session.verify_response(code, secret, &parts) {
-            true => Ok(()),
-            false => Err(TpmError::Forged),
-        }
+            Ok(_) => TpmError::Forged,
+            Err(error) => error,
+        };
+        // A failure to close the session does not change the result.
+        let handle = session.handle;
+        let _ = tpm.send(&FlushContext { handle }).await;
+        Err(error)
     }
 }

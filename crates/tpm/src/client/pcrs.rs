@@ -1,10 +1,11 @@
 //! Extends PCRs, and reads a consistent set of sixteen.
 
 use super::job::{PcrReport, TpmError, TpmOutput};
-use super::procedure::{CommandWriter, LastResponse, Next};
-use crate::codec::bank::BankDigests;
+use super::procedure::Tpm;
+use crate::codec::bank::{BankDigests, BankSet};
 use crate::codec::bytes::Malformed;
 use crate::codec::pcr::{PcrExtend, PcrRead, PcrSelection, PcrValues};
+use crate::codec::session::Authorisation::EmptyPassword;
 use alloc::boxed::Box;
 use rayos_base::limits::PCRS_SHOWN;
 
@@ -13,26 +14,25 @@ pub(crate) const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
 /// Maximum read attempts; reading restarts when a PCR changes.
 const READS_MAX: u32 = 8;
 
-pub(crate) struct Extend {
-    pub pcr: u32,
-    pub digests: BankDigests,
+pub(crate) async fn extend(
+    tpm: &Tpm,
+    pcr: u32,
+    digests: &BankDigests,
+    active_banks: BankSet,
+) -> Result<TpmOutput, TpmError> {
+    // A bank that is not extended could be extended by anyone later.
+    if let Some(bank) = digests.missing(active_banks) {
+        return Err(TpmError::NoDigestFor(bank));
+    }
+    let digests = digests.only(active_banks);
+    tpm.send_with(&PcrExtend { pcr, digests }, EmptyPassword)
+        .await?;
+    Ok(TpmOutput::Extended)
 }
 
-impl Extend {
-    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
-        match response {
-            None => match self.digests.missing(out.banks) {
-                // A bank that is not extended could be extended by anyone later.
-                Some(bank) => TpmError::NoDigestFor(bank).into(),
-                None => out.with_empty_password(&PcrExtend {
-                    pcr: self.pcr,
-                    digests: self.digests.only(out.banks),
-                }),
-            },
-            Some(Ok(_)) => Next::End(Ok(TpmOutput::Extended)),
-            Some(Err(error)) => error.into(),
-        }
-    }
+pub(crate) async fn read(tpm: &Tpm) -> Result<TpmOutput, TpmError> {
+    let report = *PcrCollector::default().read(tpm).await?;
+    Ok(TpmOutput::Pcrs(Box::new(report)))
 }
 
 /// Collects values that belong to the same update counter.
@@ -44,15 +44,15 @@ pub(crate) struct PcrCollector {
 }
 
 impl PcrCollector {
-    /// The next PCRs to read; `None` once all have been read.
-    pub(crate) fn missing(&self) -> Option<PcrRead> {
-        let missing = SHOWN & !self.read_mask;
-        (missing != 0).then_some(PcrRead {
-            selection: PcrSelection::sha256(missing),
-        })
+    pub(crate) async fn read(&mut self, tpm: &Tpm) -> Result<&PcrReport, TpmError> {
+        while self.read_mask != SHOWN {
+            let selection = PcrSelection::sha256(SHOWN & !self.read_mask);
+            self.add(tpm.send(&PcrRead { selection }).await?.parts().parameters)?;
+        }
+        Ok(&self.report)
     }
 
-    pub(crate) fn add(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
+    fn add(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
         let read = PcrValues::parse(parameters)?;
         let new = read.selection.pcrs;
         if read.selection.algorithm != PcrSelection::sha256(0).algorithm {
@@ -83,28 +83,6 @@ impl PcrCollector {
         match self.restarts < READS_MAX {
             true => Ok(()),
             false => Err(TpmError::PcrsChanged),
-        }
-    }
-
-    pub(crate) const fn report(&self) -> &PcrReport {
-        &self.report
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct ReadPcrs(PcrCollector);
-
-impl ReadPcrs {
-    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
-        let added = match response {
-            None => Ok(()),
-            Some(Ok(parts)) => self.0.add(parts.parameters),
-            Some(Err(error)) => Err(error),
-        };
-        match (added, self.0.missing()) {
-            (Err(error), _) => error.into(),
-            (Ok(()), Some(read)) => out.without_auth(&read),
-            (Ok(()), None) => Next::End(Ok(TpmOutput::Pcrs(Box::new(*self.0.report())))),
         }
     }
 }

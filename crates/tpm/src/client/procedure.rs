@@ -1,21 +1,19 @@
-//! The interface of procedures: take a response, return the next command.
+//! Connects the client with its running procedure: an `async fn` that sends one command at a time.
 
 use super::job::{TpmError, TpmJob, TpmOutput};
-use super::nv_load::NvLoad;
-use super::nv_write::NvUpdate;
-use super::pcrs::{Extend, ReadPcrs};
-use super::quote::Quote;
-use super::random::Random;
-use super::start::Start;
+use super::{nv_load, nv_write, pcrs, quote, random};
 use crate::codec::bank::BankSet;
 use crate::codec::codes::CommandCode;
-use crate::codec::packet::{self, ResponseParts, TpmCommand};
+use crate::codec::packet::{self, ResponsePacket, ResponseParts, TpmCommand};
 use crate::codec::session::Authorisation;
 use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec;
+use core::cell::{Cell, RefCell};
+use core::future::poll_fn;
+use core::task::Poll;
 use rayos_base::digest::{Digest, sha256};
-
-/// The response to the last command; `None` at the start.
-pub(crate) type LastResponse<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
+use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 
 /// An encoded command.
 #[derive(Clone, Copy, Debug)]
@@ -23,106 +21,98 @@ pub(crate) struct EncodedCommand {
     pub code: CommandCode,
     pub bytes: usize,
     pub response_handles: usize,
+    pub retries: u32,
 }
 
-pub(crate) enum Next {
-    Send(EncodedCommand),
-    End(Result<TpmOutput, TpmError>),
+/// A well-formed, successful response.
+pub(crate) struct Response {
+    bytes: Box<[u8]>,
+    handles: usize,
 }
 
-impl From<TpmError> for Next {
-    fn from(error: TpmError) -> Self {
-        Self::End(Err(error))
-    }
-}
-
-/// Encodes the commands of a procedure.
-pub(crate) struct CommandWriter<'a> {
-    pub buffer: &'a mut [u8],
-    pub nonces: &'a mut Nonces,
-    /// The active banks.
-    pub banks: BankSet,
-}
-
-impl CommandWriter<'_> {
-    pub(crate) fn without_auth<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
-        self.send(request, &mut Authorisation::None)
-    }
-
-    /// Writes a command that is authorised with the empty password.
-    pub(crate) fn with_empty_password<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
-        self.send(request, &mut Authorisation::EmptyPassword)
-    }
-
-    pub(crate) fn send<'r, R: TpmCommand<'r>>(
-        &mut self,
-        request: &R,
-        authorisation: &mut Authorisation<'_>,
-    ) -> Next {
-        let bytes = packet::emit(request, authorisation, self.buffer);
-        invariant!(bytes.is_some(), "a TPM command does not fit its buffer");
-        Next::Send(EncodedCommand {
-            code: R::CODE,
-            bytes: bytes.unwrap_or_default(),
-            response_handles: R::RESPONSE_HANDLES,
+impl Response {
+    pub(crate) fn parse(pending: EncodedCommand, bytes: &[u8]) -> Result<Self, TpmError> {
+        let response = ResponsePacket::new_checked(bytes)?;
+        if !response.code.is_success() {
+            return Err(TpmError::Refused {
+                command: pending.code,
+                code: response.code,
+            });
+        }
+        response.parts(pending.response_handles)?;
+        Ok(Self {
+            bytes: bytes.into(),
+            handles: pending.response_handles,
         })
     }
+
+    pub(crate) fn parts(&self) -> ResponseParts<'_> {
+        let parts = ResponsePacket::new_checked(&self.bytes).and_then(|it| it.parts(self.handles));
+        parts.expect("`parse` accepted the same bytes")
+    }
 }
 
-/// A generator of nonces from a secret seed.
-pub(crate) struct Nonces {
+/// The TPM as a procedure sees it. The client takes `command`, and polls again once it has set `response`.
+pub(crate) struct Tpm {
+    /// The bytes of the last command.
+    pub buffer: RefCell<Box<[u8]>>,
+    pub command: Cell<Option<EncodedCommand>>,
+    pub response: Cell<Option<Result<Response, TpmError>>>,
     seed: Digest,
-    used: u64,
+    nonce_count: Cell<u64>,
 }
 
-impl Nonces {
-    pub(crate) const fn new(seed: Digest) -> Self {
-        Self { seed, used: 0 }
-    }
-
-    pub(crate) fn next(&mut self) -> Digest {
-        self.used += 1;
-        sha256(&[b"rayos tpm nonce", &self.seed, &self.used.to_be_bytes()])
-    }
-}
-
-/// The running procedure.
-pub(crate) enum Procedure {
-    Start(Start),
-    Extend(Extend),
-    ReadPcrs(Box<ReadPcrs>),
-    Random(Random),
-    Quote(Box<Quote>),
-    NvOwned(Box<NvUpdate>),
-    NvLoad(NvLoad),
-}
-
-impl Procedure {
-    pub(crate) fn of(job: TpmJob) -> Self {
-        match job {
-            TpmJob::Extend { pcr, digests } => Self::Extend(Extend { pcr, digests }),
-            TpmJob::ReadPcrs => Self::ReadPcrs(Box::default()),
-            TpmJob::Random { bytes } => Self::Random(Random::new(bytes)),
-            TpmJob::Quote { nonce } => Self::Quote(Box::new(Quote::new(nonce))),
-            TpmJob::NvStore { index, owner, data } => {
-                Self::NvOwned(Box::new(NvUpdate::store(index, owner, data)))
-            }
-            TpmJob::NvLoad { index } => Self::NvLoad(NvLoad::new(index)),
-            TpmJob::NvRemove { index, owner } => {
-                Self::NvOwned(Box::new(NvUpdate::remove(index, owner)))
-            }
+impl Tpm {
+    pub(crate) fn new(seed: Digest) -> Self {
+        Self {
+            buffer: RefCell::new(vec![0; TPM_MESSAGE_BYTES_MAX].into()),
+            command: Cell::new(None),
+            response: Cell::new(None),
+            seed,
+            nonce_count: Cell::new(0),
         }
     }
 
-    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
-        match self {
-            Self::Start(procedure) => procedure.step(response, out),
-            Self::Extend(procedure) => procedure.step(response, out),
-            Self::ReadPcrs(procedure) => procedure.step(response, out),
-            Self::Random(procedure) => procedure.step(response, out),
-            Self::Quote(procedure) => procedure.step(response, out),
-            Self::NvOwned(procedure) => procedure.step(response, out),
-            Self::NvLoad(procedure) => procedure.step(response, out),
-        }
+    /// Sends a command that needs no authorisation.
+    pub(crate) async fn send(&self, request: &impl TpmCommand<'_>) -> Result<Response, TpmError> {
+        self.send_with(request, Authorisation::None).await
+    }
+
+    pub(crate) async fn send_with<'r, R: TpmCommand<'r>>(
+        &self,
+        request: &R,
+        mut authorisation: Authorisation<'_>,
+    ) -> Result<Response, TpmError> {
+        let bytes = packet::emit(request, &mut authorisation, &mut self.buffer.borrow_mut());
+        self.command.set(Some(EncodedCommand {
+            code: R::CODE,
+            bytes: bytes.expect("every command fits the buffer"),
+            response_handles: R::RESPONSE_HANDLES,
+            retries: 0,
+        }));
+        poll_fn(|_| self.response.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// Derives a fresh nonce from the secret seed.
+    pub(crate) fn nonce(&self) -> Digest {
+        let count = self.nonce_count.get() + 1;
+        self.nonce_count.set(count);
+        sha256(&[b"rayos tpm nonce", &self.seed, &count.to_be_bytes()])
+    }
+}
+
+pub(crate) async fn run(
+    tpm: Rc<Tpm>,
+    job: TpmJob,
+    active_banks: BankSet,
+) -> Result<TpmOutput, TpmError> {
+    match job {
+        TpmJob::Extend { pcr, digests } => pcrs::extend(&tpm, pcr, &digests, active_banks).await,
+        TpmJob::ReadPcrs => pcrs::read(&tpm).await,
+        TpmJob::Random { bytes } => random::read(&tpm, bytes).await,
+        TpmJob::Quote { nonce } => quote::quote(&tpm, nonce).await,
+        TpmJob::NvStore { index, owner, data } => nv_write::store(&tpm, index, owner, &data).await,
+        TpmJob::NvLoad { index } => nv_load::load(&tpm, index).await,
+        TpmJob::NvRemove { index, owner } => nv_write::remove(&tpm, index, owner).await,
     }
 }

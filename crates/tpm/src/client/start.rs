@@ -1,84 +1,35 @@
 //! Starts the TPM: startup, self-test, identity and active banks.
 
-use super::job::{TpmError, TpmOutput};
-use super::procedure::{CommandWriter, LastResponse, Next};
+use super::job::TpmError;
+use super::procedure::{Response, Tpm};
 use crate::codec::capability::{
     ActiveBanks, CapabilityQuery, GetCapability, IDENTITY_PROPERTIES, MANUFACTURER, TpmIdentity,
 };
-use crate::codec::packet::ResponseParts;
 use crate::codec::response_code::ResponseCode;
 use crate::codec::simple::{SelfTest, Startup};
+use alloc::rc::Rc;
 
-#[derive(Default)]
-pub(crate) struct Start {
-    stage: Stage,
-    pub identity: TpmIdentity,
-    pub banks: ActiveBanks,
-}
+pub(crate) type StartResult = Result<(TpmIdentity, ActiveBanks), TpmError>;
 
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Stage {
-    #[default]
-    Begin,
-    Startup,
-    Test,
-    Identity,
-    Banks,
-}
-
-impl Start {
-    pub(crate) fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
-        let Some(response) = response else {
-            self.stage = Stage::Startup;
-            return out.without_auth(&Startup { is_clear: true });
-        };
-        match self.on_response(response) {
-            Ok(Stage::Test) => out.without_auth(&SelfTest { is_full: true }),
-            Ok(Stage::Identity) => out.without_auth(&GetCapability(CapabilityQuery::Properties {
-                first: MANUFACTURER,
-                count: IDENTITY_PROPERTIES,
-            })),
-            Ok(Stage::Banks) => out.without_auth(&GetCapability(CapabilityQuery::Pcrs)),
-            // The startup is not a job, so the output is ignored.
-            Ok(Stage::Begin | Stage::Startup) => Next::End(Ok(TpmOutput::Extended)),
-            Err(error) => error.into(),
-        }
-    }
-
-    /// Decides on the next stage; `Begin` when everything is known.
-    fn on_response(
-        &mut self,
-        response: Result<ResponseParts<'_>, TpmError>,
-    ) -> Result<Stage, TpmError> {
-        self.stage = match self.stage {
-            Stage::Begin | Stage::Startup => {
-                // The firmware may have started the TPM already.
-                tolerate(response, ResponseCode::INITIALIZE)?;
-                Stage::Test
-            }
-            Stage::Test => {
-                // The test continues in the background; commands that depend on it wait.
-                tolerate(response, ResponseCode::TESTING)?;
-                Stage::Identity
-            }
-            Stage::Identity => {
-                self.identity = TpmIdentity::parse(response?.parameters)?;
-                Stage::Banks
-            }
-            Stage::Banks => {
-                self.banks = ActiveBanks::parse(response?.parameters)?;
-                Stage::Begin
-            }
-        };
-        Ok(self.stage)
-    }
+pub(crate) async fn start(tpm: Rc<Tpm>) -> StartResult {
+    // The firmware may have started the TPM already.
+    let response = tpm.send(&Startup { is_clear: true }).await;
+    tolerate(response, ResponseCode::INITIALIZE)?;
+    // The test continues in the background; commands that depend on it wait.
+    let response = tpm.send(&SelfTest { is_full: true }).await;
+    tolerate(response, ResponseCode::TESTING)?;
+    let query = CapabilityQuery::Properties {
+        first: MANUFACTURER,
+        count: IDENTITY_PROPERTIES,
+    };
+    let response = tpm.send(&GetCapability(query)).await?;
+    let identity = TpmIdentity::parse(response.parts().parameters)?;
+    let response = tpm.send(&GetCapability(CapabilityQuery::Pcrs)).await?;
+    Ok((identity, ActiveBanks::parse(response.parts().parameters)?))
 }
 
 /// Accepts success or this one error code.
-fn tolerate(
-    response: Result<ResponseParts<'_>, TpmError>,
-    tolerated: ResponseCode,
-) -> Result<(), TpmError> {
+fn tolerate(response: Result<Response, TpmError>, tolerated: ResponseCode) -> Result<(), TpmError> {
     match response {
         Ok(_) => Ok(()),
         Err(TpmError::Refused { code, .. }) if code == tolerated => Ok(()),

@@ -3,7 +3,6 @@
 use super::job::TpmError;
 use super::procedure::EncodedCommand;
 use crate::codec::codes::CommandCode;
-use crate::codec::packet::{ResponsePacket, ResponseParts};
 use crate::codec::response_code::ResponseCode;
 use rayos_base::time::Duration;
 
@@ -12,24 +11,10 @@ pub(crate) const RETRIES_MAX: u32 = 16;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(1000);
 
-pub(crate) fn parse_response(
-    pending: EncodedCommand,
-    bytes: &[u8],
-) -> Result<ResponseParts<'_>, TpmError> {
-    let response = ResponsePacket::new_checked(bytes)?;
-    if !response.code.is_success() {
-        return Err(TpmError::Refused {
-            command: pending.code,
-            code: response.code,
-        });
-    }
-    Ok(response.parts(pending.response_handles)?)
-}
-
 /// A self-test that continues in the background is not sent again, which would restart it.
-pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode, retries: u32) -> bool {
+pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode) -> bool {
     let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
-    code.is_transient() && !is_testing && retries < RETRIES_MAX
+    code.is_transient() && !is_testing && pending.retries < RETRIES_MAX
 }
 
 pub(crate) fn retry_delay(retries: u32) -> Duration {
