@@ -73,14 +73,13 @@ fn extended_pcrs_are_read_back_and_lost_on_restart() {
     };
     assert_eq!((report.values[8], report.values[9]), (expected, [0; 32]));
     assert_eq!(rig.tpm.pcr(8), Some(expected));
-    let view = rig.client.view();
-    assert_eq!(view.identity.manufacturer.as_str(), "SIM");
-    assert_eq!(view.identity.vendor.as_str(), "simulated");
-    assert_eq!(view.facts.unwrap().interface, "simulated");
+    assert_eq!(rig.client.identity.manufacturer.as_str(), "SIM");
+    assert_eq!(rig.client.identity.vendor.as_str(), "simulated");
+    assert_eq!(rig.client.facts.unwrap().interface, "simulated");
     rig.tpm.restart();
     // The client must fail once the PCRs have been reset.
     assert!(rig.ask(TpmJob::ReadPcrs).is_err());
-    assert!(matches!(rig.client.view().state, TpmClientState::Failed(_)));
+    assert!(matches!(rig.client.state(), TpmClientState::Failed(_)));
 }
 
 #[test]
@@ -132,7 +131,7 @@ fn it_does_not_pretend_to_quote() {
         sentence,
         "CreatePrimary: the TPM does not support this command (code 0x143)"
     );
-    assert_eq!(rig.client.view().state, TpmClientState::Ready);
+    assert_eq!(rig.client.state(), TpmClientState::Ready);
 }
 
 #[test]
@@ -146,7 +145,7 @@ fn fails_and_stalls_from_the_configured_command() {
             .map(|_| rig.ask(TpmJob::Random { bytes: 8 }))
             .collect();
         assert!(results.last().unwrap().is_err(), "{from}");
-        assert!(matches!(rig.client.view().state, TpmClientState::Failed(_)));
+        assert!(matches!(rig.client.state(), TpmClientState::Failed(_)));
         // Initialisation takes four commands.
         let good = results.iter().filter(|result| result.is_ok()).count() as u64;
         assert_eq!(good, from.saturating_sub(5));

@@ -19,7 +19,7 @@ mod verdict;
 mod view;
 
 pub use job::{Nonce, NvData, PcrReport, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
-pub use view::{Counters, TpmClientState, TpmClientView};
+pub use view::{Counters, TpmClientState};
 
 use crate::codec::bank::BankSet;
 use crate::codec::capability::{ActiveBanks, TpmIdentity};
@@ -83,8 +83,8 @@ enum Exchange {
 
 pub struct TpmClient {
     state: TpmClientState,
-    facts: Option<TpmInfo>,
-    identity: TpmIdentity,
+    pub facts: Option<TpmInfo>,
+    pub identity: TpmIdentity,
     banks: ActiveBanks,
     /// Oldest first.
     queue: Table<(TpmJobId, TpmJob), TPM_JOBS_MAX>,
@@ -97,7 +97,7 @@ pub struct TpmClient {
     done: Option<(TpmJobId, Result<TpmOutput, TpmError>)>,
     tpm: Rc<Tpm>,
     response: Box<[u8]>,
-    counters: Counters,
+    pub counters: Counters,
     /// When to poll the port next.
     port_deadline: Option<Instant>,
     /// Whether `step` has been called; until then it is unknown whether there is a TPM.
@@ -212,18 +212,6 @@ impl TpmClient {
     /// The active banks that this kernel supports.
     pub const fn banks(&self) -> BankSet {
         self.banks.active
-    }
-
-    pub fn view(&self) -> TpmClientView {
-        TpmClientView {
-            state: self.state,
-            facts: self.facts,
-            identity: self.identity.clone(),
-            banks: self.banks,
-            counters: self.counters.clone(),
-            waiting: self.queue.len(),
-            is_busy: self.running.is_some(),
-        }
     }
 
     pub fn usage(&self) -> Usage {

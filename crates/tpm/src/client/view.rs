@@ -1,9 +1,7 @@
-//! A snapshot of the TPM client, for reports.
+//! The state and the counters of the TPM client.
 
 use super::job::TpmError;
-use crate::codec::capability::{ActiveBanks, TpmIdentity};
 use rayos_base::histogram::Histogram;
-use rayos_base::tpm::TpmInfo;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TpmClientState {
@@ -12,17 +10,6 @@ pub enum TpmClientState {
     Ready,
     /// All jobs fail until `TpmClient::restart`.
     Failed(TpmError),
-}
-
-impl TpmClientState {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Absent => "absent",
-            Self::Starting => "starting",
-            Self::Ready => "ready",
-            Self::Failed(_) => "failed",
-        }
-    }
 }
 
 counters! {
@@ -45,15 +32,4 @@ counters! {
         /// Time from sending a TPM command to receiving its response.
         latency: Histogram,
     }
-}
-
-#[derive(Clone, Debug)]
-pub struct TpmClientView {
-    pub state: TpmClientState,
-    pub facts: Option<TpmInfo>,
-    pub identity: TpmIdentity,
-    pub banks: ActiveBanks,
-    pub counters: Counters,
-    pub waiting: usize,
-    pub is_busy: bool,
 }

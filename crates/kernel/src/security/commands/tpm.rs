@@ -48,7 +48,7 @@ const EVENTS_SHOWN: usize = 256;
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let measured = &cx.get::<Security>().measured;
-    let view = measured.tpm();
+    let tpm = measured.tpm();
     let log = measured.log();
     let reason = match measured.root() {
         RootOfTrust::Software(reason) => reason.as_str(),
@@ -59,12 +59,12 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .text("state", measured.state_name())
         .text("registers", measured.root_name())
         .text("reason", reason)
-        .value("interface", known(view.facts.map(|facts| facts.interface)))
-        .value("manufacturer", known(Some(&view.identity.manufacturer)))
-        .value("vendor", known(Some(&view.identity.vendor)))
-        .value("firmware_version", view.identity.firmware_version)
-        .counters(&view.counters)
-        .value("longest_ns", view.counters.latency.longest());
+        .value("interface", known(tpm.facts.map(|facts| facts.interface)))
+        .value("manufacturer", known(Some(&tpm.identity.manufacturer)))
+        .value("vendor", known(Some(&tpm.identity.vendor)))
+        .value("firmware_version", tpm.identity.firmware_version)
+        .counters(&tpm.counters)
+        .value("longest_ns", tpm.counters.latency.longest());
     report
         .fields("event log")
         .count("events", log.len() as u64)

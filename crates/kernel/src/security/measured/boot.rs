@@ -25,9 +25,7 @@ use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
-use rayos_tpm::client::{
-    TpmClient, TpmClientState, TpmClientView, TpmError, TpmJob, TpmJobId, TpmOutput,
-};
+use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::codec::bank::BankDigests;
 
 /// Maximum length of the reason why no TPM is in use.
@@ -571,8 +569,8 @@ impl MeasuredBoot {
         &self.nv_record
     }
 
-    pub fn tpm(&self) -> TpmClientView {
-        self.client.view()
+    pub fn tpm(&self) -> &TpmClient {
+        &self.client
     }
 
     pub fn phases(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {

@@ -65,7 +65,7 @@ fn removing_the_tpm_fails_pending_jobs() {
     let gone = Err(TpmError::Fault(TpmFault::Gone));
     assert_eq!(client.take_done(), Some((ids[0], gone)));
     assert_eq!(client.take_done(), Some((ids[1], Err(TpmError::Absent))));
-    assert_eq!(client.view().state, TpmClientState::Absent);
+    assert_eq!(client.state, TpmClientState::Absent);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn an_endorsement_auth_failure_does_not_blame_the_owner_secret() {
 fn a_running_self_test_is_not_restarted() {
     let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::SelfTest, 0x90a));
     assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
-    assert_eq!(client.view().counters.retries, 0);
+    assert_eq!(client.counters.retries, 0);
 }
 
 #[test]
@@ -126,8 +126,8 @@ fn retries_of_a_busy_tpm_are_bounded() {
         let code = ResponseCode(code);
         let refused = job_result(&mut client, &mut port, TpmJob::ReadPcrs);
         assert_eq!(refused, Err(TpmError::Refused { command, code }));
-        assert_eq!(client.view().counters.retries, u64::from(RETRIES_MAX));
-        assert_eq!(client.view().state, TpmClientState::Ready);
+        assert_eq!(client.counters.retries, u64::from(RETRIES_MAX));
+        assert_eq!(client.state, TpmClientState::Ready);
     }
 }
 
@@ -160,7 +160,7 @@ fn a_tpm_in_failure_mode_or_one_that_was_reset_is_used_no_more() {
     for code in [0x101, 0x100] {
         let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::PcrRead, code));
         let error = job_result(&mut client, &mut port, TpmJob::ReadPcrs).unwrap_err();
-        assert_eq!(client.view().state, TpmClientState::Failed(error));
+        assert_eq!(client.state, TpmClientState::Failed(error));
         let commands = port.commands.len();
         assert_eq!(
             job_result(&mut client, &mut port, extend(8, b"x")),
@@ -199,7 +199,7 @@ fn pcrs_that_change_while_they_are_read_are_read_again_but_not_for_ever() {
     assert!(job_result(&mut client, &mut changing(6), TpmJob::ReadPcrs).is_ok());
     let unstable = job_result(&mut client, &mut changing(255), TpmJob::ReadPcrs);
     assert_eq!(unstable, Err(TpmError::PcrsChanged));
-    assert_eq!(client.view().state, TpmClientState::Ready);
+    assert_eq!(client.state, TpmClientState::Ready);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
         // The client is still in a defined state: the next job completes too.
         let next = run_job(&mut client, &mut port, ended.at, job);
         assert!(next.at <= ended.at + TIMEOUT, "seed {seed}");
-        let state = client.view().state;
+        let state = client.state;
         assert!(matches!(
             state,
             TpmClientState::Ready | TpmClientState::Failed(_)

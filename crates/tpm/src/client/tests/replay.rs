@@ -50,17 +50,22 @@ fn every_job_matches_the_swtpm_recording() {
         message(15),
         "PCR_Extend: the TPM refused the command (code 0x184, handle 1)"
     );
-    let view = client.view();
-    assert_eq!(view.state, TpmClientState::Ready);
-    assert_eq!(view.identity.manufacturer.as_str(), "IBM");
-    assert_eq!(view.identity.vendor.as_str(), "SW   TPM");
-    assert_eq!(view.identity.firmware_version, Some(0x2019_1023_0016_3636));
+    assert_eq!(client.state, TpmClientState::Ready);
+    assert_eq!(client.identity.manufacturer.as_str(), "IBM");
+    assert_eq!(client.identity.vendor.as_str(), "SW   TPM");
     assert_eq!(
-        (view.banks.active.iter().count(), view.banks.unknown),
+        client.identity.firmware_version,
+        Some(0x2019_1023_0016_3636)
+    );
+    assert_eq!(
+        (client.banks.active.iter().count(), client.banks.unknown),
         (4, 0)
     );
     // A key with dictionary attack protection would cost one retried command.
-    assert_eq!((view.counters.retries, view.counters.jobs_failed), (0, 4));
+    assert_eq!(
+        (client.counters.retries, client.counters.jobs_failed),
+        (0, 4)
+    );
 }
 
 #[test]
