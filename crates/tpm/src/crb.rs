@@ -3,10 +3,11 @@
 //! Limits: `ACCESSES_PER_POLL_MAX` register accesses per poll; every phase has a timeout.
 //! Invariants: only buffers inside the mapped registers are accessed; the locality is released after every exchange.
 
+use crate::REGISTERS_ADDRESS;
 use crate::codec::packet::HEADER_BYTES;
-use crate::exchange::{CHUNK_BYTES, Exchange, Flow};
+use crate::exchange::{self, CHUNK_BYTES, Exchange};
 use crate::timing::{TIMEOUT_B, TIMEOUT_C, TIMEOUT_D};
-use crate::transport::Transport;
+use crate::transport::{Transport, TransportPort};
 use rayos_base::registers::Registers;
 use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
@@ -54,8 +55,7 @@ pub(crate) mod status {
 const TYPE_CRB: u32 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
-    Idle,
+pub(crate) enum Phase {
     Claim {
         is_requested: bool,
     },
@@ -86,12 +86,10 @@ struct Window {
     bytes: usize,
 }
 
+type Flow = exchange::Flow<Phase>;
+
 pub(crate) struct Crb<R> {
     registers: R,
-    /// The physical address of the registers, because the device gives buffers as physical
-    /// addresses.
-    base: u64,
-    phase: Phase,
     command: Window,
     response: Window,
     exchange: Exchange,
@@ -99,18 +97,17 @@ pub(crate) struct Crb<R> {
 
 impl<R: Registers> Crb<R> {
     /// `None` if there is no CRB at the registers.
-    pub(crate) fn new(registers: R, base: u64) -> Option<Self> {
+    pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
         let interface = registers.read_u32(register::INTERFACE);
         let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
         let is_present = interface != u32::MAX && interface & 0xf == TYPE_CRB;
-        is_present.then(|| Self {
+        let transport = is_present.then(|| Self {
             registers,
-            base,
-            phase: Phase::Idle,
             command: Window::default(),
             response: Window::default(),
             exchange: Exchange::new("crb", ids, (interface >> 24) as u8),
-        })
+        });
+        transport.map(TransportPort::new)
     }
 
     /// Reads a register; all ones mean that the device is gone.
@@ -125,24 +122,19 @@ impl<R: Registers> Crb<R> {
         self.registers.write_u32(offset, value);
     }
 
-    fn enter(&mut self, phase: Phase) -> Result<Flow, TpmFault> {
-        self.phase = phase;
-        Ok(Flow::Continue)
-    }
-
     fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "locality";
         let state = self.read(register::LOCALITY_STATE)?;
         let is_ours = locality::IS_VALID | locality::IS_ASSIGNED;
         if state & (is_ours | locality::ACTIVE) == is_ours {
             self.exchange.begin(now, TIMEOUT_C);
-            return self.enter(Phase::Prepare {
+            return Ok(Flow::Continue(Phase::Prepare {
                 is_requested: false,
-            });
+            }));
         }
         if !is_requested {
             self.set(register::LOCALITY_CONTROL, locality::REQUEST_ACCESS);
-            return self.enter(Phase::Claim { is_requested: true });
+            return Ok(Flow::Continue(Phase::Claim { is_requested: true }));
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
@@ -151,12 +143,12 @@ impl<R: Registers> Crb<R> {
         let waited_for = "readiness";
         if !is_requested {
             self.set(register::REQUEST, request::COMMAND_READY);
-            return self.enter(Phase::Prepare { is_requested: true });
+            return Ok(Flow::Continue(Phase::Prepare { is_requested: true }));
         }
         let request = self.read(register::REQUEST)?;
         let status = self.checked_status()?;
         if request & request::COMMAND_READY == 0 && status & status::IS_IDLE == 0 {
-            return self.enter(Phase::Locate);
+            return Ok(Flow::Continue(Phase::Locate));
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
@@ -178,7 +170,7 @@ impl<R: Registers> Crb<R> {
         self.response = self.window(RESPONSE_LOW, RESPONSE_HIGH, RESPONSE_BYTES)?;
         let bytes = self.exchange.length;
         match bytes <= self.command.bytes {
-            true => self.enter(Phase::Write { at: 0 }),
+            true => Ok(Flow::Continue(Phase::Write { at: 0 })),
             false => Err(TpmFault::BadCommand { bytes }),
         }
     }
@@ -197,7 +189,8 @@ impl<R: Registers> Crb<R> {
             name: "the address of a buffer",
             value: address,
         };
-        let offset = address.checked_sub(self.base).ok_or(outside)?;
+        // The device gives buffers as physical addresses.
+        let offset = address.checked_sub(REGISTERS_ADDRESS).ok_or(outside)?;
         let offset = usize::try_from(offset).map_err(|_| outside)?;
         let end = offset.checked_add(bytes).ok_or(outside)?;
         let is_inside = offset >= FIRST && end <= self.registers.bytes();
@@ -213,12 +206,12 @@ impl<R: Registers> Crb<R> {
             self.registers.write_u8(self.command.offset + index, *byte);
         }
         if end < self.exchange.length {
-            return self.enter(Phase::Write { at: end });
+            return Ok(Flow::Continue(Phase::Write { at: end }));
         }
         self.set(register::CANCEL, 0);
         self.set(register::START, 1);
         self.exchange.begin(now, self.exchange.duration_max);
-        self.enter(Phase::Execute)
+        Ok(Flow::Continue(Phase::Execute))
     }
 
     fn execute(&mut self, now: Instant) -> Result<Flow, TpmFault> {
@@ -226,14 +219,14 @@ impl<R: Registers> Crb<R> {
         let is_executing = self.read(register::START)? & 1 != 0;
         if !is_executing {
             self.checked_status()?;
-            return self.enter(Phase::Read { at: 0 });
+            return Ok(Flow::Continue(Phase::Read { at: 0 }));
         }
         match self.exchange.wait(now, TpmFault::TimedOut { waited_for }) {
             Ok(flow) => Ok(flow),
             Err(_) => {
                 self.set(register::CANCEL, 1);
                 self.exchange.begin(now, TIMEOUT_B);
-                self.enter(Phase::Cancel)
+                Ok(Flow::Continue(Phase::Cancel))
             }
         }
     }
@@ -250,17 +243,13 @@ impl<R: Registers> Crb<R> {
     }
 
     fn read_response(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        let wanted = match at < HEADER_BYTES {
-            true => HEADER_BYTES,
-            false => self.exchange.declared()?,
-        };
-        let end = wanted.min(at + CHUNK_BYTES);
+        let end = self.exchange.chunk_end(at, CHUNK_BYTES)?;
         for index in at..end {
             let offset = self.response.offset + index;
             self.exchange.message[index] = self.registers.read_u8(offset);
         }
         if end < HEADER_BYTES {
-            return self.enter(Phase::Read { at: end });
+            return Ok(Flow::Continue(Phase::Read { at: end }));
         }
         let declared = self.exchange.declared()?;
         if declared > self.response.bytes {
@@ -269,20 +258,20 @@ impl<R: Registers> Crb<R> {
             });
         }
         if end < declared {
-            return self.enter(Phase::Read { at: end });
+            return Ok(Flow::Continue(Phase::Read { at: end }));
         }
         self.exchange.length = declared;
         self.exchange.begin(now, TIMEOUT_D);
-        self.enter(Phase::GoIdle {
+        Ok(Flow::Continue(Phase::GoIdle {
             is_requested: false,
-        })
+        }))
     }
 
     /// Requests the idle state. A timeout is harmless here, because the response has arrived.
     fn go_idle(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         if !is_requested {
             self.set(register::REQUEST, request::GO_IDLE);
-            return self.enter(Phase::GoIdle { is_requested: true });
+            return Ok(Flow::Continue(Phase::GoIdle { is_requested: true }));
         }
         match self.read(register::REQUEST)? & request::GO_IDLE {
             0 => Ok(Flow::End),
@@ -295,6 +284,8 @@ impl<R: Registers> Crb<R> {
 }
 
 impl<R: Registers> Transport for Crb<R> {
+    type Phase = Phase;
+
     fn exchange(&self) -> &Exchange {
         &self.exchange
     }
@@ -303,19 +294,14 @@ impl<R: Registers> Transport for Crb<R> {
         &mut self.exchange
     }
 
-    fn is_idle(&self) -> bool {
-        self.phase == Phase::Idle
-    }
-
-    fn start_claim(&mut self) {
-        self.phase = Phase::Claim {
+    fn start_claim(&mut self) -> Phase {
+        Phase::Claim {
             is_requested: false,
-        };
+        }
     }
 
-    fn step(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        match self.phase {
-            Phase::Idle => Ok(Flow::Wait),
+    fn step(&mut self, now: Instant, phase: Phase) -> Result<Flow, TpmFault> {
+        match phase {
             Phase::Claim { is_requested } => self.claim(now, is_requested),
             Phase::Prepare { is_requested } => self.prepare(now, is_requested),
             Phase::Locate => self.locate(),
@@ -327,12 +313,11 @@ impl<R: Registers> Transport for Crb<R> {
         }
     }
 
-    fn release(&mut self, result: &Result<(), TpmFault>) {
-        if result.is_err() {
+    fn release(&mut self, failed_in: Option<Phase>) {
+        if failed_in.is_some() {
             self.set(register::CANCEL, 0);
             self.set(register::REQUEST, request::GO_IDLE);
         }
         self.set(register::LOCALITY_CONTROL, locality::RELINQUISH);
-        self.phase = Phase::Idle;
     }
 }

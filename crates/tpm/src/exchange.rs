@@ -5,7 +5,6 @@ use crate::timing::{duration_max, next_poll};
 use alloc::boxed::Box;
 use alloc::vec;
 use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
-use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo};
 
@@ -18,9 +17,9 @@ pub(crate) const STEPS_PER_POLL: usize = 4;
 pub(crate) const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
 
 /// The result of a step.
-pub(crate) enum Flow {
-    /// Continue at once.
-    Continue,
+pub(crate) enum Flow<P> {
+    /// Continue at once, in this phase.
+    Continue(P),
     /// Poll again later.
     Wait,
     /// The response is complete.
@@ -34,8 +33,8 @@ pub(crate) struct Exchange {
     pub duration_max: Duration,
     /// The start and the deadline of the current phase.
     since: Instant,
-    until: Instant,
-    next_poll: Instant,
+    pub until: Instant,
+    pub next_poll: Instant,
     pub facts: TpmInfo,
 }
 
@@ -77,7 +76,7 @@ impl Exchange {
     }
 
     /// Continues to wait, or fails if the phase has timed out.
-    pub(crate) fn wait(&mut self, now: Instant, fault: TpmFault) -> Result<Flow, TpmFault> {
+    pub(crate) fn wait<P>(&mut self, now: Instant, fault: TpmFault) -> Result<Flow<P>, TpmFault> {
         if now >= self.until {
             return Err(fault);
         }
@@ -85,16 +84,13 @@ impl Exchange {
         Ok(Flow::Wait)
     }
 
-    pub(crate) fn on_pause(&mut self, pause: Pause) {
-        pause.postpone(&mut self.until);
-    }
-
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
-        now >= self.next_poll
-    }
-
-    pub(crate) const fn next_poll(&self) -> Instant {
-        self.next_poll
+    /// Where the next read of the response ends: first the header, then as much as that declares.
+    pub(crate) fn chunk_end(&self, at: usize, bytes_max: usize) -> Result<usize, TpmFault> {
+        let wanted = match at < HEADER_BYTES {
+            true => HEADER_BYTES,
+            false => self.declared()?,
+        };
+        Ok(wanted.min(at + bytes_max))
     }
 
     /// The length declared in the response header, which must have been received.

@@ -64,14 +64,8 @@ pub fn open<R: Registers + Send + 'static>(
         Ok(TpmInterface::Crb) if table.control_address != CONTROL_ADDRESS => {
             Err(UNSUPPORTED_ADDRESS)
         }
-        Ok(TpmInterface::Tis) => match tis::Tis::new(registers) {
-            Some(port) => Ok(Box::new(transport::TransportPort(port))),
-            None => Err(NO_RESPONSE),
-        },
-        Ok(TpmInterface::Crb) => match crb::Crb::new(registers, REGISTERS_ADDRESS) {
-            Some(port) => Ok(Box::new(transport::TransportPort(port))),
-            None => Err(NO_RESPONSE),
-        },
+        Ok(TpmInterface::Tis) => Ok(Box::new(tis::Tis::open(registers).ok_or(NO_RESPONSE)?)),
+        Ok(TpmInterface::Crb) => Ok(Box::new(crb::Crb::open(registers).ok_or(NO_RESPONSE)?)),
         Err(other) => Err(other.reason()),
     }
 }

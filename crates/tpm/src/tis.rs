@@ -4,9 +4,9 @@
 //! Invariant: the locality is released after every exchange.
 
 use crate::codec::packet::HEADER_BYTES;
-use crate::exchange::{CHUNK_BYTES, Exchange, Flow};
+use crate::exchange::{self, CHUNK_BYTES, Exchange};
 use crate::timing::{TIMEOUT_A, TIMEOUT_B, TIMEOUT_C};
-use crate::transport::Transport;
+use crate::transport::{Transport, TransportPort};
 use rayos_base::registers::Registers;
 use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
@@ -42,8 +42,7 @@ pub(crate) mod status {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
-    Idle,
+pub(crate) enum Phase {
     /// Requests the locality.
     Claim {
         is_requested: bool,
@@ -64,9 +63,10 @@ enum Phase {
     Check,
 }
 
+type Flow = exchange::Flow<Phase>;
+
 pub(crate) struct Tis<R> {
     registers: R,
-    phase: Phase,
     /// Whether the response has been requested a second time.
     has_retried: bool,
     exchange: Exchange,
@@ -74,16 +74,16 @@ pub(crate) struct Tis<R> {
 
 impl<R: Registers> Tis<R> {
     /// `None` if nothing responds at the registers.
-    pub(crate) fn new(registers: R) -> Option<Self> {
+    pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
         let device_and_vendor = registers.read_u32(register::DEVICE_AND_VENDOR);
         let revision = registers.read_u8(register::REVISION);
         let is_present = !matches!(device_and_vendor, 0 | u32::MAX);
-        is_present.then(|| Self {
+        let transport = is_present.then(|| Self {
             registers,
-            phase: Phase::Idle,
             has_retried: false,
             exchange: Exchange::new("tis", device_and_vendor, revision),
-        })
+        });
+        transport.map(TransportPort::new)
     }
 
     /// The status flags and the burst count.
@@ -103,11 +103,6 @@ impl<R: Registers> Tis<R> {
         self.registers.write_u8(register::STATUS, flag);
     }
 
-    fn enter(&mut self, phase: Phase) -> Result<Flow, TpmFault> {
-        self.phase = phase;
-        Ok(Flow::Continue)
-    }
-
     fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "locality";
         let access = self.registers.read_u8(register::ACCESS);
@@ -117,14 +112,14 @@ impl<R: Registers> Tis<R> {
         let is_valid = access & access::IS_VALID != 0;
         if is_valid && access & access::ACTIVE != 0 {
             self.exchange.begin(now, TIMEOUT_B);
-            return self.enter(Phase::Prepare {
+            return Ok(Flow::Continue(Phase::Prepare {
                 is_requested: false,
-            });
+            }));
         }
         if is_valid && !is_requested {
             self.registers
                 .write_u8(register::ACCESS, access::REQUEST_USE);
-            return self.enter(Phase::Claim { is_requested: true });
+            return Ok(Flow::Continue(Phase::Claim { is_requested: true }));
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
@@ -134,11 +129,11 @@ impl<R: Registers> Tis<R> {
         let (flags, _) = self.status()?;
         if flags & status::COMMAND_READY != 0 {
             self.exchange.begin(now, TIMEOUT_A);
-            return self.enter(Phase::Write { at: 0 });
+            return Ok(Flow::Continue(Phase::Write { at: 0 }));
         }
         if !is_requested {
             self.set_status(status::COMMAND_READY);
-            return self.enter(Phase::Prepare { is_requested: true });
+            return Ok(Flow::Continue(Phase::Prepare { is_requested: true }));
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
@@ -155,7 +150,7 @@ impl<R: Registers> Tis<R> {
             let end = last.min(at + burst.min(CHUNK_BYTES));
             self.put(at..end);
             self.exchange.begin(now, TIMEOUT_A);
-            return self.enter(Phase::Write { at: end });
+            return Ok(Flow::Continue(Phase::Write { at: end }));
         }
         if flags & status::IS_VALID == 0 {
             return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
@@ -168,7 +163,7 @@ impl<R: Registers> Tis<R> {
         }
         self.put(last..last + 1);
         self.exchange.begin(now, TIMEOUT_C);
-        self.enter(Phase::Written)
+        Ok(Flow::Continue(Phase::Written))
     }
 
     fn put(&self, range: core::ops::Range<usize>) {
@@ -189,7 +184,7 @@ impl<R: Registers> Tis<R> {
         }
         self.set_status(status::GO);
         self.exchange.begin(now, self.exchange.duration_max);
-        self.enter(Phase::Execute)
+        Ok(Flow::Continue(Phase::Execute))
     }
 
     fn execute(&mut self, now: Instant) -> Result<Flow, TpmFault> {
@@ -198,7 +193,7 @@ impl<R: Registers> Tis<R> {
         let is_valid = flags & status::IS_VALID != 0;
         if is_valid && flags & status::DATA_AVAILABLE != 0 {
             self.exchange.begin(now, TIMEOUT_A);
-            return self.enter(Phase::Read { at: 0 });
+            return Ok(Flow::Continue(Phase::Read { at: 0 }));
         }
         // The device is ready for the next command, so it has dropped this one.
         if is_valid && flags & status::COMMAND_READY != 0 && !self.has_retried {
@@ -217,21 +212,17 @@ impl<R: Registers> Tis<R> {
         if !is_valid || burst == 0 {
             return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
         }
-        let wanted = match at < HEADER_BYTES {
-            true => HEADER_BYTES,
-            false => self.exchange.declared()?,
-        };
-        let end = wanted.min(at + burst.min(CHUNK_BYTES));
+        let end = self.exchange.chunk_end(at, burst.min(CHUNK_BYTES))?;
         for index in at..end {
             self.exchange.message[index] = self.registers.read_u8(register::FIFO);
         }
         self.exchange.begin(now, TIMEOUT_A);
         if end < HEADER_BYTES || end < self.exchange.declared()? {
-            return self.enter(Phase::Read { at: end });
+            return Ok(Flow::Continue(Phase::Read { at: end }));
         }
         self.exchange.length = end;
         self.exchange.begin(now, TIMEOUT_C);
-        self.enter(Phase::Check)
+        Ok(Flow::Continue(Phase::Check))
     }
 
     /// Requests a truncated response once more.
@@ -242,7 +233,7 @@ impl<R: Registers> Tis<R> {
         self.has_retried = true;
         self.set_status(status::RESPONSE_RETRY);
         self.exchange.begin(now, TIMEOUT_C);
-        self.enter(Phase::Execute)
+        Ok(Flow::Continue(Phase::Execute))
     }
 
     fn check(&mut self, now: Instant) -> Result<Flow, TpmFault> {
@@ -261,6 +252,8 @@ impl<R: Registers> Tis<R> {
 }
 
 impl<R: Registers> Transport for Tis<R> {
+    type Phase = Phase;
+
     fn exchange(&self) -> &Exchange {
         &self.exchange
     }
@@ -269,20 +262,15 @@ impl<R: Registers> Transport for Tis<R> {
         &mut self.exchange
     }
 
-    fn is_idle(&self) -> bool {
-        self.phase == Phase::Idle
-    }
-
-    fn start_claim(&mut self) {
+    fn start_claim(&mut self) -> Phase {
         self.has_retried = false;
-        self.phase = Phase::Claim {
+        Phase::Claim {
             is_requested: false,
-        };
+        }
     }
 
-    fn step(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        match self.phase {
-            Phase::Idle => Ok(Flow::Wait),
+    fn step(&mut self, now: Instant, phase: Phase) -> Result<Flow, TpmFault> {
+        match phase {
             Phase::Claim { is_requested } => self.claim(now, is_requested),
             Phase::Prepare { is_requested } => self.prepare(now, is_requested),
             Phase::Write { at } => self.write(now, at),
@@ -293,12 +281,11 @@ impl<R: Registers> Transport for Tis<R> {
         }
     }
 
-    fn release(&mut self, result: &Result<(), TpmFault>) {
-        if self.phase == Phase::Execute && result.is_err() {
+    fn release(&mut self, failed_in: Option<Phase>) {
+        if failed_in == Some(Phase::Execute) {
             self.registers.write_u8(register::CANCEL, status::CANCEL);
         }
         self.set_status(status::COMMAND_READY);
         self.registers.write_u8(register::ACCESS, access::ACTIVE);
-        self.phase = Phase::Idle;
     }
 }

@@ -8,56 +8,74 @@ use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 
 /// The phases that a transport implements.
 pub(crate) trait Transport {
+    type Phase: Copy;
+
     fn exchange(&self) -> &Exchange;
     fn exchange_mut(&mut self) -> &mut Exchange;
-    fn is_idle(&self) -> bool;
-    /// Enters the first phase, which requests the locality.
-    fn start_claim(&mut self);
-    fn step(&mut self, now: Instant) -> Result<Flow, TpmFault>;
+    /// Returns the first phase, which requests the locality.
+    fn start_claim(&mut self) -> Self::Phase;
+    fn step(&mut self, now: Instant, phase: Self::Phase) -> Result<Flow<Self::Phase>, TpmFault>;
     /// Leaves the device idle and releases the locality.
-    fn release(&mut self, result: &Result<(), TpmFault>);
+    fn release(&mut self, failed_in: Option<Self::Phase>);
 }
 
 /// Runs commands over a transport.
-pub(crate) struct TransportPort<T>(pub T);
+pub(crate) struct TransportPort<T: Transport> {
+    transport: T,
+    /// `None` while idle.
+    phase: Option<T::Phase>,
+}
+
+impl<T: Transport> TransportPort<T> {
+    pub(crate) const fn new(transport: T) -> Self {
+        Self {
+            transport,
+            phase: None,
+        }
+    }
+}
 
 impl<T: Transport> TpmPort for TransportPort<T> {
     fn info(&self) -> TpmInfo {
-        self.0.exchange().facts
+        self.transport.exchange().facts
     }
 
     fn send(&mut self, now: Instant, command: &[u8]) -> Result<(), TpmFault> {
-        if !self.0.is_idle() {
+        if self.phase.is_some() {
             return Err(TpmFault::Busy);
         }
-        self.0.exchange_mut().take_command(command)?;
-        self.0.exchange_mut().begin(now, TIMEOUT_A);
-        self.0.start_claim();
+        self.transport.exchange_mut().take_command(command)?;
+        self.transport.exchange_mut().begin(now, TIMEOUT_A);
+        self.phase = Some(self.transport.start_claim());
         Ok(())
     }
 
     fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>> {
-        if self.0.is_idle() || !self.0.exchange().is_due(now) {
+        if now < self.next_deadline(now)? {
             return None;
         }
         for _ in 0..STEPS_PER_POLL {
-            let result = match self.0.step(now) {
-                Ok(Flow::Continue) => continue,
+            let result = match self.transport.step(now, self.phase?) {
+                Ok(Flow::Continue(phase)) => {
+                    self.phase = Some(phase);
+                    continue;
+                }
                 Ok(Flow::Wait) => return None,
                 Ok(Flow::End) => Ok(()),
                 Err(fault) => Err(fault),
             };
-            self.0.release(&result);
-            return Some(self.0.exchange_mut().end(result, response));
+            let failed_in = self.phase.take().filter(|_| result.is_err());
+            self.transport.release(failed_in);
+            return Some(self.transport.exchange_mut().end(result, response));
         }
         None
     }
 
     fn on_pause(&mut self, pause: Pause) {
-        self.0.exchange_mut().on_pause(pause);
+        pause.postpone(&mut self.transport.exchange_mut().until);
     }
 
     fn next_deadline(&self, _: Instant) -> Option<Instant> {
-        (!self.0.is_idle()).then(|| self.0.exchange().next_poll())
+        self.phase.map(|_| self.transport.exchange().next_poll)
     }
 }

@@ -3,10 +3,8 @@
 use super::crb_model::{self, CrbModel};
 use super::tis_model::{self, TisModel};
 use super::{command, run};
-use crate::REGISTERS_ADDRESS;
 use crate::crb::Crb;
 use crate::tis::Tis;
-use crate::transport::TransportPort;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 
@@ -33,7 +31,7 @@ fn fuzz(mut one: impl FnMut(u64, u64, Instant, &[u8]) -> (Duration, bool)) {
 fn every_tis_command_ends_despite_random_registers() {
     fuzz(|seed, rate, now, command| {
         let model = TisModel::new(tis_model::Defect::None, seed);
-        let mut port = Tis::new(model.clone()).map(TransportPort).unwrap();
+        let mut port = Tis::open(model.clone()).unwrap();
         model.set_defect(tis_model::Defect::Random(rate));
         let run = run(&mut port, &model, now, command);
         (run.took, run.result.is_ok())
@@ -44,9 +42,7 @@ fn every_tis_command_ends_despite_random_registers() {
 fn every_crb_command_ends_despite_random_registers() {
     fuzz(|seed, rate, now, command| {
         let model = CrbModel::new(crb_model::Defect::None, seed);
-        let mut port = Crb::new(model.clone(), REGISTERS_ADDRESS)
-            .map(TransportPort)
-            .unwrap();
+        let mut port = Crb::open(model.clone()).unwrap();
         model.set_defect(crb_model::Defect::Random(rate));
         let run = run(&mut port, &model, now, command);
         (run.took, run.result.is_ok())
@@ -57,7 +53,7 @@ fn every_crb_command_ends_despite_random_registers() {
 fn after_random_registers_a_correct_device_is_used_again() {
     for seed in 0..200 {
         let model = TisModel::new(tis_model::Defect::None, seed);
-        let mut port = Tis::new(model.clone()).map(TransportPort).unwrap();
+        let mut port = Tis::open(model.clone()).unwrap();
         let command = command(40);
         for _ in 0..7 {
             model.set_defect(tis_model::Defect::Random(3));

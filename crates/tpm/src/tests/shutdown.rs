@@ -4,10 +4,9 @@ use super::crb_model::{self, CrbModel};
 use super::tis_model::{self, TisModel};
 use super::{Model, command};
 use crate::crb::Crb;
+use crate::shut_down;
 use crate::shutdown::SHUTDOWN_TIMEOUT;
 use crate::tis::Tis;
-use crate::transport::TransportPort;
-use crate::{REGISTERS_ADDRESS, shut_down};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::TpmPort;
 use std::boxed::Box;
@@ -32,10 +31,7 @@ fn both(
     crb_defect: crb_model::Defect,
 ) -> [(Box<dyn TpmPort>, Box<dyn Model>); 2] {
     let (tis, crb) = (TisModel::new(tis_defect, 1), CrbModel::new(crb_defect, 1));
-    let (tis_port, crb_port) = (
-        Tis::new(tis.clone()).map(TransportPort),
-        Crb::new(crb.clone(), REGISTERS_ADDRESS).map(TransportPort),
-    );
+    let (tis_port, crb_port) = (Tis::open(tis.clone()), Crb::open(crb.clone()));
     [
         (Box::new(tis_port.unwrap()), Box::new(tis)),
         (Box::new(crb_port.unwrap()), Box::new(crb)),

@@ -17,15 +17,13 @@ const TIMEOUT: Duration = Duration::from_millis(8_000);
 
 fn tis() -> (TisModel, TransportPort<Tis<TisModel>>) {
     let model = TisModel::new(tis_model::Defect::None, 1);
-    let port = Tis::new(model.clone()).map(TransportPort).unwrap();
+    let port = Tis::open(model.clone()).unwrap();
     (model, port)
 }
 
 fn crb() -> (CrbModel, TransportPort<Crb<CrbModel>>) {
     let model = CrbModel::new(crb_model::Defect::None, 1);
-    let port = Crb::new(model.clone(), REGISTERS_ADDRESS)
-        .map(TransportPort)
-        .unwrap();
+    let port = Crb::open(model.clone()).unwrap();
     (model, port)
 }
 
@@ -48,7 +46,7 @@ fn commands_and_responses_of_every_length_arrive_intact() {
 #[test]
 fn a_command_times_out_later_by_the_length_of_a_pause() {
     let model = TisModel::new(tis_model::Defect::NeverResponds, 1);
-    let mut port = Tis::new(model.clone()).map(TransportPort).unwrap();
+    let mut port = Tis::open(model.clone()).unwrap();
     let usual = run(&mut port, &model, START, &command(20)).took;
     let (mut now, length) = (START + usual, Duration::from_secs(60));
     let (start, mut pause_at) = (now, Some(now + Duration::from_secs(1)));
@@ -256,7 +254,7 @@ fn an_idle_poll_accesses_no_register() {
 #[test]
 fn an_absent_device_is_not_opened() {
     let model = TisModel::new(tis_model::Defect::Vanishes(0), 1);
-    assert!(Tis::new(model).is_none());
+    assert!(Tis::open(model).is_none());
     let model = CrbModel::new(crb_model::Defect::Vanishes(0), 1);
-    assert!(Crb::new(model, REGISTERS_ADDRESS).is_none());
+    assert!(Crb::open(model).is_none());
 }
