@@ -1,9 +1,10 @@
-//! Parses command options such as `--weight 2`.
+//! Parses command options such as `--weight 2` and `mem=64M`.
 
 use crate::failure::{Failure, shown};
 
 /// An option: its name, a description of its value, and a setter.
 pub struct Choice<T> {
+    /// Ends with `=` if the value follows in the same word.
     pub name: &'static str,
     /// Empty for a flag, which has no value.
     pub expected: &'static str,
@@ -17,32 +18,26 @@ pub fn read<T>(
     settings: &mut T,
 ) -> Result<(), Failure> {
     let mut arguments = arguments.iter();
-    while let Some(name) = arguments.next() {
-        let Some(choice) = choices
-            .iter()
-            .copied()
-            .flatten()
-            .find(|choice| choice.name == *name)
-        else {
-            let names: alloc::vec::Vec<_> = choices
-                .iter()
-                .copied()
-                .flatten()
-                .map(|choice| choice.name)
-                .collect();
+    let choices = choices.iter().copied().flatten();
+    while let Some(word) = arguments.next() {
+        let (name, attached) = split(word);
+        let Some(choice) = choices.clone().find(|choice| choice.name == name) else {
+            let names: alloc::vec::Vec<_> = choices.map(|choice| choice.name).collect();
             return Err(Failure::malformed(format_args!(
                 "unexpected \"{}\"; options are {}",
-                shown(name),
+                shown(word),
                 names.join(", ")
             )));
         };
         let value = match choice.expected {
             "" => Some(&""),
+            _ if name.ends_with('=') => (!attached.is_empty()).then_some(&attached),
             _ => arguments.next(),
         };
         let value =
             value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
         (choice.set)(settings, value).ok_or_else(|| {
+            let name = name.trim_end_matches(['>', '=']);
             let (value, expected) = (shown(value), choice.expected);
             Failure::malformed(format_args!(
                 "invalid {name} \"{value}\"; expected {expected}"
@@ -67,6 +62,24 @@ pub fn complete_options<T>(
     if !arguments.last().is_some_and(is_name) {
         choices.for_each(|choice| offer(choice.name));
     }
+}
+
+/// Like [`complete_options`], but omits the options that were already given.
+pub fn complete_unused<T>(
+    arguments: &[&str],
+    choices: &[&[Choice<T>]],
+    offer: &mut dyn FnMut(&'static str),
+) {
+    complete_options(arguments, choices, &mut |name| {
+        if !arguments.iter().any(|word| split(word).0 == name) {
+            offer(name);
+        }
+    });
+}
+
+/// Splits `mem=64M` into `mem=` and `64M`. A word without `=` is only a name.
+pub fn split(word: &str) -> (&str, &str) {
+    word.split_at(word.find('=').map_or(word.len(), |at| at + 1))
 }
 
 /// Defines options, each by name, expected value and setter; `?` in the setter rejects the value.

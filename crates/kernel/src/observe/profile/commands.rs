@@ -11,6 +11,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::options::{self, Choice};
 use rayos_base::profiler::Profiler;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
@@ -129,11 +130,15 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
+/// The sampling rate and the duration.
+const OPTIONS: &[Choice<(u64, Option<Duration>)>] = choices! { it, word;
+    "--rate" "1 to 1000 samples a second" =>
+        it.0 = word.trim_end_matches("Hz").parse().ok().filter(|hz| (1..=RATE_MAX).contains(hz))?;
+    "--for" "a number with a unit, such as 10s" => it.1 = Some(parse_duration(word).filter(|it| *it > Duration::ZERO)?);
+};
+
 fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if arguments.len().is_multiple_of(2) {
-        let options = ["--rate", "--for"].into_iter();
-        options.filter(|it| !arguments.contains(it)).for_each(offer);
-    }
+    options::complete_unused(arguments, &[OPTIONS], offer);
 }
 
 fn start(
@@ -142,38 +147,9 @@ fn start(
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     profiler(cx)?;
-    let (mut rate, mut duration) = (RATE_DEFAULT, None);
-    for option in call.arguments.chunks(2) {
-        match option {
-            ["--rate", hz] => {
-                let number = hz.trim_end_matches("Hz").parse().ok();
-                rate = number
-                    .filter(|hz| (1..=RATE_MAX).contains(hz))
-                    .ok_or_else(|| {
-                        Failure::malformed(format_args!(
-                            "invalid rate \"{}\"; expected 1 to {RATE_MAX} samples a second",
-                            shown(hz)
-                        ))
-                    })?;
-            }
-            ["--for", time] => {
-                let span = parse_duration(time).filter(|it| *it > Duration::ZERO);
-                duration = Some(span.ok_or_else(|| {
-                    Failure::malformed(format_args!(
-                        "invalid time \"{}\"; expected a number with a unit, such as 10s",
-                        shown(time)
-                    ))
-                })?);
-            }
-            [word, ..] => {
-                return Err(Failure::malformed(format_args!(
-                    "unexpected argument \"{}\"; options are --rate HZ and --for TIME",
-                    shown(word)
-                )));
-            }
-            [] => {}
-        }
-    }
+    let mut settings = (RATE_DEFAULT, None);
+    options::read(call.arguments, &[OPTIONS], &mut settings)?;
+    let (rate, duration) = settings;
     cx.with(|profiles: &mut Profiles, cx| profiles.start(cx, rate, duration, None));
     report.text("").line("started; see profile hotspots");
     Ok(CommandOutcome::Done)

@@ -2,14 +2,16 @@
 
 use super::entry::AuditEntry;
 use super::vocabulary::{Kind, Level, Outcome, Verb};
-use core::fmt;
+use alloc::string::String;
+use rayos_base::failure::Failure;
+use rayos_base::options::{self, Choice};
 use rayos_base::quantity::parse_duration;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 
 /// An entry matches when all given clauses match.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct AuditFilter<'a> {
+#[derive(Debug, Default)]
+pub struct AuditFilter {
     pub kind: Option<Kind>,
     pub level: Option<Level>,
     pub level_min: Option<Level>,
@@ -19,7 +21,7 @@ pub struct AuditFilter<'a> {
     /// The maximum age.
     pub since: Option<Duration>,
     /// A case-insensitive substring of the object or text.
-    pub text: Option<&'a str>,
+    pub text: Option<String>,
 }
 
 /// Clauses offered by tab completion.
@@ -43,66 +45,22 @@ pub const OFFERED: &[&str] = &[
     "since=10m",
 ];
 
-/// Why a clause is invalid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FilterError {
-    InvalidClause,
-    /// The value must be one of these.
-    NotOneOf(&'static [&'static str]),
-    InvalidSubject,
-    InvalidDuration,
-}
+const CLAUSES: &[Choice<AuditFilter>] = choices! { it, word;
+    "kind=" Kind::ONE_OF => it.kind = Some(Kind::parse(word)?);
+    "level=" Level::ONE_OF => it.level = Some(Level::parse(word)?);
+    "level>=" Level::ONE_OF => it.level_min = Some(Level::parse(word)?);
+    "subject=" "kernel, a console, tenant-NUMBER, ssh, api or visitor" => it.subject = Some(Subject::parse(word)?);
+    "verb=" Verb::ONE_OF => it.verb = Some(Verb::parse(word)?);
+    "outcome=" Outcome::ONE_OF => it.outcome = Some(Outcome::parse(word)?);
+    "since=" "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);
+    "text=" "a substring" => it.text = Some(word.into());
+};
 
-impl fmt::Display for FilterError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InvalidClause => f.write_str(
-                "use kind=, level=, level>=, subject=, verb=, outcome=, since= or text= with a value",
-            ),
-            Self::NotOneOf(names) => {
-                f.write_str("the value must be one of ")?;
-                for (index, name) in names.iter().enumerate() {
-                    let comma = if index > 0 { ", " } else { "" };
-                    write!(f, "{comma}{name}")?;
-                }
-                Ok(())
-            }
-            Self::InvalidSubject => f.write_str(
-                "the value must be kernel, a console, tenant-NUMBER, ssh, api or visitor",
-            ),
-            Self::InvalidDuration => f.write_str("the value must be a number with s, m, h or d, such as 10m"),
-        }
-    }
-}
-
-impl<'a> AuditFilter<'a> {
-    /// Parses clauses; an error includes the offending clause.
-    pub fn parse(clauses: &[&'a str]) -> Result<Self, (&'a str, FilterError)> {
+impl AuditFilter {
+    pub fn parse(clauses: &[&str]) -> Result<Self, Failure> {
         let mut filter = Self::default();
-        for clause in clauses {
-            filter.add(clause).map_err(|error| (*clause, error))?;
-        }
+        options::read(clauses, &[CLAUSES], &mut filter)?;
         Ok(filter)
-    }
-
-    fn add(&mut self, clause: &'a str) -> Result<(), FilterError> {
-        let (key, value) = clause.split_once('=').ok_or(FilterError::InvalidClause)?;
-        match key {
-            "kind" => self.kind = Some(one_of(Kind::parse(value), Kind::NAMES)?),
-            "level" => self.level = Some(one_of(Level::parse(value), Level::NAMES)?),
-            "level>" => self.level_min = Some(one_of(Level::parse(value), Level::NAMES)?),
-            "verb" => self.verb = Some(one_of(Verb::parse(value), Verb::NAMES)?),
-            "outcome" => self.outcome = Some(one_of(Outcome::parse(value), Outcome::NAMES)?),
-            "subject" => {
-                self.subject = Some(Subject::parse(value).ok_or(FilterError::InvalidSubject)?);
-            }
-            "since" => {
-                self.since = Some(parse_duration(value).ok_or(FilterError::InvalidDuration)?)
-            }
-            "text" if !value.is_empty() => self.text = Some(value),
-            _ => return Err(FilterError::InvalidClause),
-        }
-        Ok(())
     }
 
     pub fn matches(&self, now: Instant, entry: &AuditEntry) -> bool {
@@ -119,12 +77,8 @@ impl<'a> AuditFilter<'a> {
             && is(self.verb, entry.verb)
             && is(self.outcome, entry.outcome)
             && self.since.is_none_or(|since| now.since(entry.at) <= since)
-            && self.text.is_none_or(has)
+            && self.text.as_deref().is_none_or(has)
     }
-}
-
-fn one_of<T>(found: Option<T>, names: &'static [&'static str]) -> Result<T, FilterError> {
-    found.ok_or(FilterError::NotOneOf(names))
 }
 
 /// Ignores the case of ASCII letters.

@@ -34,7 +34,7 @@ pub use chain::{AuditChain, SealedEntry};
 pub use entry::{AuditEntry, AuditObject, AuditText, ChainLink};
 pub use event::TrailEvent;
 pub use export::{BaseLine, EntryLine, HeadLine};
-pub use filter::{AuditFilter, FilterError, OFFERED as FILTERS_OFFERED};
+pub use filter::{AuditFilter, OFFERED as FILTERS_OFFERED};
 pub use tamper::Tamper;
 pub use verification::{
     IntactChain, LIMIT as VERIFY_LIMIT, VERIFY_PERIOD, Verification, VerificationResult,

@@ -12,6 +12,8 @@ macro_rules! words {
             pub const ALL: &'static [Self] = &[ $( Self::$word, )+ ];
             /// In the order of `ALL`.
             pub const NAMES: &'static [&'static str] = &[ $( $name, )+ ];
+            /// The names, for error messages.
+            pub const ONE_OF: &'static str = concat!("one of:", $( " ", $name, )+);
 
             pub const fn name(self) -> &'static str {
                 Self::NAMES[self as usize]

@@ -51,9 +51,7 @@ fn tail(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
 }
 
 fn filter(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let filter = AuditFilter::parse(call.arguments).map_err(|(word, error)| {
-        Failure::malformed(format_args!("invalid filter \"{}\"; {error}", shown(word)))
-    })?;
+    let filter = AuditFilter::parse(call.arguments)?;
     let now = cx.now();
     let chain = cx.get::<Security>().audit.chain();
     let matching = || {

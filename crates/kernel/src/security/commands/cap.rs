@@ -1,6 +1,6 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
-use super::cap_arguments::{parse_capabilities, parse_grant, parse_subject};
+use super::cap_arguments::{CONSTRAINT, parse_capabilities, parse_grant, parse_subject};
 use crate::security::Security;
 use crate::subsystem::*;
 use rayos_base::capability::{
@@ -38,7 +38,7 @@ pub const ROWS: CommandTable = &[command(
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITIES", ArgumentKind::Text),
             required("TTL", ArgumentKind::Text),
-            any_number_of("CONSTRAINT", ArgumentKind::Text),
+            any_number_of("CONSTRAINT", CONSTRAINT),
         ]
             "grant capabilities with a time to live", ADMINISTER, change(grant);
         "delegate" [
@@ -46,7 +46,7 @@ pub const ROWS: CommandTable = &[command(
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITIES", ArgumentKind::Text),
             required("TTL", ArgumentKind::Text),
-            any_number_of("CONSTRAINT", ArgumentKind::Text),
+            any_number_of("CONSTRAINT", CONSTRAINT),
         ]
             "delegate a part of a grant or delegation on behalf of its holder",
             ADMINISTER, change(delegate);

@@ -1,8 +1,9 @@
 //! Parses the arguments of `cap`: subjects, capabilities, constraints.
 
 use crate::subsystem::*;
-use core::num::{NonZeroU32, NonZeroU64};
+use core::num::NonZeroU64;
 use rayos_base::capability::{Capability, CapabilitySet, Constraints, GrantRequest, PortRange};
+use rayos_base::options::{self, Choice};
 use rayos_base::quantity::{Quantity, parse_duration};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
@@ -61,48 +62,22 @@ fn parse_ttl(word: &str) -> ParseResult<Duration> {
     parse_duration(word).ok_or_else(|| invalid("time to live", word, usage))
 }
 
+const CONSTRAINTS: &[Choice<Constraints>] = choices! { it, word;
+    "ports=" "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
+    "bandwidth=" "bytes per second above 0, such as 1MiB" =>
+        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.whole()?)?);
+    "concurrency=" "a number above 0" => it.concurrency = Some(word.parse().ok()?);
+};
+
+pub const CONSTRAINT: ArgumentKind =
+    ArgumentKind::Phrase(|words, offer| options::complete_unused(words, &[CONSTRAINTS], offer));
+
 fn parse_constraints(arguments: &[&str]) -> ParseResult<Constraints> {
     let mut constraints = Constraints::NONE;
-    for word in arguments {
-        let (name, value) = word.split_once('=').unwrap_or((word, ""));
-        let is_repeated = match name {
-            "ports" => {
-                let ports = parse_ports(value).ok_or_else(|| {
-                    invalid("port range", word, "use ports=PORT or ports=FIRST-LAST")
-                })?;
-                constraints.ports.replace(ports).is_some()
-            }
-            "bandwidth" => {
-                let rate = Quantity::parse(value, Unit::Bytes).and_then(Quantity::whole);
-                let rate = rate.and_then(NonZeroU64::new).ok_or_else(|| {
-                    invalid(
-                        "bandwidth",
-                        word,
-                        "use bytes per second above 0, such as bandwidth=1MiB",
-                    )
-                })?;
-                constraints.bandwidth_bytes_per_s.replace(rate).is_some()
-            }
-            "concurrency" => {
-                let max = value.parse().ok().and_then(NonZeroU32::new);
-                let max = max.ok_or_else(|| {
-                    invalid(
-                        "concurrency",
-                        word,
-                        "use a number above 0, such as concurrency=4",
-                    )
-                })?;
-                constraints.concurrency.replace(max).is_some()
-            }
-            _ => {
-                return Err(invalid(
-                    "constraint",
-                    word,
-                    "use ports=FIRST-LAST, bandwidth=BYTES or concurrency=NUMBER",
-                ));
-            }
-        };
-        if is_repeated {
+    options::read(arguments, &[CONSTRAINTS], &mut constraints)?;
+    for (index, word) in arguments.iter().enumerate() {
+        let (name, _) = options::split(word);
+        if arguments[..index].iter().any(|it| it.starts_with(name)) {
             return Err(invalid(
                 "constraint",
                 word,

@@ -52,7 +52,8 @@ pub fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
 
 fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
     vm::settings::OPTIONS
-        .into_iter()
+        .iter()
+        .map(|option| option.name)
         .chain(OPTIONS)
         .for_each(offer);
 }

@@ -13,6 +13,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::channel;
+use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
@@ -68,9 +69,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    let given = |option: &&str| arguments.iter().any(|word| word.starts_with(option));
-    let options = OPTIONS.into_iter();
-    options.filter(|option| !given(option)).for_each(offer);
+    options::complete_unused(arguments, &[OPTIONS], offer);
 }
 
 fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

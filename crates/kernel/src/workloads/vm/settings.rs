@@ -7,8 +7,10 @@ use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::Display;
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::failure::{Failure, shown};
+use rayos_base::options::{self, Choice};
 use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
@@ -19,10 +21,19 @@ const MEMORY_MIN: usize = 8 << 20;
 const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
-pub const OPTIONS: [&str; 11] = [
-    "kernel=", "initrd=", "mem=", "cpus=", "disk=", "net=", "mac=", "display=", "zone=", "parent=",
-    "cmdline=",
-];
+pub const OPTIONS: &[Choice<VmSettings>] = choices! { it, word;
+    "kernel=" "a file" => it.kernel = word.into();
+    "initrd=" "a file" => it.initrd = word.into();
+    "mem=" "a size from 8M to 3G" => it.memory_bytes = parse_memory(word)?;
+    "cpus=" "1 to 8" => it.processors = word.parse().ok().filter(|it| (1..=PROCESSORS_MAX).contains(it))?;
+    "disk=" "a volume" => it.volume = word.into();
+    "net=" "a network port" => it.port = word.into();
+    "mac=" "a unicast MAC address" => it.mac = Some(parse_mac(word)?);
+    "display=" "WIDTHxHEIGHT, each from 64 to 2048" => it.display = Some(parse_display(word)?);
+    "zone=" "a zone" => it.parent = word.into();
+    "parent=" "a virtual machine" => it.parent = word.into();
+    "cmdline=" "at most 2047 bytes" => it.command_line = (word.len() <= COMMAND_LINE_MAX).then(|| word.into())?;
+};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VmSettings {
@@ -68,6 +79,24 @@ pub fn parse_size(word: &str) -> Option<usize> {
         .checked_mul(unit)
 }
 
+fn parse_memory(word: &str) -> Option<usize> {
+    let bytes = parse_size(word)? / PAGE_BYTES * PAGE_BYTES;
+    (MEMORY_MIN..=BYTES_MAX).contains(&bytes).then_some(bytes)
+}
+
+fn parse_mac(word: &str) -> Option<[u8; 6]> {
+    let mut address = [0; 6];
+    let is_complete = parse_hex(&word.replace(':', ""), &mut address)?.len() == 6;
+    (is_complete && address[0] & 1 == 0).then_some(address)
+}
+
+fn parse_display(word: &str) -> Option<(u16, u16)> {
+    let sides = 64..=SIDE_MAX as u16;
+    let side = |word: &str| word.parse().ok().filter(|it| sides.contains(it));
+    let (width, height) = word.split_once('x')?;
+    Some((side(width)?, side(height)?))
+}
+
 impl VmSettings {
     pub fn parse(name: &str, options: &[impl AsRef<str>]) -> Result<Self, Failure> {
         let mut settings = Self {
@@ -86,9 +115,7 @@ impl VmSettings {
             options: Vec::new(),
         };
         for word in options.iter().map(AsRef::as_ref) {
-            settings.set(word).ok_or_else(|| {
-                Failure::malformed(format_args!("invalid \"{}\"; see help vm", shown(word)))
-            })?;
+            settings.set(word)?;
         }
         if settings.kernel.is_empty() {
             return Err(Failure::malformed(format_args!(
@@ -110,53 +137,35 @@ impl VmSettings {
 
     /// Assigns a random, locally administered MAC address.
     pub fn assign_mac(&mut self, random: [u8; 4]) {
-        self.set(&format!("mac=5259{}", Hex(&random)));
+        let mut mac = [0x52, 0x59, 0, 0, 0, 0];
+        mac[2..].copy_from_slice(&random);
+        self.mac = Some(mac);
+        self.record("mac=", Hex(&mac));
     }
 
-    pub fn set(&mut self, word: &str) -> Option<()> {
-        let (key, value) = word
-            .split_once('=')
-            .filter(|(_, value)| !value.is_empty())?;
-        match key {
-            "kernel" => self.kernel = value.into(),
-            "initrd" => self.initrd = value.into(),
-            "disk" => self.volume = value.into(),
-            "net" => self.port = value.into(),
-            "cmdline" if value.len() <= COMMAND_LINE_MAX => self.command_line = value.into(),
-            "cpus" => {
-                self.processors = value
-                    .parse()
-                    .ok()
-                    .filter(|it| (1..=PROCESSORS_MAX).contains(it))?
-            }
-            "parent" => self.parent = value.into(),
-            "zone" => return self.set(&format!("parent={value}")),
-            "mac" => {
-                let address: [u8; 6] = parse_hex(&value.replace(':', ""), &mut [0; 6])?
-                    .try_into()
-                    .ok()?;
-                self.mac = Some((address[0] & 1 == 0).then_some(address)?);
-            }
-            "display" => {
-                let side = |word: &str| {
-                    word.parse()
-                        .ok()
-                        .filter(|it| (64..=SIDE_MAX as u16).contains(it))
-                };
-                let (width, height) = value.split_once('x')?;
-                self.display = Some((side(width)?, side(height)?));
-            }
-            "mem" => {
-                let bytes = parse_size(value)?;
-                self.memory_bytes = Some(bytes / PAGE_BYTES * PAGE_BYTES)
-                    .filter(|it| (MEMORY_MIN..=BYTES_MAX).contains(it))?;
-            }
-            _ => return None,
+    pub fn set_parent(&mut self, parent: &str) {
+        self.parent = parent.into();
+        self.record("parent=", parent);
+    }
+
+    pub fn set_volume(&mut self, volume: &str) {
+        self.volume = volume.into();
+        self.record("disk=", volume);
+    }
+
+    pub fn set(&mut self, word: &str) -> Result<(), Failure> {
+        options::read(&[word], &[OPTIONS], self)?;
+        match options::split(word) {
+            ("zone=", zone) => self.record("parent=", zone),
+            (name, value) => self.record(name, value),
         }
-        self.options
-            .retain(|it| !it.starts_with(&word[..=key.len()]));
-        self.options.push(word.into());
-        Some(())
+        Ok(())
+    }
+
+    /// Replaces an option in `options`.
+    fn record(&mut self, name: &str, value: impl Display) {
+        self.options.retain(|it| !it.starts_with(name));
+        self.options.push(format!("{name}{value}"));
     }
 }
 

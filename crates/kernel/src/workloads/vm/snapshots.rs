@@ -11,9 +11,9 @@ use super::settings::{VmSettings, parse_name};
 use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::storage::commands::files::is_ready;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
-use alloc::format;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
+use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
@@ -47,15 +47,12 @@ pub fn clone(
         ..claim.settings.clone()
     };
     settings.assign_mac(kernel.seed());
-    settings.set(&format!("parent={}", claim.settings.name));
+    settings.set_parent(&claim.settings.name);
     for option in &call.arguments[2..] {
-        let may_differ = ["mac=", "net=", "zone=", "parent="]
-            .iter()
-            .any(|key| option.starts_with(key));
-        settings
-            .set(option)
-            .filter(|()| may_differ)
-            .ok_or("a clone takes only valid mac=, net=, zone= and parent=")?;
+        let may_differ = ["mac=", "net=", "zone=", "parent="].contains(&options::split(option).0);
+        if !may_differ || settings.set(option).is_err() {
+            return Err("a clone takes only valid mac=, net=, zone= and parent=".into());
+        }
     }
     kernel.get_mut::<Guests>().check_new(&settings)?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
@@ -92,7 +89,7 @@ pub fn clone(
                     .change(kernel, VolumeChange::Delete { name: snapshot })
             });
             cloned?;
-            settings.set(&format!("disk={name}"));
+            settings.set_volume(&name);
         }
         let elapsed = with_guests(&mut cx, |guests, kernel| {
             guests.start_clone(kernel, settings, parts, claim.digest)?;

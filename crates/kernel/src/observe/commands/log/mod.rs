@@ -108,9 +108,7 @@ fn tail(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Fai
 }
 
 fn filter(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
-    let filter = LogFilter::parse(call.arguments).map_err(|(word, reason)| {
-        Failure::malformed(format_args!("invalid filter \"{}\"; {reason}", shown(word)))
-    })?;
+    let filter = LogFilter::parse(call.arguments)?;
     let now = cx.now();
     report(cx, 0, out, |record| filter.matches(now, record));
     Ok(())

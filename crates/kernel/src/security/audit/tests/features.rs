@@ -67,19 +67,20 @@ fn a_filter_finds_what_a_naive_one_finds() {
 #[test]
 fn an_invalid_clause_is_reported() {
     let cases = [
-        ("kind=securty", FilterError::NotOneOf(Kind::NAMES)),
-        ("level>=", FilterError::NotOneOf(Level::NAMES)),
-        ("subject=root", FilterError::InvalidSubject),
-        ("since=10", FilterError::InvalidDuration),
-        ("since=+1m", FilterError::InvalidDuration),
-        ("since=99999999999999999999d", FilterError::InvalidDuration),
-        ("since=€", FilterError::InvalidDuration),
-        ("text=", FilterError::InvalidClause),
-        ("denied", FilterError::InvalidClause),
-        ("", FilterError::InvalidClause),
+        ("kind=securty", Kind::ONE_OF),
+        ("level>=", "needs a value"),
+        ("subject=root", "invalid subject"),
+        ("since=10", "invalid since"),
+        ("since=+1m", "invalid since"),
+        ("since=99999999999999999999d", "invalid since"),
+        ("since=€", "invalid since"),
+        ("text=", "needs a value"),
+        ("denied", "unexpected"),
+        ("", "unexpected"),
     ];
     for (word, error) in cases {
-        assert_eq!(AuditFilter::parse(&["kind=user", word]), Err((word, error)));
+        let failure = AuditFilter::parse(&["kind=user", word]).unwrap_err();
+        assert!(failure.text.contains(error), "{word}: {failure:?}");
     }
 }
 
