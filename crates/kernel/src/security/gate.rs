@@ -7,9 +7,8 @@
 use super::Security;
 use super::audit::{Outcome, TrailEvent};
 use crate::handlers::DeviceHandlers;
-use core::fmt;
 use rayos_base::capability::{
-    Capability, CapabilityDenial as Missing, CapabilityRequest, CapabilitySet, Grants,
+    Capability, CapabilityDenial, CapabilityRequest, CapabilitySet, Grants,
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -38,50 +37,18 @@ impl GateRequest<'_> {
 }
 
 /// Why a command was denied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GateDenial {
+    #[error("is not allowed for {subject} by the security policy (stage {}); see security check {subject} {verb} OBJECT --why", .decision.stage().name())]
     Policy {
         subject: Subject,
         verb: Verb,
         decision: Decision,
     },
-    Capability {
-        subject: Subject,
-        capabilities: CapabilitySet,
-        missing: Missing,
-    },
-}
-
-impl fmt::Display for GateDenial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Policy {
-                subject,
-                verb,
-                decision,
-            } => write!(
-                f,
-                "is not allowed for {subject} by the security policy (stage {}); see security check {subject} {verb} OBJECT --why",
-                decision.stage().name()
-            ),
-            Self::Capability {
-                subject,
-                capabilities,
-                missing: Missing::NotHeld,
-            } => write!(
-                f,
-                "needs {capabilities}; on a console that has ADMIN, run: cap grant {subject} {capabilities} 1h"
-            ),
-            Self::Capability {
-                subject,
-                capabilities,
-                missing,
-            } => write!(
-                f,
-                "needs {capabilities}, which {subject} cannot use now: {missing}"
-            ),
-        }
-    }
+    #[error("needs {1}; on a console that has ADMIN, run: cap grant {0} {1} 1h")]
+    NotHeld(Subject, CapabilitySet),
+    #[error("needs {1}, which {0} cannot use now: {2}")]
+    Unusable(Subject, CapabilitySet, CapabilityDenial),
 }
 
 counters! {
@@ -142,10 +109,9 @@ impl Security {
         }
         for capability in request.needs.iter() {
             let checked = grants.check(now, &CapabilityRequest::of(subject, capability));
-            let passed = checked.map_err(|missing| GateDenial::Capability {
-                subject,
-                capabilities: capability.into(),
-                missing,
+            let passed = checked.map_err(|denial| match denial {
+                CapabilityDenial::NotHeld => GateDenial::NotHeld(subject, capability.into()),
+                _ => GateDenial::Unusable(subject, capability.into(), denial),
             })?;
             // A command ends with its response; long-running work that it starts has its own quotas.
             if let Some(ticket) = passed.ticket {

@@ -105,31 +105,39 @@ pub struct QuoteReport {
 }
 
 /// Why a job failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TpmError {
+    #[error("no TPM available; see status")]
     Absent,
+    #[error("{0}")]
     Fault(TpmFault),
-    Malformed(Malformed),
+    #[error("{0}; try again")]
+    Malformed(#[from] Malformed),
+    #[error(fmt = refused)]
     Refused {
         command: CommandCode,
         code: ResponseCode,
     },
     /// The HMAC of a response is wrong: it does not come from the TPM, or was modified.
+    #[error("the answer's HMAC is wrong: something between the processor and the TPM modifies it")]
     Forged,
     /// The PCRs changed during every attempt to read them.
+    #[error("the PCRs changed while being read; try again")]
     PcrsChanged,
+    #[error("the TPM timed out; try again")]
     TimedOut,
+    #[error("no digest for the TPM's {} bank", .0.name())]
     NoDigestFor(Bank),
+    #[error("the TPM has no active SHA-256 bank; enable it in the firmware setup")]
     NoSha256Bank,
+    #[error("at most {RANDOM_BYTES_MAX} bytes at a time")]
     TooManyBytes,
     /// The index does not exist.
-    NotStored {
-        index: u32,
-    },
+    #[error("nothing stored at NV index {index:#010x}; run tpm nv store first")]
+    NotStored { index: u32 },
     /// The index was created by another system.
-    Foreign {
-        index: u32,
-    },
+    #[error("NV index {index:#010x} belongs to another system; remove it with tpm2_nvundefine")]
+    Foreign { index: u32 },
 }
 
 impl TpmError {
@@ -143,60 +151,19 @@ impl TpmError {
     }
 }
 
-impl From<Malformed> for TpmError {
-    fn from(malformed: Malformed) -> Self {
-        Self::Malformed(malformed)
-    }
-}
-
 impl From<TpmFault> for TpmError {
     fn from(fault: TpmFault) -> Self {
         Self::Fault(fault)
     }
 }
 
-impl fmt::Display for TpmError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Absent => f.write_str("no TPM available; see status"),
-            Self::Fault(fault) => write!(f, "{fault}"),
-            Self::Malformed(malformed) => write!(f, "{malformed}; try again"),
-            // Creating a key needs the authorisation of the endorsement hierarchy, not the
-            // owner's.
-            Self::Refused {
-                command: CommandCode::CreatePrimary,
-                code,
-            } if code.is_wrong_secret() => f.write_str(
-                "the TPM's endorsement hierarchy has an authorisation value; \
-                 clear it with tpm2_changeauth -c endorsement",
-            ),
-            Self::Refused { command, code } => write!(f, "{}: {code}", command.name()),
-            Self::Forged => f.write_str(
-                "the answer's HMAC is wrong: something between the processor and the TPM modifies it",
-            ),
-            Self::PcrsChanged => f.write_str("the PCRs changed while being read; try again"),
-            Self::TimedOut => f.write_str("the TPM timed out; try again"),
-            Self::NoDigestFor(bank) => {
-                write!(
-                    f,
-                    "no digest for the TPM's {} bank",
-                    bank.name()
-                )
-            }
-            Self::NoSha256Bank => f.write_str(
-                "the TPM has no active SHA-256 bank; enable it in the firmware setup",
-            ),
-            Self::TooManyBytes => write!(f, "at most {RANDOM_BYTES_MAX} bytes at a time"),
-            Self::NotStored { index } => {
-                write!(
-                    f,
-                    "nothing stored at NV index {index:#010x}; run tpm nv store first"
-                )
-            }
-            Self::Foreign { index } => write!(
-                f,
-                "NV index {index:#010x} belongs to another system; remove it with tpm2_nvundefine"
-            ),
-        }
+fn refused(command: &CommandCode, code: &ResponseCode, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match command {
+        // Creating a key needs the authorisation of the endorsement hierarchy, not the owner's.
+        CommandCode::CreatePrimary if code.is_wrong_secret() => f.write_str(
+            "the TPM's endorsement hierarchy has an authorisation value; \
+             clear it with tpm2_changeauth -c endorsement",
+        ),
+        _ => write!(f, "{}: {code}", command.name()),
     }
 }

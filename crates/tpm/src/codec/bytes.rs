@@ -1,17 +1,11 @@
 //! Reads and writes big-endian fields with bounds checks.
 
-use core::fmt;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 /// An invalid field.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("malformed answer from the TPM: {0}")]
 pub struct Malformed(pub &'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed answer from the TPM: {}", self.0)
-    }
-}
 
 /// A [`ByteReader`] whose errors name the field.
 #[derive(Clone, Debug)]

@@ -29,80 +29,53 @@ pub struct LinkedEntry<'a> {
 }
 
 /// A problem in a trail, with the numbers of the entries.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChainFinding {
-    Changed {
-        number: u64,
-    },
+    #[error("entry {number} was modified")]
+    Changed { number: u64 },
     /// The entry is intact, but its hash is not.
-    HashChanged {
-        number: u64,
-    },
+    #[error("the hash of entry {number} was modified")]
+    HashChanged { number: u64 },
     /// For the first entry, a changed entry and a changed base hash look the same.
-    ChangedOrBase {
-        number: u64,
-    },
-    Missing {
-        first: u64,
-        last: u64,
-    },
+    #[error("entry {number} or the hash before it was modified")]
+    ChangedOrBase { number: u64 },
+    #[error(fmt = fmt_missing)]
+    Missing { first: u64, last: u64 },
+    #[error("entry {number} is in the place of entry {instead_of}")]
     Reordered {
         number: u64,
         /// The entry expected at this position.
         instead_of: u64,
     },
+    #[error(fmt = fmt_inserted)]
     Inserted {
         number: u64,
         /// The entry before it.
         after: Option<u64>,
     },
     /// The base hash does not match the first entry.
-    Base {
-        entries: u64,
-    },
+    #[error("the hash before entry {entries} does not match the entry")]
+    Base { entries: u64 },
     /// The head does not match the last entry.
-    Head {
-        entries: u64,
-    },
+    #[error("the head does not match the last of {entries} entries")]
+    Head { entries: u64 },
     /// The chain is intact, but it is not the one that was anchored.
-    Anchor {
-        number: u64,
-        entries: u64,
-    },
+    #[error("anchor {number} does not match the first {entries} entries")]
+    Anchor { number: u64, entries: u64 },
 }
 
-impl fmt::Display for ChainFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Changed { number } => write!(f, "entry {number} was modified"),
-            Self::HashChanged { number } => write!(f, "the hash of entry {number} was modified"),
-            Self::ChangedOrBase { number } => {
-                write!(f, "entry {number} or the hash before it was modified")
-            }
-            Self::Missing { first, last } if first == last => write!(f, "entry {first} is missing"),
-            Self::Missing { first, last } => write!(f, "entries {first} to {last} are missing"),
-            Self::Reordered { number, instead_of } => {
-                write!(f, "entry {number} is in the place of entry {instead_of}")
-            }
-            Self::Inserted { number, after } => {
-                write!(f, "an extra entry {number} was inserted ")?;
-                match after {
-                    Some(after) => write!(f, "after entry {after}"),
-                    None => write!(f, "before the first entry"),
-                }
-            }
-            Self::Base { entries } => write!(
-                f,
-                "the hash before entry {entries} does not match the entry"
-            ),
-            Self::Head { entries } => {
-                write!(f, "the head does not match the last of {entries} entries")
-            }
-            Self::Anchor { number, entries } => write!(
-                f,
-                "anchor {number} does not match the first {entries} entries"
-            ),
-        }
+fn fmt_missing(first: &u64, last: &u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match first == last {
+        true => write!(f, "entry {first} is missing"),
+        false => write!(f, "entries {first} to {last} are missing"),
+    }
+}
+
+fn fmt_inserted(number: &u64, after: &Option<u64>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(f, "an extra entry {number} was inserted ")?;
+    match after {
+        Some(after) => write!(f, "after entry {after}"),
+        None => write!(f, "before the first entry"),
     }
 }
 

@@ -9,7 +9,7 @@ use rayos_base::report::Report;
 use rayos_policy::parser::offer_next;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{
-    CapabilityBits, Label, Name, NewContext, Owner, PermissionMode, PolicyChange, PolicyError,
+    CapabilityBits, Label, Name, NewContext, Owner, PermissionMode, PolicyChange,
     PolicySyntaxError, SensitivityLevel, is_context_name, shown,
 };
 
@@ -111,7 +111,7 @@ fn move_rule(
 
 fn apply(cx: &mut KernelContext, change: PolicyChange) -> Result<CommandOutcome, Failure> {
     let policy = &mut cx.get_mut::<Security>().policy;
-    policy.apply(change).map_err(PolicyError::reason)?;
+    policy.apply(change)?;
     // Apply the changed policy to device operations at once.
     cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
     Ok(CommandOutcome::Done)

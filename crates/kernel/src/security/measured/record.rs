@@ -25,23 +25,16 @@ pub struct PolicyRecord {
 }
 
 /// Why the NV memory has no valid record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PolicyRecordError {
     /// Nothing has been stored yet.
+    #[error("nothing stored yet")]
     Empty,
     /// Written by another system or another version of the kernel.
+    #[error("not a record of this kernel")]
     Foreign,
+    #[error("the record is damaged: checksum mismatch")]
     Damaged,
-}
-
-impl PolicyRecordError {
-    pub const fn reason(self) -> &'static str {
-        match self {
-            Self::Empty => "nothing stored yet",
-            Self::Foreign => "not a record of this kernel",
-            Self::Damaged => "the record is damaged: checksum mismatch",
-        }
-    }
 }
 
 /// The last known state of the record in the TPM.
@@ -81,7 +74,7 @@ impl fmt::Display for NvRecordState {
         match self {
             Self::Unknown => f.write_str("unknown"),
             Self::PolicyRecord(_) => f.write_str("stored"),
-            Self::Invalid(error) => f.write_str(error.reason()),
+            Self::Invalid(error) => write!(f, "{error}"),
             Self::ReadFailed(error) => write!(f, "{error}"),
         }
     }

@@ -5,7 +5,6 @@ use super::{TrailPosition, is_same_boot};
 use crate::security::audit::chain::AuditChain;
 use crate::security::audit::entry::ChainLink;
 use crate::security::audit::vocabulary::Verb;
-use core::fmt;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::fixed::Text;
 use rayos_base::limits::AUDIT_TEXT_MAX;
@@ -22,32 +21,23 @@ pub struct StoredTrailSummary {
 }
 
 /// A problem in the stored trail.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoredTrailFinding {
-    Changed {
-        boot: u64,
-        number: u64,
-    },
-    Missing {
-        boot: u64,
-        number: u64,
-    },
+    #[error("entry {number} of boot {boot} was modified")]
+    Changed { boot: u64, number: u64 },
+    #[error("entry {number} of boot {boot} is missing")]
+    Missing { boot: u64, number: u64 },
     /// A boot does not continue where the previous one ended.
-    Discontinuous {
-        boot: u64,
-    },
+    #[error("boot {boot} does not continue the trail of the previous boot")]
+    Discontinuous { boot: u64 },
     /// The `join` entry of a boot names a different end of the previous boot.
-    JoinMismatch {
-        boot: u64,
-    },
+    #[error("boot {boot} names a different end of the previous boot")]
+    JoinMismatch { boot: u64 },
     /// The newest stored entry differs from the one in memory.
-    MemoryMismatch {
-        boot: u64,
-        number: u64,
-    },
-    Malformed {
-        record: u64,
-    },
+    #[error("entry {number} of boot {boot} differs from the one in memory")]
+    MemoryMismatch { boot: u64, number: u64 },
+    #[error("record {record} is not an audit record")]
+    Malformed { record: u64 },
 }
 
 /// A verification in progress, one record per step.
@@ -172,35 +162,6 @@ impl StoredTrailCheck {
                 Err(StoredTrailFinding::MemoryMismatch { boot, number })
             }
             _ => Ok(()),
-        }
-    }
-}
-
-impl fmt::Display for StoredTrailFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Changed { boot, number } => {
-                write!(f, "entry {number} of boot {boot} was modified")
-            }
-            Self::Missing { boot, number } => {
-                write!(f, "entry {number} of boot {boot} is missing")
-            }
-            Self::Discontinuous { boot } => {
-                write!(
-                    f,
-                    "boot {boot} does not continue the trail of the previous boot"
-                )
-            }
-            Self::JoinMismatch { boot } => {
-                write!(f, "boot {boot} names a different end of the previous boot")
-            }
-            Self::MemoryMismatch { boot, number } => {
-                write!(
-                    f,
-                    "entry {number} of boot {boot} differs from the one in memory"
-                )
-            }
-            Self::Malformed { record } => write!(f, "record {record} is not an audit record"),
         }
     }
 }
