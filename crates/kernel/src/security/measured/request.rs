@@ -45,33 +45,26 @@ pub enum KeySlot {
 
 pub type SecretKey = [u8; 32];
 
-/// A request in progress, later returned to the caller with its result.
+/// A request and its result.
 pub struct TpmExchange {
-    /// `None` once it was answered.
-    reply: Option<Sender<Self>>,
     pub(super) kind: TpmRequest,
-    state: RequestState,
+    outcome: Option<Result<TpmOutput, TpmError>>,
     /// The length of the log when the TPM answered.
     pub(super) log_events: usize,
     pub(super) log_bytes: usize,
 }
 
-enum RequestState {
-    /// Waits until the boot is measured.
-    Waiting,
-    Running(TpmJobId),
-    Done(Result<TpmOutput, TpmError>),
-    /// Answered from the emulated PCRs.
-    Software,
+struct PendingRequest {
+    reply: Sender<TpmExchange>,
+    kind: TpmRequest,
+    /// `None` if the emulated PCRs will answer it.
+    job: Option<TpmJobId>,
 }
 
 impl TpmExchange {
     /// The TPM's result; `None` without a TPM.
     pub const fn outcome(&self) -> Option<&Result<TpmOutput, TpmError>> {
-        match &self.state {
-            RequestState::Done(result) => Some(result),
-            _ => None,
-        }
+        self.outcome.as_ref()
     }
 
     /// The key returned for `LoadKey`.
@@ -86,7 +79,7 @@ impl TpmExchange {
 
 #[derive(Default)]
 pub(super) struct Requests {
-    all: Vec<TpmExchange, TPM_REQUESTS_MAX>,
+    all: Vec<PendingRequest, TPM_REQUESTS_MAX>,
     refused: u64,
 }
 
@@ -95,13 +88,9 @@ impl Requests {
         usage!(TPM_REQUESTS_MAX, used: self.all.len(), refused: self.refused)
     }
 
-    fn complete(&mut self, index: usize, state: RequestState) {
-        if let Some(mut request) = self.all.remove(index)
-            && let Some(reply) = request.reply.take()
-        {
-            request.state = state;
-            reply.send(request);
-        }
+    fn take(&mut self, job: Option<TpmJobId>) -> Option<PendingRequest> {
+        let index = self.all.iter().position(|request| request.job == job)?;
+        self.all.remove(index)
     }
 }
 
@@ -117,48 +106,41 @@ impl MeasuredBoot {
         current: &PolicyRecord,
         owner: Option<&Secret>,
     ) -> Result<(), &'static str> {
-        self.requests.all.retain(|request| {
-            let reply = request.reply.as_ref();
-            reply.is_some_and(|reply| !reply.is_closed())
-        });
+        self.requests.all.retain(|it| !it.reply.is_closed());
         if self.requests.all.is_full() {
             self.requests.refused += 1;
             return Err(Self::FULL);
         }
-        let state = match (self.root(), &kind) {
+        let job = match (self.root(), &kind) {
             (RootOfTrust::Tpm, _) => {
                 let job = self.job_of(&kind, current, owner);
-                let job = self.client.request(job).map_err(|_| Self::FULL)?;
-                RequestState::Running(job)
+                Some(self.client.request(job).map_err(|_| Self::FULL)?)
             }
-            (
-                RootOfTrust::Unknown | RootOfTrust::Software(_),
-                TpmRequest::Pcrs | TpmRequest::Verify,
-            ) => RequestState::Waiting,
-            (RootOfTrust::Unknown | RootOfTrust::Software(_), _) => return Err(Self::NO_TPM),
-        };
-        let request = TpmExchange {
-            reply: Some(reply),
-            kind,
-            state,
-            log_events: self.log().len(),
-            log_bytes: self.log().bytes().len(),
+            (_, TpmRequest::Pcrs | TpmRequest::Verify) => None,
+            _ => return Err(Self::NO_TPM),
         };
         // Free space was checked above.
-        let _ = self.requests.all.push(request);
+        let _ = self.requests.all.push(PendingRequest { reply, kind, job });
         self.complete_emulated();
         Ok(())
     }
 
     /// Emulated PCRs can be reported once the boot is measured.
     pub(super) fn complete_emulated(&mut self) {
-        if !self.is_complete() {
-            return;
+        while self.is_complete()
+            && let Some(request) = self.requests.take(None)
+        {
+            self.reply(request, None);
         }
-        let is_waiting = |request: &TpmExchange| matches!(request.state, RequestState::Waiting);
-        while let Some(index) = self.requests.all.iter().position(is_waiting) {
-            self.requests.complete(index, RequestState::Software);
-        }
+    }
+
+    fn reply(&self, request: PendingRequest, outcome: Option<Result<TpmOutput, TpmError>>) {
+        request.reply.send(TpmExchange {
+            kind: request.kind,
+            outcome,
+            log_events: self.log.len(),
+            log_bytes: self.log.bytes().len(),
+        });
     }
 
     fn job_of(&self, kind: &TpmRequest, current: &PolicyRecord, owner: Option<&Secret>) -> TpmJob {
@@ -200,36 +182,26 @@ impl MeasuredBoot {
     }
 
     pub(super) fn on_request_done(&mut self, job: TpmJobId, result: Result<TpmOutput, TpmError>) {
-        let (events, bytes) = (self.log().len(), self.log().bytes().len());
-        let is_match = |request: &TpmExchange| matches!(request.state, RequestState::Running(running) if running == job);
-        let Some(index) = self.requests.all.iter().position(is_match) else {
+        let Some(request) = self.requests.take(Some(job)) else {
             return;
         };
-        let request = &mut self.requests.all[index];
-        (request.log_events, request.log_bytes) = (events, bytes);
-        let kind = request.kind.clone();
-        let is_stored = kind == TpmRequest::Store && result.is_ok();
-        if kind == TpmRequest::Load {
-            self.nv_record = NvRecordState::of(&result);
-        }
-        self.requests.complete(index, RequestState::Done(result));
-        if is_stored {
+        match request.kind {
+            TpmRequest::Load => self.nv_record = NvRecordState::of(&result),
             // Reads the record back to show what is really stored.
-            self.load_nv_record();
+            TpmRequest::Store if result.is_ok() => self.load_nv_record(),
+            _ => {}
         }
+        self.reply(request, Some(result));
     }
-}
 
-impl MeasuredBoot {
     pub fn report(&self, request: &TpmExchange, report: &mut Report) {
-        match &request.state {
-            RequestState::Waiting | RequestState::Running(_) => {}
-            RequestState::Software => {
+        match &request.outcome {
+            None => {
                 let pcrs = self.log().expected().shown();
                 self.report_pcrs(request, &pcrs, report);
             }
-            RequestState::Done(Ok(answer)) => self.report_response(request, answer, report),
-            RequestState::Done(Err(error)) => report.fail(format_args!("{error}")),
+            Some(Ok(answer)) => self.report_response(request, answer, report),
+            Some(Err(error)) => report.fail(format_args!("{error}")),
         }
     }
 }
