@@ -62,7 +62,7 @@ impl Security {
         Err(why)
     }
 
-    fn record_denial(&mut self, now: Instant, event: TrailEvent) {
+    pub(super) fn record_denial(&mut self, now: Instant, event: TrailEvent) {
         self.gate.denied += 1;
         self.audit
             .append(now, event.level(Level::Warning).outcome(Outcome::Denied));

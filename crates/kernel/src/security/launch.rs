@@ -27,9 +27,7 @@ impl Security {
         let decision = self.policy.check(subject, Verb::Execute, program);
         self.policy.count(&decision);
         if !decision.is_allowed() {
-            self.gate.denied += 1;
-            let denied = event.level(Level::Warning).outcome(Outcome::Denied);
-            self.audit.append(now, denied);
+            self.record_denial(now, event);
             return Err(DENIED);
         }
         self.measure_launch(now, subject, program.name, what)?;

@@ -67,12 +67,8 @@ impl Security {
     /// all be on the stack at once.
     #[inline(never)]
     pub fn new(setup: SecuritySetup) -> Box<Self> {
-        let (seed, genesis) = (
-            derive_seed(&setup.seed, b"tpm"),
-            derive_seed(&setup.seed, b"audit"),
-        );
-        let mut audit = Box::<AuditTrail>::default();
-        audit.begin(&genesis);
+        let seed = derive_seed(&setup.seed, b"tpm");
+        let audit = Box::new(AuditTrail::new(&derive_seed(&setup.seed, b"audit")));
         Box::new(Self {
             policy: Policy::builtin(),
             audit,
@@ -101,10 +97,6 @@ impl Security {
             audit_entries: head.entries,
             stored: 0,
         }
-    }
-
-    pub const fn gate_counts(&self) -> GateCounts {
-        self.gate
     }
 }
 

@@ -4,7 +4,6 @@ use super::entry::{AuditEntry, ChainLink};
 use super::verify::{ChainSource, LinkedEntry};
 use alloc::collections::VecDeque;
 use rayos_base::digest::Digest;
-use rayos_base::limits::AUDIT_ENTRIES_MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub struct SealedEntry {
@@ -21,10 +20,6 @@ pub struct AuditChain {
 }
 
 impl AuditChain {
-    pub fn new(boot: &[u8]) -> Self {
-        Self::with_capacity(AUDIT_ENTRIES_MAX, boot)
-    }
-
     /// A chain that keeps `capacity` entries.
     pub fn with_capacity(capacity: usize, boot: &[u8]) -> Self {
         let genesis = ChainLink::genesis(boot);
@@ -34,13 +29,6 @@ impl AuditChain {
             base: genesis,
             head: genesis,
         }
-    }
-
-    /// Replaces the genesis hash while the chain is empty.
-    pub fn begin(&mut self, boot: &[u8]) {
-        invariant!(self.head.entries == 0, "a chain with entries begins anew");
-        self.base = ChainLink::genesis(boot);
-        self.head = self.base;
     }
 
     /// Appends an entry; returns the evicted entry, if any.

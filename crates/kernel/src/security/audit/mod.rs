@@ -49,15 +49,6 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use repeats::Repeats;
 
-/// Changes that commands can request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AuditChange {
-    /// Anchors the head now.
-    Anchor,
-    /// Corrupts an entry on purpose.
-    Tamper { how: Tamper, number: u64 },
-}
-
 pub struct AuditTrail {
     chain: AuditChain,
     counts: AuditCounts,
@@ -82,7 +73,7 @@ pub struct AuditCounts {
 impl AuditTrail {
     /// Allocates everything up front. `boot` is a secret of this boot.
     pub fn new(boot: &[u8]) -> Self {
-        Self::from_chain(AuditChain::new(boot))
+        Self::from_chain(AuditChain::with_capacity(AUDIT_ENTRIES_MAX, boot))
     }
 
     /// A small trail for benchmarks.
@@ -99,13 +90,6 @@ impl AuditTrail {
             devices: DeviceCursor::default(),
             verification: Verification::default(),
             evicted_unanchored: 0,
-        }
-    }
-
-    /// Sets the secret of this boot, if the trail is still empty.
-    pub fn begin(&mut self, boot: &[u8; 32]) {
-        if self.chain.head().entries == 0 {
-            self.chain.begin(boot);
         }
     }
 
@@ -191,12 +175,9 @@ impl AuditTrail {
         }
     }
 
-    pub fn apply(&mut self, change: AuditChange) -> Result<(), &'static str> {
-        match change {
-            AuditChange::Anchor => self.anchors.request(),
-            AuditChange::Tamper { how, number } => self.tamper(how, number)?,
-        }
-        Ok(())
+    /// Anchors the head now.
+    pub fn request_anchor(&mut self) {
+        self.anchors.request();
     }
 
     /// The end of the chain: its hash, and the number of entries.
@@ -240,11 +221,7 @@ impl AuditTrail {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(
-            &Usage::of("AUDIT_ENTRIES_MAX", AUDIT_ENTRIES_MAX)
-                .used(self.chain.len() as u64)
-                .ring(),
-        );
+        visit(&usage!(AUDIT_ENTRIES_MAX, used: self.chain.len()).ring());
         visit(&self.repeats.usage());
         visit(&self.anchors.usage());
     }

@@ -2,7 +2,7 @@
 
 use crate::security::Security;
 use crate::security::audit::FILTERS_OFFERED;
-use crate::security::audit::{AuditChange, AuditEntry, AuditFilter, SealedEntry};
+use crate::security::audit::{AuditEntry, AuditFilter, SealedEntry};
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
 use rayos_base::fixed::Vec;
@@ -102,7 +102,7 @@ fn anchor(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    cx.get_mut::<Security>().audit.apply(AuditChange::Anchor)?;
+    cx.get_mut::<Security>().audit.request_anchor();
     report
         .text("")
         .line("anchoring the head in PCR 12; see audit anchors for the result");

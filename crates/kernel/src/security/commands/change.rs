@@ -9,7 +9,7 @@ use rayos_base::report::Report;
 use rayos_policy::parser::offer_next;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{
-    CapabilityBits, Label, Name, NewContext, Owner, PermissionMode, PolicyChange,
+    CapabilityBits, Label, Name, NewContext, ObjectName, Owner, PermissionMode, PolicyChange,
     PolicySyntaxError, SensitivityLevel, is_context_name, shown,
 };
 
@@ -165,12 +165,7 @@ fn set_label(
             None => before.mode,
         },
     };
-    report
-        .fields("")
-        .value("object", format_args!("{object}"))
-        .text("level", label.level.name())
-        .value("owner", format_args!("{}", label.owner))
-        .value("mode", format_args!("{}", label.mode));
+    report_label(&object, &label, report);
     apply(cx, PolicyChange::SetLabel { object, label })
 }
 
@@ -181,13 +176,17 @@ fn remove_label(
 ) -> Result<CommandOutcome, Failure> {
     let object = read_object(call.text(0).unwrap_or_default())?;
     let label = Label::of_class(object.as_object().class);
+    report_label(&object, &label, report);
+    apply(cx, PolicyChange::RemoveLabel { object })
+}
+
+fn report_label(object: &ObjectName, label: &Label, report: &mut Report) {
     report
         .fields("")
         .value("object", format_args!("{object}"))
         .text("level", label.level.name())
         .value("owner", format_args!("{}", label.owner))
         .value("mode", format_args!("{}", label.mode));
-    apply(cx, PolicyChange::RemoveLabel { object })
 }
 
 fn create_context(

@@ -1,7 +1,7 @@
 //! `debug audit`: corrupts the trail to exercise its verification.
 
 use crate::security::Security;
-use crate::security::audit::{AuditChange, Tamper};
+use crate::security::audit::Tamper;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -14,60 +14,20 @@ pub const ROWS: CommandTable = &[extend_command(
     "debug",
     actions! {
         "audit change" [required("NUMBER", NUMBER)] "change the text of an audit entry",
-            ADMINISTER, change(audit_change);
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Change, call, cx, report));
         "audit drop" [required("NUMBER", NUMBER)] "delete an audit entry",
-            ADMINISTER, change(audit_drop);
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Drop, call, cx, report));
         "audit reorder" [required("NUMBER", NUMBER)] "swap an audit entry with the next one",
-            ADMINISTER, change(audit_reorder);
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Reorder, call, cx, report));
         "audit insert" [required("NUMBER", NUMBER)] "insert a forged entry before an audit entry",
-            ADMINISTER, change(audit_insert);
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Insert, call, cx, report));
         "audit rewrite" [required("NUMBER", NUMBER)]
             "change an audit entry, and compute all hashes from there on again",
-            ADMINISTER, change(audit_rewrite);
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Rewrite, call, cx, report));
     },
 )];
 
 const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
-
-fn audit_change(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    tamper_with_trail(Tamper::Change, call, cx, report)
-}
-
-fn audit_drop(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    tamper_with_trail(Tamper::Drop, call, cx, report)
-}
-
-fn audit_reorder(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    tamper_with_trail(Tamper::Reorder, call, cx, report)
-}
-
-fn audit_insert(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    tamper_with_trail(Tamper::Insert, call, cx, report)
-}
-
-fn audit_rewrite(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    tamper_with_trail(Tamper::Rewrite, call, cx, report)
-}
 
 /// Corrupts an audit entry; requires `debug=1`.
 fn tamper_with_trail(
@@ -81,7 +41,7 @@ fn tamper_with_trail(
     }
     let number = call.number(0).unwrap_or_default();
     let trail = &mut cx.get_mut::<Security>().audit;
-    trail.apply(AuditChange::Tamper { how, number })?;
+    trail.tamper(how, number)?;
     report.text("").line(match how {
         Tamper::Rewrite => "done; only older anchors show it: audit verify, audit notary",
         _ => "done; audit verify will detect it",

@@ -26,7 +26,7 @@ pub const ROWS: CommandTable = &[command(
     actions! {
         "status" [] "show the state of the TPM, the event log and the measured boot",
             READ_ONLY, read_only(status);
-        "pcrs" [] "read the PCRs", AUDIT, change(pcrs);
+        "pcrs" [] "read the PCRs", AUDIT, change(|_, _, _| request(TpmRequest::Pcrs));
         "log" [optional("FIRST", OFFSET)] "list 256 events of the event log: the newest, or from FIRST on",
             READ_ONLY, read_only(log);
         "log export" [optional("OFFSET", OFFSET)]
@@ -35,9 +35,11 @@ pub const ROWS: CommandTable = &[command(
             "get a quote: the PCRs and NONCE, signed by the TPM", AUDIT, change(quote);
         "nv" [] "show the policy record in the TPM's NV memory", READ_ONLY, read_only(nv_record);
         "nv store" [] "store the digest of the policy in force in NV memory",
-            ADMINISTER, change(store);
-        "nv load" [] "read the policy record from NV memory again", AUDIT, change(load);
-        "verify" [] "replay the event log and compare it with the PCRs", AUDIT, change(verify);
+            ADMINISTER, change(|_, _, _| request(TpmRequest::Store));
+        "nv load" [] "read the policy record from NV memory again",
+            AUDIT, change(|_, _, _| request(TpmRequest::Load));
+        "verify" [] "replay the event log and compare it with the PCRs",
+            AUDIT, change(|_, _, _| request(TpmRequest::Verify));
     },
 )];
 
@@ -123,22 +125,6 @@ fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
         .value("next_offset_bytes", next)
         .value("bytes", format_args!("{}", Hex(&bytes[offset..end])));
     Ok(())
-}
-
-fn pcrs(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    request(TpmRequest::Pcrs)
-}
-
-fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    request(TpmRequest::Verify)
-}
-
-fn store(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    request(TpmRequest::Store)
-}
-
-fn load(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
-    request(TpmRequest::Load)
 }
 
 fn quote(

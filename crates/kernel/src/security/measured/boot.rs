@@ -15,9 +15,10 @@ use super::phase::{MeasuredPhase, Phases};
 use super::record::NvRecordState;
 use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, Hex};
-use rayos_base::fixed::{Queue, Text, Vec};
+use rayos_base::fixed::{Queue, Text};
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 use rayos_base::metric::Usage;
@@ -195,22 +196,13 @@ impl MeasuredBoot {
 
     /// When the next step is due if nothing else happens.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.stage {
-            Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Complete => self
-                .client
-                .next_deadline(now)
-                .into_iter()
-                .chain(self.retry_at())
-                .min(),
+        let own = match self.stage {
+            Stage::Measuring if self.waiting.is_empty() => return Some(now),
+            Stage::Complete => self.retry_at(),
             // Without a TPM nothing can time out, and a deadline in the past would starve the hashing job.
-            _ => self
-                .client
-                .next_deadline(now)
-                .into_iter()
-                .chain(self.deadline.filter(|_| !self.accepts_commands()))
-                .min(),
-        }
+            _ => self.deadline.filter(|_| !self.accepts_commands()),
+        };
+        self.client.next_deadline(now).into_iter().chain(own).min()
     }
 
     /// Detects the TPM and reads its PCRs.
@@ -244,14 +236,7 @@ impl MeasuredBoot {
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
-            true => {
-                let mut banks = Vec::<HashAlgorithm, { HashAlgorithm::ALL.len() }>::new();
-                for bank in self.client.banks().iter() {
-                    // The capacity covers all banks.
-                    let _ = banks.push(bank);
-                }
-                self.log.begin(&banks);
-            }
+            true => self.log.begin(&Vec::from_iter(self.client.banks().iter())),
             false => self.log.begin(&[HashAlgorithm::Sha256]),
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);

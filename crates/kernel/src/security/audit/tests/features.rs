@@ -172,26 +172,20 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
         Some(ANCHOR_ENTRIES)
     );
     let mut trail = random_trail(&mut random, 2);
-    trail
-        .apply(AuditChange::Anchor)
-        .expect("it can be asked for");
+    trail.request_anchor();
     assert!(trail.anchor_due(at(7)).is_some());
 }
 
 #[test]
 fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     let mut trail = random_trail(&mut Prng::new(4), 3);
-    trail
-        .apply(AuditChange::Anchor)
-        .expect("it can be asked for");
+    trail.request_anchor();
     let first = trail.anchor_due(at(1)).expect("it was asked for");
     trail.on_anchored(at(1), first, Ok(AnchoredIn::Software));
     let mut now = at(2);
     for _ in 0..40 {
         trail.append(now, TrailEvent::boot("more", format_args!("")));
-        trail
-            .apply(AuditChange::Anchor)
-            .expect("it can be asked for");
+        trail.request_anchor();
         let anchor = trail.anchor_due(now).expect("it was asked for");
         trail.on_anchored(now, anchor, Err(AnchorError::LogFull));
         now = now + Duration::from_secs(5);
@@ -203,16 +197,12 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     let failures = failures.filter(|sealed| sealed.entry.verb == Verb::Anchor);
     assert_eq!(failures.count(), 1);
     // A timeout counts as a failure, and the anchor is retried.
-    trail
-        .apply(AuditChange::Anchor)
-        .expect("it can be asked for");
+    trail.request_anchor();
     assert!(trail.anchor_due(now).is_some());
     now = now + Duration::from_secs(60);
     trail.step(now);
     assert_eq!(trail.anchors().failures(), 41);
-    trail
-        .apply(AuditChange::Anchor)
-        .expect("it can be asked for");
+    trail.request_anchor();
     assert!(trail.anchor_due(now).is_some());
 }
 
@@ -251,9 +241,7 @@ fn verification_runs_in_slices_and_reports_its_finding() {
         ),
     ] {
         let mut trail = random_trail(&mut random, 8000);
-        trail
-            .apply(AuditChange::Tamper { how, number: 5000 })
-            .expect("it is kept");
+        trail.tamper(how, 5000).expect("it is kept");
         let (_, error) = run_verification(&mut trail, at(10_000_000));
         assert_eq!(
             error,
@@ -294,9 +282,7 @@ fn appends_and_evictions_do_not_disturb_a_verification() {
 fn a_rebuilt_chain_does_not_match_an_anchor() {
     let mut random = Prng::new(7);
     let mut trail = random_trail(&mut random, 50);
-    trail
-        .apply(AuditChange::Anchor)
-        .expect("it can be asked for");
+    trail.request_anchor();
     let anchor = trail.anchor_due(at(60_000)).expect("it was asked for");
     trail.on_anchored(at(60_000), anchor, Ok(AnchoredIn::Tpm));
     assert_eq!(run_verification(&mut trail, at(70_000)).1, None);

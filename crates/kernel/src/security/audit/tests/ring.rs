@@ -25,16 +25,12 @@ fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {
 
 #[test]
 fn trails_of_two_boots_differ_from_the_first_hash_on() {
-    let (mut one, mut other) = (AuditTrail::default(), AuditTrail::default());
-    one.begin(&[1; 32]);
-    other.begin(&[2; 32]);
+    let (mut one, mut other) = (AuditTrail::new(&[1; 32]), AuditTrail::new(&[2; 32]));
     let event = TrailEvent::boot("start", format_args!("the same"));
     one.append(at(0), event);
     other.append(at(0), event);
     assert_ne!(one.head().hash, other.head().hash);
-    let head = one.head();
-    one.begin(&[3; 32]);
-    assert_eq!((one.head(), verify(one.chain())), (head, Ok(1)));
+    assert_eq!(verify(one.chain()), Ok(1));
 }
 
 #[test]
