@@ -130,9 +130,7 @@ impl Policy {
 
     /// Whether the serial console can still repair the policy.
     pub(crate) fn can_be_administered(&self) -> bool {
-        let Some(serial) = Subject::console(0) else {
-            return false;
-        };
+        let serial = Subject::console(0).expect("console 0 is the serial port");
         REPAIR_COMMANDS.iter().all(|command| {
             let name = command_name(command);
             let object = Object::command(&name);
@@ -258,7 +256,10 @@ impl Policy {
         if self.transitions.find(from, &object.as_object()).is_some() {
             return Err(PolicyError::TransitionExists);
         }
-        let added = self.transitions.add(Transition { from, object, to });
+        let added = self
+            .transitions
+            .entries
+            .push(Transition { from, object, to });
         added.map_err(|_| PolicyError::Full(PolicyTable::Transitions))?;
         Ok(Undo::Nothing)
     }

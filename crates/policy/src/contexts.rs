@@ -8,19 +8,13 @@ use rayos_base::limits::POLICY_CONTEXTS_MAX;
 pub(crate) struct Contexts {
     /// Freed slots are `None` until they are reused.
     slots: Vec<Option<SecurityContext>>,
-    used: usize,
 }
 
 impl Contexts {
     pub(crate) fn new() -> Self {
         Self {
             slots: Vec::with_capacity(POLICY_CONTEXTS_MAX),
-            used: 0,
         }
-    }
-
-    pub(crate) const fn used(&self) -> usize {
-        self.used
     }
 
     pub(crate) fn slots(&self) -> &[Option<SecurityContext>] {
@@ -52,13 +46,10 @@ impl Contexts {
             self.slots.push(None);
         }
         self.slots[index] = Some(context);
-        self.used += 1;
         Ok(ContextId::at(index))
     }
 
     pub(crate) fn remove(&mut self, id: ContextId) -> Option<SecurityContext> {
-        let context = self.slots.get_mut(id.index())?.take()?;
-        self.used -= 1;
-        Some(context)
+        self.slots.get_mut(id.index())?.take()
     }
 }

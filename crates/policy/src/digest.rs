@@ -99,7 +99,7 @@ impl Encoder {
 
     fn contexts(&mut self, policy: &Policy) {
         let mut order = [0; POLICY_CONTEXTS_MAX];
-        let used = policy.contexts.used();
+        let used = policy.contexts().count();
         for (slot, (id, _)) in order.iter_mut().zip(policy.contexts.iter()) {
             *slot = id.index();
         }
@@ -121,7 +121,7 @@ impl Encoder {
     }
 
     fn transitions(&mut self, policy: &Policy) {
-        let entries = policy.transitions.entries();
+        let entries = policy.transitions();
         let mut order = [0; POLICY_TRANSITIONS_MAX];
         for (index, slot) in order.iter_mut().enumerate() {
             *slot = index;

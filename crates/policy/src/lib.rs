@@ -136,7 +136,7 @@ impl Policy {
             rules: Vec::with_capacity(POLICY_RULES_MAX),
             contexts: Contexts::new(),
             labels: Labels::new(),
-            transitions: Transitions::new(),
+            transitions: Transitions::default(),
             search: RuleIndex::new(),
             entered: [None; SUBJECTS_MAX],
             digest: [0; DIGEST_BYTES],
@@ -188,7 +188,7 @@ impl Policy {
         for (from, object) in builtin::transitions() {
             let to = builtin::LOAD;
             let transition = Transition { from, object, to };
-            is_complete &= self.transitions.add(transition).is_ok();
+            is_complete &= self.transitions.entries.push(transition).is_ok();
         }
         for line in builtin::RULES {
             let mut words = rayos_base::fixed::Vec::<&str, 8>::new();
@@ -342,7 +342,7 @@ impl Policy {
     }
 
     pub fn transitions(&self) -> &[Transition] {
-        self.transitions.entries()
+        &self.transitions.entries
     }
 
     pub const fn counts(&self) -> &PolicyCounts {
@@ -352,31 +352,11 @@ impl Policy {
     /// Usage of the tables, in the order of `Table::ALL`.
     pub fn usages(&self) -> [Usage; PolicyTable::ALL.len()] {
         let [rules, contexts, labels, transitions] = self.counts.refused_full;
-        let of = |name, capacity, used: usize, refused| {
-            Usage::of(name, capacity).used(used as u64).refused(refused)
-        };
-        let (used_contexts, used_labels) = (self.contexts.used(), self.labels().len());
-        let used_transitions = self.transitions().len();
         [
-            of(
-                "POLICY_RULES_MAX",
-                POLICY_RULES_MAX,
-                self.rules.len(),
-                rules,
-            ),
-            of(
-                "POLICY_CONTEXTS_MAX",
-                POLICY_CONTEXTS_MAX,
-                used_contexts,
-                contexts,
-            ),
-            of("POLICY_LABELS_MAX", POLICY_LABELS_MAX, used_labels, labels),
-            of(
-                "POLICY_TRANSITIONS_MAX",
-                POLICY_TRANSITIONS_MAX,
-                used_transitions,
-                transitions,
-            ),
+            usage!(POLICY_RULES_MAX, used: self.rules.len(), refused: rules),
+            usage!(POLICY_CONTEXTS_MAX, used: self.contexts().count(), refused: contexts),
+            usage!(POLICY_LABELS_MAX, used: self.labels().len(), refused: labels),
+            usage!(POLICY_TRANSITIONS_MAX, used: self.transitions().len(), refused: transitions),
         ]
     }
 

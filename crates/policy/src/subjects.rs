@@ -31,7 +31,7 @@ impl Policy {
     /// Moves the subject along a transition; it stays in the new context until `leave`.
     pub fn enter(&mut self, subject: Subject, to: ContextId) -> Result<(), PolicyError> {
         let from = self.context_of(subject);
-        let mut all = self.transitions.entries().iter();
+        let mut all = self.transitions().iter();
         let is_listed = all.any(|transition| {
             (transition.from, transition.to) == (from, to)
                 && self.transition(from, &transition.object.as_object()) == Some(to)

@@ -5,8 +5,7 @@
 use crate::context::{ContextId, SecurityContext};
 use crate::object::{Object, ObjectName};
 use crate::policy_error::PolicyError;
-use alloc::vec::Vec;
-use rayos_base::fixed::Full;
+use rayos_base::fixed::Table;
 use rayos_base::limits::POLICY_TRANSITIONS_MAX;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,38 +15,21 @@ pub struct Transition {
     pub to: ContextId,
 }
 
+#[derive(Default)]
 pub(crate) struct Transitions {
-    entries: Vec<Transition>,
+    /// At most one for each context and object.
+    pub entries: Table<Transition, POLICY_TRANSITIONS_MAX>,
 }
 
 impl Transitions {
-    pub(crate) fn new() -> Self {
-        Self {
-            entries: Vec::with_capacity(POLICY_TRANSITIONS_MAX),
-        }
-    }
-
-    pub(crate) fn entries(&self) -> &[Transition] {
-        &self.entries
-    }
-
     pub(crate) fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
         let index = self.index_of(from, object)?;
         Some(self.entries[index].to)
     }
 
-    /// Adds a transition; the caller has checked that it is not a duplicate.
-    pub(crate) fn add(&mut self, transition: Transition) -> Result<(), Full> {
-        if self.entries.len() == POLICY_TRANSITIONS_MAX {
-            return Err(Full);
-        }
-        self.entries.push(transition);
-        Ok(())
-    }
-
     pub(crate) fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
         let index = self.index_of(from, object)?;
-        Some(self.entries.remove(index))
+        self.entries.remove(index)
     }
 
     pub(crate) fn references(&self, context: ContextId) -> bool {
