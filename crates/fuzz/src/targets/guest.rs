@@ -90,7 +90,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
     for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
         transport.write(register, value);
     }
-    let disk = GuestDisk::new((VolumeId { slot: 0, id: 0 }, 64));
+    let disk = GuestDisk::new(VolumeId { slot: 0, id: 0 }, 64);
     let mut buffer = vec![0; VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES];
     for _ in 0..8 {
         let Some(message) = transport.take(0, &memory) else {

@@ -16,7 +16,8 @@ impl Security {
         &mut self,
         now: Instant,
         subject: Subject,
-        (verb, object): (Verb, &Object<'_>),
+        verb: Verb,
+        object: &Object<'_>,
         workload: &str,
     ) -> Result<(), String> {
         let decision = self.policy.check(subject, verb, object);

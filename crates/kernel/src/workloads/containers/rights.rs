@@ -116,6 +116,6 @@ impl Container {
         // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
         let is_given = self.lease.is_some() && !security.policy.has_denial(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
-        security.check_access(now, subject, (verb, &object), self.settings.owner())
+        security.check_access(now, subject, verb, &object, self.settings.owner())
     }
 }

@@ -2,14 +2,14 @@
 
 use super::Guests;
 use super::claim::{COPY_TIMEOUT, transfer};
-use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, VolumeTransfer, WRITE};
+use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
-use rayos_volumes::{BLOCK_BYTES, VolumeId};
+use rayos_volumes::BLOCK_BYTES;
 
 const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
@@ -21,11 +21,11 @@ pub fn import(
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
     let volume = volumes::find(kernel, &name)?;
     let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
-    if disks.any(|it| it.volume == volume.0) {
+    if disks.any(|it| it.volume == volume.id) {
         return Err("the volume is the disk of a running machine".into());
     }
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        let bytes = check(&mut cx, &path, volume.1 * BLOCK_BYTES as u64).await?;
+        let bytes = check(&mut cx, &path, volume.blocks * BLOCK_BYTES as u64).await?;
         let (mut buffer, mut chunks) = (Vec::new(), 0);
         stream_chunks(&mut cx, &path, async |cx, data| {
             buffer.extend_from_slice(data);
@@ -41,7 +41,7 @@ pub fn import(
             buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES), 0);
             write(&mut cx, volume, chunks, &buffer).await?;
         }
-        transfer(&mut cx, VolumeTransfer::flush(volume.0), &[]).await?;
+        transfer(&mut cx, VolumeTransfer::flush(volume.id), &[]).await?;
         cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
         Ok(())
     }))
@@ -68,16 +68,16 @@ async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, F
 
 async fn write(
     cx: &mut TaskContext,
-    (volume, size): (VolumeId, u64),
+    volume: SizedVolume,
     chunk: u64,
     bytes: &[u8],
 ) -> Result<(), Failure> {
     let (block, blocks) = (chunk * CHUNK_BLOCKS, (bytes.len() / BLOCK_BYTES) as u64);
-    if block + blocks > size {
+    if block + blocks > volume.blocks {
         return Err("the image has grown while it was copied".into());
     }
     let request = VolumeTransfer {
-        volume,
+        volume: volume.id,
         operation: WRITE,
         block,
         blocks,

@@ -233,7 +233,7 @@ impl IncomingMigration {
         if let Some(name) = &self.volume
             && !core::mem::replace(&mut self.is_flushed, true)
         {
-            let flush = VolumeTransfer::flush(volumes::find(cx, name)?.0);
+            let flush = VolumeTransfer::flush(volumes::find(cx, name)?.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
         }
         Ok(())
@@ -265,7 +265,7 @@ impl IncomingMigration {
         guests.add(cx.now(), settings)?;
         let started = guests.add_rules(cx.now(), &name, &rules).and_then(|()| {
             guests
-                .power_on(cx, &name, parts, (Subject::KERNEL, digest))?
+                .power_on(cx, &name, parts, Subject::KERNEL, digest)?
                 .is_paused = true;
             Ok(())
         });

@@ -140,7 +140,7 @@ impl Guests {
         let is_scheduled = guest.settings.is_scheduled;
         guest.phase = GuestPhase::Off;
         let result = loaded.and_then(|(parts, digest)| {
-            let running = self.power_on(cx, &name, parts, (by, digest))?;
+            let running = self.power_on(cx, &name, parts, by, digest)?;
             if is_scheduled {
                 // Announce the VM, because switches may still send its frames to the node where its predecessor ran.
                 running.link.iter_mut().for_each(GuestLink::announce);

@@ -11,7 +11,7 @@ use super::claim::{
 use super::commands::name_argument;
 use super::records::{EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecordBuffer, VmRecordKind};
 use super::vcpu::SLICE;
-use super::volumes::{CHUNK_BLOCKS, VolumeTransfer};
+use super::volumes::{CHUNK_BLOCKS, SizedVolume, VolumeTransfer};
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
@@ -26,7 +26,7 @@ use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
 use rayos_platform::memory::guest::PAGE_BYTES;
-use rayos_volumes::{VolumeChange, VolumeId, VolumeName, VolumeOperation};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOperation};
 
 const ROUNDS_MAX: u64 = 20;
 /// Pre-copy ends once a round is this short.
@@ -52,7 +52,7 @@ pub struct OutgoingMigration {
     stream: BulkId,
     /// The stream is closed when this is dropped.
     _open: Receiver<()>,
-    disk: Option<(VolumeId, u64)>,
+    disk: Option<SizedVolume>,
     unsent: VmRecordBuffer,
     responses: VmRecordBuffer,
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
@@ -120,13 +120,15 @@ impl OutgoingMigration {
         }
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;
-        let disk = claim
-            .running(guests)?
-            .disk
-            .as_ref()
-            .map(|it| (it.volume, it.blocks));
-        let unsent =
-            VmRecordBuffer::with_manifest(&manifest(guests, &claim, disk.map_or(0, |it| it.1)));
+        let disk = claim.running(guests)?.disk.as_ref().map(|it| SizedVolume {
+            id: it.volume,
+            blocks: it.blocks,
+        });
+        let unsent = VmRecordBuffer::with_manifest(&manifest(
+            guests,
+            &claim,
+            disk.map_or(0, |it| it.blocks),
+        ));
         let (stream, (reply, open)) =
             (bulk(cx)?.open(now, node, BulkService::Machines)?, channel());
         cx.get_mut::<Guests>().outgoing.push((stream, reply));
@@ -200,7 +202,7 @@ impl OutgoingMigration {
                 })
                 .await?;
             let all = 0..if is_first {
-                disk.1.div_ceil(CHUNK_BLOCKS)
+                disk.blocks.div_ceil(CHUNK_BLOCKS)
             } else {
                 0
             };

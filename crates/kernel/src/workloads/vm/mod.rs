@@ -165,7 +165,8 @@ impl Guests {
         if settings.volume.is_empty() {
             return Ok(None);
         }
-        let disk = GuestDisk::new(volumes::find(cx, &settings.volume)?);
+        let volume = volumes::find(cx, &settings.volume)?;
+        let disk = GuestDisk::new(volume.id, volume.blocks);
         match self
             .running()
             .flat_map(|it| &it.disk)
@@ -182,7 +183,8 @@ impl Guests {
         cx: &mut KernelContext,
         name: &str,
         parts: VmParts,
-        (by, digest): (Subject, Digest),
+        by: Subject,
+        digest: Digest,
     ) -> Result<&mut RunningVm, Failure> {
         let (now, guest) = (cx.now(), self.get(name)?);
         guest.check_off()?;

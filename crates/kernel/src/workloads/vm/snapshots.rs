@@ -114,7 +114,7 @@ impl Guests {
     ) -> Result<(), Failure> {
         let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
         let started = self.add(cx.now(), settings).and_then(|()| {
-            let on = self.power_on(cx, &name, parts, (Subject::KERNEL, digest));
+            let on = self.power_on(cx, &name, parts, Subject::KERNEL, digest);
             on.map(drop).inspect_err(|_| self.remove(&name))
         });
         if started.is_err() && has_disk {
@@ -204,7 +204,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     let mut last = hasher.finish().to_vec();
     last.resize(CHUNK_BYTES, 0);
     transfer(cx, VolumeTransfer::chunk(volume, WRITE, written), &last).await?;
-    transfer(cx, VolumeTransfer::flush(volume.0), &[]).await?;
+    transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
     if !claim.settings.volume.is_empty() {
         change_volumes(
             cx,
@@ -250,7 +250,7 @@ pub fn restore(
         }
         with_guests(&mut cx, |guests, kernel| {
             guests
-                .power_on(kernel, &settings.name, parts, (by, digest))
+                .power_on(kernel, &settings.name, parts, by, digest)
                 .map(drop)
         })?;
         cx.print_line(format_args!(
@@ -274,7 +274,7 @@ async fn load(
         None::<VmParts>,
     );
     let read = |index| VolumeTransfer::chunk(volume, VolumeOperation::Read, index);
-    for index in 0..volume.1.div_ceil(volumes::CHUNK_BLOCKS) {
+    for index in 0..volume.blocks.div_ceil(volumes::CHUNK_BLOCKS) {
         let chunk = transfer(cx, read(index), &[]).await?;
         hasher.update(chunk.bytes());
         records.add(chunk.bytes());

@@ -25,6 +25,12 @@ pub const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
 pub const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
 
 #[derive(Clone, Copy)]
+pub struct SizedVolume {
+    pub id: VolumeId,
+    pub blocks: u64,
+}
+
+#[derive(Clone, Copy)]
 pub struct VolumeTransfer {
     pub volume: VolumeId,
     pub operation: VolumeOperation,
@@ -43,13 +49,13 @@ impl VolumeTransfer {
     }
 
     /// The last chunk of a volume may be short.
-    pub fn chunk((volume, size): (VolumeId, u64), operation: VolumeOperation, number: u64) -> Self {
+    pub fn chunk(volume: SizedVolume, operation: VolumeOperation, number: u64) -> Self {
         let block = number.saturating_mul(CHUNK_BLOCKS);
         Self {
-            volume,
+            volume: volume.id,
             operation,
             block,
-            blocks: size.saturating_sub(block).min(CHUNK_BLOCKS),
+            blocks: volume.blocks.saturating_sub(block).min(CHUNK_BLOCKS),
         }
     }
 }
@@ -192,7 +198,7 @@ impl VmVolumeClient {
 }
 
 /// The volume of that name, and how many blocks it has.
-pub fn find(cx: &KernelContext, name: &str) -> Result<(VolumeId, u64), Failure> {
+pub fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
     let volumes = &cx.get::<Storage>().volumes;
     if volumes
         .distributed_named(name)
@@ -200,10 +206,10 @@ pub fn find(cx: &KernelContext, name: &str) -> Result<(VolumeId, u64), Failure> 
     {
         return Err("the volume is attached to another node; see diststore attach".into());
     }
-    let found = volumes
-        .volume_named(name)
-        .ok()
-        .and_then(|volume| Some((volume, volumes.blocks_of(volume)?)));
+    let found = volumes.volume_named(name).ok().and_then(|id| {
+        let blocks = volumes.blocks_of(id)?;
+        Some(SizedVolume { id, blocks })
+    });
     found.ok_or_else(|| {
         Failure::new(format_args!(
             "there is no volume {name}; see storage volumes"

@@ -59,7 +59,7 @@ struct Pending {
 }
 
 impl GuestDisk {
-    pub const fn new((volume, blocks): (VolumeId, u64)) -> Self {
+    pub const fn new(volume: VolumeId, blocks: u64) -> Self {
         Self {
             volume,
             blocks,

@@ -118,7 +118,7 @@ fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
 
 #[test]
 fn a_disk_takes_only_whole_blocks() {
-    let disk = GuestDisk::new((VolumeId { slot: 0, id: 0 }, 10));
+    let disk = GuestDisk::new(VolumeId { slot: 0, id: 0 }, 10);
     for (kind, sector, writable, expected) in [
         (0, 16, 4097, Some((2, 1))),
         (0, 1, 4097, None),
