@@ -59,9 +59,6 @@ pub enum PolicyError {
         "a transition cannot gain capabilities; the new context may hold some that the old one may not"
     )]
     TransitionGainsCapabilities,
-    /// The subject's context has no transition to the target, or the subject may not execute the object.
-    #[error("no permitted transition leads to that context; see security transitions")]
-    NoTransition,
     #[error(
         "this would lock the serial console out of the security policy; keep a rule further up that allows it"
     )]

@@ -2,7 +2,6 @@
 
 use crate::context::ContextId;
 use crate::object::Object;
-use crate::policy_error::PolicyError;
 use crate::rule::Effect;
 use crate::verb::Verb;
 use crate::{Policy, builtin, stages};
@@ -28,23 +27,7 @@ impl Policy {
         decision.is_allowed().then_some(to)
     }
 
-    /// Moves the subject along a transition; it stays in the new context until `leave`.
-    pub fn enter(&mut self, subject: Subject, to: ContextId) -> Result<(), PolicyError> {
-        let from = self.context_of(subject);
-        let mut all = self.transitions().iter();
-        let is_listed = all.any(|transition| {
-            (transition.from, transition.to) == (from, to)
-                && self.transition(from, &transition.object.as_object()) == Some(to)
-        });
-        if !is_listed {
-            return Err(PolicyError::NoTransition);
-        }
-        self.entered[subject.index()] = Some(to);
-        self.epoch += 1;
-        Ok(())
-    }
-
-    /// Applies the transition for executing the object, if there is one.
+    /// Applies the transition for executing the object, if there is one; it lasts until `leave`.
     pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transition(self.context_of(subject), object)?;
         self.entered[subject.index()] = Some(to);

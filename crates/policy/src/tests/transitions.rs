@@ -108,7 +108,6 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
         add_rule(&mut policy, denial, Some(4)).unwrap();
         assert_eq!(policy.transition(initial, &program), None, "{denial}");
         assert_eq!(policy.execute(tenant, &program), None);
-        assert_eq!(policy.enter(tenant, load), Err(PolicyError::NoTransition));
         policy
             .apply(PolicyChange::RemoveRule { number: 4 })
             .unwrap();
@@ -129,16 +128,13 @@ fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "deny load write device:disk", Some(1)).unwrap();
     let (tenant, load) = (subject("tenant-1"), policy.find_context("load").unwrap());
-    let operator = policy.find_context("operator").unwrap();
     let (version, digest, epoch) = (policy.version(), *policy.digest(), policy.epoch());
     let before = policy.mandatory_mask(tenant);
     assert!(before.contains(Capability::DiskWrite));
-    assert_eq!(
-        policy.enter(tenant, operator),
-        Err(PolicyError::NoTransition)
-    );
+    let entered = policy.execute(tenant, &object("file:other").as_object());
+    assert_eq!(entered, None);
     assert_eq!(policy.epoch(), epoch);
-    policy.enter(tenant, load).unwrap();
+    policy.execute(tenant, &object("file:load").as_object());
     assert_eq!(policy.context_of(tenant), load);
     let without_write = before.without(CapabilitySet::of(Capability::DiskWrite));
     assert_eq!(policy.mandatory_mask(tenant), without_write);
@@ -179,7 +175,7 @@ fn a_context_in_use_or_referenced_cannot_be_removed() {
         policy.apply(remove()),
         Err(PolicyError::ContextIsReferenced)
     );
-    policy.enter(subject("tenant-1"), made).unwrap();
+    policy.execute(subject("tenant-1"), &object("file:made").as_object());
     let removal = PolicyChange::RemoveTransition {
         from: Name::truncated("tenant-1"),
         object: object("file:made"),
