@@ -231,10 +231,8 @@ fn apply(
 
 fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
-    let Some(capability) = call.text(1).and_then(Capability::parse) else {
-        // The catalog accepts only capability names.
-        return Ok(());
-    };
+    let capability = call.text(1).and_then(Capability::parse);
+    let capability = capability.expect("the catalog has checked it");
     let port = call.number(2).and_then(|port| u16::try_from(port).ok());
     let request = CapabilityRequest {
         port,

@@ -34,10 +34,8 @@ fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     let id = read_subject(policy, call.text(0).unwrap_or_default())?;
     let object = read_object(call.text(2).unwrap_or_default())?;
     let object = object.as_object();
-    let Some(verb) = call.text(1).and_then(Verb::parse) else {
-        // The catalog has checked the name.
-        return Ok(());
-    };
+    let verb = call.text(1).and_then(Verb::parse);
+    let verb = verb.expect("the catalog has checked it");
     let explanation = policy.explain(id, verb, &object);
     let (Some(explanation), Some(context)) = (explanation, &policy.resolve(id)) else {
         return Ok(());

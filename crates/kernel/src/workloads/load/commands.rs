@@ -48,9 +48,7 @@ fn add_interface(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    let Some(tenant) = call.tenant(0) else {
-        return Ok(CommandOutcome::Done);
-    };
+    let tenant = call.tenant(0).expect("the catalog has checked it");
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
@@ -93,10 +91,7 @@ fn start(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    let Some(tenant) = call.tenant(0) else {
-        // The command table only accepts valid tenant numbers.
-        return Ok(CommandOutcome::Done);
-    };
+    let tenant = call.tenant(0).expect("the catalog has checked it");
     let work = match call.text(1).unwrap_or_default() {
         "network" => LoadKind::Network {
             to: target(call.text(4).ok_or_else(|| call.missing_argument(4))?)?,
@@ -122,9 +117,7 @@ fn stop(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    let Some(tenant) = call.tenant(0) else {
-        return Ok(CommandOutcome::Done);
-    };
+    let tenant = call.tenant(0).expect("the catalog has checked it");
     cx.get_mut::<Loads>().stop(tenant)?;
     report.text("").line("stopped");
     Ok(CommandOutcome::Done)
