@@ -16,7 +16,8 @@ impl Security {
         &mut self,
         now: Instant,
         subject: Subject,
-        (verb, object): (Verb, &Object<'_>),
+        verb: Verb,
+        object: &Object<'_>,
         workload: &str,
     ) -> Result<(), String> {
         let decision = self.policy.check(subject, verb, object);
@@ -62,7 +63,7 @@ impl Security {
         Err(why)
     }
 
-    fn record_denial(&mut self, now: Instant, event: TrailEvent) {
+    pub(super) fn record_denial(&mut self, now: Instant, event: TrailEvent) {
         self.gate.denied += 1;
         self.audit
             .append(now, event.level(Level::Warning).outcome(Outcome::Denied));

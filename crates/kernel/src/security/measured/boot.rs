@@ -15,9 +15,10 @@ use super::phase::{MeasuredPhase, Phases};
 use super::record::NvRecordState;
 use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, Hex};
-use rayos_base::fixed::{Queue, Text, Vec};
+use rayos_base::fixed::{Queue, Text};
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 use rayos_base::metric::Usage;
@@ -25,9 +26,7 @@ use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
-use rayos_tpm::client::{
-    TpmClient, TpmClientState, TpmClientView, TpmError, TpmJob, TpmJobId, TpmOutput,
-};
+use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::codec::bank::BankDigests;
 
 /// Maximum length of the reason why no TPM is in use.
@@ -197,22 +196,13 @@ impl MeasuredBoot {
 
     /// When the next step is due if nothing else happens.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.stage {
-            Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Complete => self
-                .client
-                .next_deadline(now)
-                .into_iter()
-                .chain(self.retry_at())
-                .min(),
+        let own = match self.stage {
+            Stage::Measuring if self.waiting.is_empty() => return Some(now),
+            Stage::Complete => self.retry_at(),
             // Without a TPM nothing can time out, and a deadline in the past would starve the hashing job.
-            _ => self
-                .client
-                .next_deadline(now)
-                .into_iter()
-                .chain(self.deadline.filter(|_| !self.accepts_commands()))
-                .min(),
-        }
+            _ => self.deadline.filter(|_| !self.accepts_commands()),
+        };
+        self.client.next_deadline(now).into_iter().chain(own).min()
     }
 
     /// Detects the TPM and reads its PCRs.
@@ -246,14 +236,7 @@ impl MeasuredBoot {
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
-            true => {
-                let mut banks = Vec::<HashAlgorithm, { HashAlgorithm::ALL.len() }>::new();
-                for bank in self.client.banks().iter() {
-                    // The capacity covers all banks.
-                    let _ = banks.push(bank);
-                }
-                self.log.begin(&banks);
-            }
+            true => self.log.begin(&Vec::from_iter(self.client.banks().iter())),
             false => self.log.begin(&[HashAlgorithm::Sha256]),
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
@@ -571,8 +554,8 @@ impl MeasuredBoot {
         &self.nv_record
     }
 
-    pub fn tpm(&self) -> TpmClientView {
-        self.client.view()
+    pub fn tpm(&self) -> &TpmClient {
+        &self.client
     }
 
     pub fn phases(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {
