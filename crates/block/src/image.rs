@@ -2,7 +2,6 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::buffer::Buffer;
 
 /// The images of one disk, each with its first sector.
 pub type FormatImages = Vec<(u64, Box<dyn FormatImage>)>;
@@ -12,16 +11,4 @@ pub trait FormatImage {
     /// Fills the start of `buffer` with the next run of sectors. Returns its offset in the region and its length, or
     /// `None` at the end.
     fn next(&mut self, buffer: &mut [u8]) -> Option<(u64, u64)>;
-}
-
-/// Fills the buffer with the next run of the first unfinished image.
-pub fn next_run(images: &mut FormatImages, buffer: Option<&mut Buffer>) -> Option<(u64, u64)> {
-    let buffer = buffer?;
-    while let Some((first, image)) = images.first_mut() {
-        if let Some((sector, sectors)) = image.next(buffer.bytes_mut()) {
-            return Some((*first + sector, sectors));
-        }
-        images.remove(0);
-    }
-    None
 }

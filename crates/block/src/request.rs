@@ -25,6 +25,29 @@ pub struct IoRequest {
     pub tenant: Tenant,
 }
 
+impl IoRequest {
+    /// A request of the kernel with the default priority, tag number 0 and no buffer.
+    pub const fn kernel(
+        owner: IoOwner,
+        disk: usize,
+        operation: DiskOperation,
+        sector: u64,
+        sectors: u64,
+    ) -> Self {
+        Self {
+            disk,
+            tag: IoTag { owner, number: 0 },
+            operation,
+            sector,
+            sectors,
+            data: None,
+            priority: IoPriority::DEFAULT,
+            deadline: None,
+            tenant: Tenant::KERNEL,
+        }
+    }
+}
+
 /// The owner of a request, and a number that the owner chooses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IoTag {

@@ -1,16 +1,15 @@
-//! Recognises a boot image of RayOS, and copies it to a disk being formatted.
+//! Recognises a boot image of RayOS, and makes room for it on a disk being formatted.
 //!
 //! The boot partition and the update slots precede the usual three partitions. The BIOS loader reads only the master
 //! boot record, so such a disk gets a hybrid MBR: the loader's two entries, then the protective one.
 
 use crate::content::{DiskContents, DiskState, PARTITION_AT};
 use crate::gpt::{GptHeader, GptPartition, Guid, PRIMARY_SECTORS, PartitionTable};
+use crate::layouts::Shared;
 use crate::plan::{DiskLayout, DiskTooSmall};
 use alloc::boxed::Box;
-use rayos_base::crc32c;
-use rayos_base::disk::{DiskInfo, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
 use rayos_base::fixed::Text;
-use rayos_base::limits::LAYOUT_BUFFER_BYTES;
 use rayos_block::region::DiskRegion;
 
 const EFI_SYSTEM: Guid = Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
@@ -149,15 +148,12 @@ impl BootImage {
 }
 
 /// The image to install. The loader does not report the boot disk, so there must be exactly one.
-pub(crate) fn only_source(
-    images: &[Option<Box<BootImage>>],
-    states: &[DiskState],
-    target: usize,
-) -> Result<Box<BootImage>, &'static str> {
+pub(crate) fn only_source(shared: &Shared, target: usize) -> Result<Box<BootImage>, &'static str> {
+    let images = shared.images.borrow();
     let mut found = images.iter().flatten().filter(|it| {
         it.region.disk != target
             && matches!(
-                states[it.region.disk],
+                shared.disks[it.region.disk].get(),
                 DiskState::Known(DiskContents::Foreign { .. })
             )
     });
@@ -165,71 +161,5 @@ pub(crate) fn only_source(
         (Some(image), None) => Ok(image.clone()),
         (None, _) => Err("no other disk holds a RayOS boot image; plug in the stick"),
         _ => Err("several disks hold a RayOS boot image; unplug all but one"),
-    }
-}
-
-/// Copies an image in runs of sectors; each run is read, written and read back.
-#[derive(Clone, Copy)]
-pub(crate) struct ImageCopy {
-    source: DiskRegion,
-    copied: u64,
-    stage: Stage,
-}
-
-#[derive(Clone, Copy)]
-enum Stage {
-    Read,
-    Write,
-    Compare { checksum: u32 },
-}
-
-impl ImageCopy {
-    pub(crate) const fn of(image: &BootImage) -> Self {
-        Self {
-            source: image.region,
-            copied: 0,
-            stage: Stage::Read,
-        }
-    }
-
-    fn run_sectors(&self) -> u64 {
-        (self.source.sectors - self.copied).min((LAYOUT_BUFFER_BYTES / SECTOR_BYTES) as u64)
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        self.run_sectors() == 0
-    }
-
-    /// The source disk if the next request goes to it; `None` if it goes to the target.
-    pub(crate) fn source(&self) -> Option<usize> {
-        matches!(self.stage, Stage::Read).then_some(self.source.disk)
-    }
-
-    pub(crate) fn request(&self) -> (DiskOperation, u64, u64) {
-        let (operation, first) = match self.stage {
-            Stage::Read => (DiskOperation::Read, self.source.first),
-            Stage::Write => (DiskOperation::Write, PARTITION_AT),
-            Stage::Compare { .. } => (DiskOperation::Read, PARTITION_AT),
-        };
-        (operation, first + self.copied, self.run_sectors())
-    }
-
-    /// Advances after a completed request; `None` if the data read back differs.
-    pub(crate) fn advance(mut self, buffer: &mut [u8]) -> Option<Self> {
-        let run = &mut buffer[..self.run_sectors() as usize * SECTOR_BYTES];
-        self.stage = match self.stage {
-            Stage::Read => Stage::Write,
-            Stage::Write => {
-                let checksum = crc32c::crc32c(run);
-                run.fill(0xa5);
-                Stage::Compare { checksum }
-            }
-            Stage::Compare { checksum } if checksum != crc32c::crc32c(run) => return None,
-            Stage::Compare { .. } => {
-                self.copied += self.run_sectors();
-                Stage::Read
-            }
-        };
-        Some(self)
     }
 }

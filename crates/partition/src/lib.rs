@@ -12,10 +12,10 @@
 //! ```
 //! use rayos_base::time::Instant;
 //! use rayos_block::rig::Rig;
-//! use rayos_partition::{DiskContents, DiskLayouts, DiskState, initial_images};
+//! use rayos_partition::{DiskContents, DiskLayouts, DiskState};
 //!
 //! let mut io = Rig::new(&[65_536]);
-//! let mut layouts = DiskLayouts::new(7, initial_images, &mut io);
+//! let mut layouts = DiskLayouts::new(7, &mut io);
 //! loop {
 //!     layouts.step(Instant::ZERO, &mut io);
 //!     let Some(done) = io.complete_next() else { break };
@@ -43,7 +43,6 @@ mod tests;
 
 pub use content::{DiskContents, DiskState};
 pub use install::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
-pub use layouts::{DiskLayouts, MakeImages};
-pub use plan::{DiskLayout, DiskTooSmall};
-pub use plan::{initial_images, setup};
+pub use layouts::DiskLayouts;
+pub use plan::{DiskLayout, DiskTooSmall, setup};
 pub use request::{FormatRequest, LayoutError};

@@ -31,42 +31,28 @@ pub enum FormatOutcome {
     },
 }
 
-/// Returns the layout if formatting may start, otherwise the outcome to report.
-pub(crate) fn authorize(
+/// Returns the new layout of a disk that may be formatted.
+pub(crate) fn plan_format(
     job: &LayoutJob,
     content: DiskContents,
-    code: u32,
-    given: Option<u32>,
-) -> Result<DiskLayout, Box<FormatOutcome>> {
+) -> Result<DiskLayout, LayoutError> {
     let (disk, facts) = (job.disk, job.facts);
-    let failed = |error| Box::new(FormatOutcome::Failed { facts, error });
     if job.image.is_none()
         && !matches!(
             content,
             DiskContents::Blank | DiskContents::Unpartitioned { .. } | DiskContents::Ours { .. }
         )
     {
-        return Err(failed(LayoutError::Foreign(content)));
+        return Err(LayoutError::Foreign(content));
     }
     if facts.is_read_only {
-        return Err(failed(LayoutError::ReadOnly));
+        return Err(LayoutError::ReadOnly);
     }
     let layout = match &job.image {
         Some(image) => image.plan(disk, facts.sectors),
         None => DiskLayout::plan(disk, facts.sectors),
     };
-    let layout = layout.map_err(|error| failed(LayoutError::TooSmall(error)))?;
-    match given {
-        Some(given) if given == code => Ok(layout),
-        Some(_) => Err(failed(LayoutError::WrongCode)),
-        None => Err(Box::new(FormatOutcome::Plan {
-            facts,
-            content,
-            layout,
-            code,
-            image: job.image.clone(),
-        })),
-    }
+    layout.map_err(LayoutError::TooSmall)
 }
 
 impl FormatOutcome {

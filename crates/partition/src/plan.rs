@@ -3,7 +3,6 @@
 use crate::gpt::{BACKUP_SECTORS, GptPartition, Guid, PartitionTable};
 use alloc::boxed::Box;
 use alloc::vec;
-use core::fmt;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
@@ -42,7 +41,8 @@ pub struct DiskLayout {
 }
 
 /// The disk is too small for the partitions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the disk has {} MiB, but needs at least {} MiB", .sectors / MEBIBYTE, .min.div_ceil(MEBIBYTE))]
 pub struct DiskTooSmall {
     pub sectors: u64,
     pub min: u64,
@@ -147,18 +147,6 @@ impl DiskLayout {
     }
 }
 
-impl fmt::Display for DiskTooSmall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mebibytes = |sectors: u64| sectors.div_ceil(MEBIBYTE);
-        write!(
-            f,
-            "the disk has {} MiB, but needs at least {} MiB",
-            self.sectors / MEBIBYTE,
-            mebibytes(self.min)
-        )
-    }
-}
-
 /// How the log of an area is set up.
 pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
@@ -173,7 +161,7 @@ pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
 }
 
 /// The initial images of a newly formatted disk, each with its first sector.
-pub fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImages {
+pub(crate) fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImages {
     let volume = EmptyFatImage::new(&layout.exchange, prng.next_u64() as u32);
     let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];
     let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];

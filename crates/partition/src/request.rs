@@ -32,6 +32,8 @@ pub enum LayoutError {
     Source(IoError),
     /// The copy of the boot image reads back wrong.
     CopyDiffers,
+    /// The caller went away before the first write.
+    Cancelled,
 }
 
 impl fmt::Display for LayoutError {
@@ -49,6 +51,7 @@ impl fmt::Display for LayoutError {
                 f.write_str("wrong code for what the disk holds now; run the command without a code to see it")
             }
             Self::TooSmall(error) => error.fmt(f),
+            Self::Cancelled => f.write_str("cancelled"),
             Self::ReadOnly => f.write_str("the disk is read-only"),
             Self::Io(error) => error.fmt(f),
             Self::Source(error) => write!(f, "cannot read the boot image: {error}"),

@@ -2,15 +2,13 @@
 
 use super::*;
 use crate::gpt::PRIMARY_SECTORS;
-use crate::initial_images;
 use crate::outcome::FormatOutcome;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::rig::Rig;
-use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoDone, IoError, IoOwner, IoRequest, SubmitIo};
 use std::string::String;
 use std::vec;
 
@@ -24,19 +22,22 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut rig = Rig::new(&[SECTORS]);
-        let layouts = DiskLayouts::new(7, initial_images, &mut rig);
+        let layouts = DiskLayouts::new(7, &mut rig);
         Self { rig, layouts }
     }
 
-    fn run_until_idle(&mut self) {
-        for _ in 0..1000 {
-            self.layouts.step(Instant::ZERO, &mut self.rig);
-            let Some(done) = self.rig.complete_next() else {
-                return;
-            };
+    /// Completes the next request, if there is one.
+    fn step(&mut self) -> Option<()> {
+        self.layouts.step(Instant::ZERO, &mut self.rig);
+        let done = self.rig.complete_next()?;
+        if done.request.tag.owner == IoOwner::Layout {
             self.layouts.on_done(Instant::ZERO, done, &mut self.rig);
         }
-        panic!("it never ends");
+        Some(())
+    }
+
+    fn run_until_idle(&mut self) {
+        assert!((0..1000).any(|_| self.step().is_none()), "it never ends");
     }
 
     fn open(
@@ -150,23 +151,6 @@ fn formatting_waits_for_other_requests() {
     assert_eq!(outcome(&id), Ok(2));
 }
 
-fn unrelated_request() -> IoRequest {
-    IoRequest {
-        disk: 0,
-        tag: IoTag {
-            owner: IoOwner::Raw(None),
-            number: 0,
-        },
-        operation: DiskOperation::Flush,
-        sector: 0,
-        sectors: 0,
-        data: None,
-        priority: IoPriority::DEFAULT,
-        deadline: None,
-        tenant: Tenant::KERNEL,
-    }
-}
-
 #[test]
 fn a_disk_that_fails_during_formatting_is_unreadable() {
     let mut fixture = Fixture::new();
@@ -188,13 +172,7 @@ fn a_power_cut_during_formatting_leaves_the_disk_blank_or_complete() {
         let code = fixture.code();
         let _pending = fixture.open(Some(code)).unwrap();
         for _ in 0..cut {
-            fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
-            let Some(done) = fixture.rig.complete_next() else {
-                break;
-            };
-            fixture
-                .layouts
-                .on_done(Instant::ZERO, done, &mut fixture.rig);
+            fixture.step();
         }
         let mut later = Fixture::new();
         later.rig.disks = fixture.rig.disks;
@@ -229,10 +207,8 @@ fn start_blocked_format(fixture: &mut Fixture) -> rayos_base::oneshot::Receiver<
         fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
         let done = fixture.rig.complete_next().unwrap();
         if edge == "back" {
-            fixture
-                .rig
-                .submit(Instant::ZERO, unrelated_request())
-                .unwrap();
+            let flush = IoRequest::kernel(IoOwner::Raw(None), 0, DiskOperation::Flush, 0, 0);
+            fixture.rig.submit(Instant::ZERO, flush).unwrap();
         }
         fixture
             .layouts
@@ -279,11 +255,7 @@ fn a_code_is_of_no_use_once_the_disk_was_written_to() {
 #[test]
 fn a_write_during_a_probe_is_detected() {
     let mut fixture = Fixture::new();
-    fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
-    let front = fixture.rig.complete_next().unwrap();
-    fixture
-        .layouts
-        .on_done(Instant::ZERO, front, &mut fixture.rig);
+    fixture.step().unwrap();
     fixture.rig.disks[0][600] = 1;
     fixture.layouts.reprobe(0);
     fixture.run_until_idle();
@@ -326,11 +298,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
     // After a later cancellation the format completes.
     let id = fixture.open(Some(code)).unwrap();
     for _ in 0..4 {
-        fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
-        let done = fixture.rig.complete_next().unwrap();
-        fixture
-            .layouts
-            .on_done(Instant::ZERO, done, &mut fixture.rig);
+        fixture.step().unwrap();
     }
     drop(id);
     fixture.run_until_idle();

@@ -19,7 +19,6 @@ use rayos_base::time::Instant;
 use rayos_block::queues;
 use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
 use rayos_fat::files::Files;
-use rayos_partition::initial_images;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
 use rayos_wal::LogArea;
@@ -29,7 +28,7 @@ pub struct Storage {
     pub queues: BlockQueues,
     pub raw_runner: RawDiskRunner,
     pub files: Box<Files>,
-    pub layouts: Box<DiskLayouts>,
+    pub layouts: DiskLayouts,
     pub benchmark: DiskBenchmark,
     pub system_disk: SystemDisk,
     pub volumes: Box<Volumes>,
@@ -56,7 +55,7 @@ impl Storage {
             queues: BlockQueues::default(),
             raw_runner,
             files: Files::boxed(),
-            layouts: Box::new(DiskLayouts::new(seed, initial_images, memory)),
+            layouts: DiskLayouts::new(seed, memory),
             benchmark: DiskBenchmark::default(),
             system_disk: SystemDisk::None,
             volumes: Volumes::boxed(),
