@@ -8,7 +8,6 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
-use rayos_fat::LongName;
 use serde::{Deserialize, Serialize};
 
 /// Overhead charged per node.
@@ -46,7 +45,11 @@ pub struct WritebackState {
     pub failures: u64,
     /// The error of the last failed write-back.
     pub failure: Option<Errno>,
+    pub check_name: Option<CheckName>,
 }
+
+/// Checks that the disk's file system can store a new name in a directory with these entries.
+type CheckName = fn(&str, &BTreeMap<Box<str>, InodeId>) -> Result<(), Errno>;
 
 #[derive(Serialize, Deserialize)]
 pub struct Inode {
@@ -237,26 +240,13 @@ impl FileTree {
         if self.entries(directory)?.contains_key(name) {
             return Err(Errno::Exists);
         }
-        if self.writeback.is_some() {
-            self.check_name(directory, name)?;
+        if let Some(check_name) = self.writeback.as_ref().and_then(|it| it.check_name) {
+            check_name(name, self.entries(directory)?)?;
         }
         self.charge(name.len())?;
         self.entries_mut(directory)?.insert(name.into(), id);
         self.node_mut(id)?.link_count += 1;
         self.touch(directory, now)
-    }
-
-    /// Checks a name against FAT, which restricts names and ignores case.
-    fn check_name(&self, directory: InodeId, name: &str) -> Result<(), Errno> {
-        let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
-        name.check_new().map_err(|_| Errno::Invalid)?;
-        let mut others = self.entries(directory)?.keys();
-        let is_alike =
-            |other: &str| LongName::parse(other).is_ok_and(|it| it.eq_ignore_case(&name));
-        match others.any(|other| is_alike(other)) {
-            true => Err(Errno::Exists),
-            false => Ok(()),
-        }
     }
 
     /// Removes a directory entry of any type.

@@ -11,15 +11,26 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::FatError;
 use rayos_fat::files::FileTask;
 use rayos_fat::files::{FileAction, Files, listing};
+use rayos_fat::{FatError, LongName};
 use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, WritebackState};
 
 /// Write-back interval for data that the program has not synced.
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval while the file system is busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// FAT restricts names and ignores case.
+fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), Errno> {
+    let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
+    name.check_new().map_err(|_| Errno::Invalid)?;
+    let is_alike = |other: &str| LongName::parse(other).is_ok_and(|it| it.eq_ignore_case(&name));
+    match entries.keys().any(|other| is_alike(other)) {
+        true => Err(Errno::Exists),
+        false => Ok(()),
+    }
+}
 
 pub struct ContainerVolume {
     pub name: Name,
@@ -146,6 +157,7 @@ impl ContainerVolume {
         };
         let saved = self.planned.take().unwrap_or(tree.version());
         let writeback = tree.writeback.get_or_insert_default();
+        writeback.check_name = Some(check_name);
         (writeback.saved, writeback.is_requested) = (saved, false);
         (self.is_loaded, self.needs_resync, self.next_at) = (true, false, now + WRITEBACK_INTERVAL);
         true
