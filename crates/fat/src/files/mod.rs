@@ -41,7 +41,7 @@ use operation::{FatContext, FileOperation, FileStep};
 use overlay::{OVERLAY_BYTES, OverlayView, SectorOverlay};
 use partition::FatPartition;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_LINE_BYTES, FILE_WORK_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
 use rayos_base::time::Instant;
@@ -186,8 +186,8 @@ impl Files {
             self.writes
                 .add_buffer(memory.take_buffer(FILE_WRITE_BYTES)?);
         }
-        if !self.overlay.has_buffer() {
-            self.overlay.set_buffer(memory.take_buffer(OVERLAY_BYTES)?);
+        if self.overlay.buffer.is_none() {
+            self.overlay.buffer = Some(memory.take_buffer(OVERLAY_BYTES)?);
         }
         let running = self.operations.iter().flatten().count();
         for _ in running + self.spare.len()..SLOTS {
@@ -263,16 +263,11 @@ impl Files {
             return;
         }
         let first = sector / LINE_SECTORS * LINE_SECTORS;
-        let count = volume
-            .region
-            .sectors
-            .saturating_sub(first)
-            .min(LINE_SECTORS);
+        let end = volume.region.sectors.clamp(first, first + LINE_SECTORS);
         let mut failure = None;
         self.cache.load(sector, |slot, buffer| {
-            let data = Some(buffer);
-            let request = volume.request(DiskOperation::Read, first, count, data);
-            let sent = request.tagged(FileIoTag::Line(slot)).submit(now, io);
+            let tag = FileIoTag::Line(slot);
+            let sent = volume.submit(now, io, tag, first..end, Some(buffer));
             sent.map_err(|(error, buffer)| {
                 failure = Some(error);
                 buffer
@@ -332,12 +327,13 @@ impl Files {
             (FileIoTag::Write(slot), Some(buffer)) => {
                 self.writes.release(slot, buffer);
                 if let Some((commit, _)) = self.commit_of(is_current) {
-                    commit.on_written(done.result);
+                    commit.on_done(done.result);
                 }
             }
             (FileIoTag::Flush, _) => {
                 if let Some((commit, volume)) = self.commit_of(is_current) {
-                    commit.on_flushed(done.result, volume);
+                    volume.needs_flush &= done.result.is_err();
+                    commit.on_done(done.result);
                 }
             }
             (FileIoTag::Line(_) | FileIoTag::Write(_), None) => self.counts.answers_ignored += 1,
@@ -390,9 +386,7 @@ impl Files {
         let mut is_visible = false;
         for (slot, (sector, stage)) in slots {
             is_visible |= matches!(stage, CommitStage::Visible | CommitStage::Last);
-            if let Some(bytes) = self.overlay.bytes(slot) {
-                self.cache.on_written(*sector, bytes);
-            }
+            self.cache.on_written(*sector, self.overlay.bytes(slot));
         }
         self.counts.changes += u64::from(result.is_ok());
         mounted.generation += u64::from(is_visible || result.is_err());

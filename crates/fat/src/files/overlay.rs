@@ -17,20 +17,12 @@ pub(crate) const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;
 #[derive(Default)]
 pub(crate) struct SectorOverlay {
     /// `None` before the first mount.
-    buffer: Option<Buffer>,
+    pub buffer: Option<Buffer>,
     /// Sector number and commit stage of each buffer slot.
     slots: Table<(u64, CommitStage), FILE_CHANGED_SECTORS_MAX>,
 }
 
 impl SectorOverlay {
-    pub(crate) fn set_buffer(&mut self, buffer: Buffer) {
-        self.buffer = Some(buffer);
-    }
-
-    pub(crate) const fn has_buffer(&self) -> bool {
-        self.buffer.is_some()
-    }
-
     pub(crate) fn clear(&mut self) {
         self.slots.clear();
     }
@@ -47,35 +39,32 @@ impl SectorOverlay {
         self.slots.usage("FILE_CHANGED_SECTORS_MAX")
     }
 
-    pub(crate) fn bytes(&self, slot: usize) -> Option<&Sector> {
-        let bytes = self.buffer.as_ref()?.bytes();
-        bytes.get(slot * SECTOR_BYTES..)?.first_chunk()
-    }
-
-    fn bytes_mut(&mut self, slot: usize) -> Option<&mut Sector> {
-        let bytes = self.buffer.as_mut()?.bytes_mut();
-        bytes.get_mut(slot * SECTOR_BYTES..)?.first_chunk_mut()
+    pub(crate) fn bytes(&self, slot: usize) -> &Sector {
+        let buffer = self.buffer.as_ref().expect("the volume is mounted");
+        &buffer.bytes().as_chunks().0[slot]
     }
 
     fn find(&self, sector: u64) -> Option<usize> {
         self.slots.iter().position(|(at, _)| *at == sector)
     }
 
-    /// Returns the sector's slot, creating it from `bytes` if there is none.
-    fn slot(&mut self, sector: u64, stage: CommitStage, bytes: &Sector) -> Result<usize, FatAbort> {
-        if let Some(slot) = self.find(sector) {
-            let stored = &mut self.slots[slot].1;
-            *stored = (*stored).max(stage);
-            return Ok(slot);
+    /// Sets the sector's contents, adding a slot if it has none.
+    fn insert(
+        &mut self,
+        sector: u64,
+        stage: CommitStage,
+        bytes: &Sector,
+    ) -> Result<&mut Sector, FatAbort> {
+        let slot = self.find(sector).unwrap_or(self.slots.len());
+        if let Some((_, stored)) = self.slots.get_mut(slot) {
+            *stored = stage.max(*stored);
+        } else if self.slots.push((sector, stage)).is_err() {
+            return Err(FatError::ChangeTooLarge.into());
         }
-        let slot = self.slots.len();
-        let stored = self.slots.push((sector, stage));
-        stored.map_err(|_| FatError::ChangeTooLarge)?;
-        match self.bytes_mut(slot) {
-            Some(target) => *target = *bytes,
-            None => return Err(FatError::ChangeTooLarge.into()),
-        }
-        Ok(slot)
+        let buffer = self.buffer.as_mut().expect("the volume is mounted");
+        let target = &mut buffer.bytes_mut().as_chunks_mut().0[slot];
+        *target = *bytes;
+        Ok(target)
     }
 }
 
@@ -86,8 +75,6 @@ pub(crate) struct OverlayView<'a> {
     pub timestamp: FatTimestamp,
 }
 
-const NO_SLOT: FatAbort = FatAbort::Failed(FatError::ChangeTooLarge);
-
 impl Sectors for OverlayView<'_> {
     fn timestamp(&self) -> FatTimestamp {
         self.timestamp
@@ -95,21 +82,17 @@ impl Sectors for OverlayView<'_> {
 
     fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort> {
         match self.overlay.find(sector) {
-            Some(slot) => self.overlay.bytes(slot).ok_or(NO_SLOT),
+            Some(slot) => Ok(self.overlay.bytes(slot)),
             None => self.cache.sector(sector).ok_or(FatAbort::CacheMiss(sector)),
         }
     }
 
     fn modify(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
         let bytes = *self.read(sector)?;
-        let slot = self.overlay.slot(sector, stage, &bytes)?;
-        self.overlay.bytes_mut(slot).ok_or(NO_SLOT)
+        self.overlay.insert(sector, stage, &bytes)
     }
 
     fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
-        let slot = self.overlay.slot(sector, stage, &[0; SECTOR_BYTES])?;
-        let bytes = self.overlay.bytes_mut(slot).ok_or(NO_SLOT)?;
-        bytes.fill(0);
-        Ok(bytes)
+        self.overlay.insert(sector, stage, &[0; SECTOR_BYTES])
     }
 }

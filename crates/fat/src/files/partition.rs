@@ -1,12 +1,12 @@
 //! The disk region of a mounted file system, and requests to it.
 
 use super::tag::FileIoTag;
+use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
-use rayos_block::{IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoError, IoOwner, IoRequest, SubmitIo};
 
 /// The mounted partition and the properties of its disk.
 #[derive(Clone, Copy, Debug)]
@@ -16,75 +16,33 @@ pub(crate) struct FatPartition {
     pub mount: u32,
     pub transfer_bytes_max: usize,
     pub has_write_cache: bool,
-    /// Whether there are unflushed writes.
+    /// Whether the disk's write cache may hold unflushed writes.
     pub needs_flush: bool,
 }
 
-/// A disk request, to be tagged and then submitted.
-pub(crate) struct FileIoBuilder {
-    volume: FatPartition,
-    operation: DiskOperation,
-    sector: u64,
-    sectors: u64,
-    data: Option<Buffer>,
-    tag: FileIoTag,
-}
-
 impl FatPartition {
-    /// `sector` is relative to the start of the partition.
-    pub(crate) const fn request(
-        &self,
-        operation: DiskOperation,
-        sector: u64,
-        sectors: u64,
-        data: Option<Buffer>,
-    ) -> FileIoBuilder {
-        FileIoBuilder {
-            volume: *self,
-            operation,
-            sector,
-            sectors,
-            data,
-            tag: FileIoTag::Flush,
-        }
-    }
-}
-
-impl FileIoBuilder {
-    pub(crate) fn tagged(self, tag: FileIoTag) -> Self {
-        Self { tag, ..self }
-    }
-
-    /// Queues the request; returns the buffer on failure.
+    /// Queues the request that `tag` names; returns the buffer on failure. `range` is relative to the partition.
     pub(crate) fn submit(
-        self,
+        &self,
         now: Instant,
         io: &mut dyn SubmitIo,
+        tag: FileIoTag,
+        range: Range<u64>,
+        data: Option<Buffer>,
     ) -> Result<(), (IoError, Option<Buffer>)> {
-        let sector = match self.operation {
-            DiskOperation::Flush => Some(0),
-            _ => self.volume.region.at(self.sector, self.sectors),
+        let (sector, count) = (range.start, range.end - range.start);
+        let (operation, first) = match tag {
+            FileIoTag::Line(_) => (DiskOperation::Read, self.region.at(sector, count)),
+            FileIoTag::Write(_) => (DiskOperation::Write, self.region.at(sector, count)),
+            FileIoTag::Flush => (DiskOperation::Flush, Some(0)),
         };
-        let Some(sector) = sector else {
-            let error = DiskError::OutOfRange {
-                sector: self.sector,
-            };
-            return Err((IoError::Disk(error), self.data));
+        let Some(first) = first else {
+            return Err((IoError::Disk(DiskError::OutOfRange { sector }), data));
         };
-        let request = IoRequest {
-            disk: self.volume.region.disk,
-            tag: IoTag {
-                owner: IoOwner::File,
-                number: self.tag.number(self.volume.mount),
-            },
-            operation: self.operation,
-            sector,
-            sectors: self.sectors,
-            data: self.data,
-            priority: IoPriority::DEFAULT,
-            deadline: None,
-            tenant: Tenant::KERNEL,
-        };
+        let mut request =
+            IoRequest::kernel(IoOwner::File, self.region.disk, operation, first, count);
+        request.tag.number = tag.number(self.mount);
+        request.data = data;
         io.submit(now, request)
             .map_err(|(error, request)| (error, request.data))
     }
