@@ -10,12 +10,6 @@ pub enum FatAbort {
     Failed(FatError),
 }
 
-impl From<FileNameError> for FatError {
-    fn from(error: FileNameError) -> Self {
-        Self::Name(error)
-    }
-}
-
 impl From<FatError> for FatAbort {
     fn from(error: FatError) -> Self {
         Self::Failed(error)
@@ -54,7 +48,7 @@ pub enum FatError {
     NoShortName,
     /// The name is not allowed for a new file or directory.
     #[error("{0}")]
-    Name(FileNameError),
+    Name(#[from] FileNameError),
     #[error("source and destination are the same file")]
     SameFile,
     /// A directory cannot be moved into its own subtree.

@@ -32,8 +32,6 @@ struct Line {
 pub(crate) struct SectorCache {
     lines: Vec<Line, FILE_LINES_MAX>,
     uses: u64,
-    pub hits: u64,
-    pub misses: u64,
 }
 
 impl SectorCache {
@@ -98,12 +96,7 @@ impl SectorCache {
     pub(crate) fn sector(&mut self, sector: u64) -> Option<&Sector> {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
-        let line = lines.find(|line| line.state == State::Valid(number));
-        let Some(line) = line else {
-            self.misses += 1;
-            return None;
-        };
-        self.hits += 1;
+        let line = lines.find(|line| line.state == State::Valid(number))?;
         self.uses += 1;
         line.used_at = self.uses;
         let at = (sector % LINE_SECTORS) as usize * SECTOR_BYTES;

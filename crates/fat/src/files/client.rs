@@ -42,11 +42,8 @@ impl Files {
             _ => 0,
         };
         let mut slots = self.operations[..FILE_WORKS_MAX].iter_mut();
-        let Some(slot) = slots.find(|slot| slot.is_none()) else {
-            self.counts.works_refused += 1;
-            return Err(Self::BUSY);
-        };
-        let Some(buffer) = self.spare.pop() else {
+        let free = slots.find(|slot| slot.is_none());
+        let Some((slot, buffer)) = free.and_then(|slot| Some((slot, self.spare.pop()?))) else {
             self.counts.works_refused += 1;
             return Err(Self::BUSY);
         };
@@ -105,9 +102,7 @@ impl Files {
             .find(|operation| operation.id == Some(id))
             .map(|operation| &mut **operation)
     }
-}
 
-impl Files {
     /// Appends the output so far to `out`; returns true when it is complete.
     pub fn show(&mut self, id: FileId, out: &mut Report) -> bool {
         let mut stats = self.stats();

@@ -6,7 +6,7 @@ use rayos_block::IoError;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FileError {
     #[error("{0}")]
-    Fat(FatError),
+    Fat(#[from] FatError),
     #[error("{0}")]
     Disk(IoError),
     /// The path is that of the root directory.
@@ -32,10 +32,4 @@ pub enum FatMountError {
     Disk(IoError),
     #[error("no memory for files; give the machine more")]
     NoMemory,
-}
-
-impl From<FatError> for FileError {
-    fn from(error: FatError) -> Self {
-        Self::Fat(error)
-    }
 }

@@ -31,7 +31,6 @@ pub use error::{FatMountError, FileError};
 pub use file_task::FileTask;
 pub use image::EmptyFatImage;
 pub use request::{FileAction, FileRequest, TIMEOUT};
-pub use view::{FilesState, FilesView};
 
 use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sectors};
 use alloc::boxed::Box;
@@ -56,8 +55,10 @@ const STEP_BUDGET: usize = 8;
 /// One slot per command, followed by one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
+#[derive(Default)]
 enum State {
     /// No disk has an exchange partition.
+    #[default]
     NoDisk,
     /// The boot sector is being read.
     Mounting(FatPartition),
@@ -78,6 +79,7 @@ struct Mounted {
     commit: Option<(Box<FatCommit>, usize)>,
 }
 
+#[derive(Default)]
 pub struct Files {
     /// The source of file timestamps.
     pub clock: WallClock,
@@ -113,24 +115,6 @@ counters! {
         failures,
         /// Disk completions ignored because no operation was waiting for them.
         answers_ignored,
-    }
-}
-
-impl Default for Files {
-    fn default() -> Self {
-        Self {
-            clock: WallClock::default(),
-            state: State::NoDisk,
-            mounts: 0,
-            cache: SectorCache::default(),
-            overlay: SectorOverlay::default(),
-            writes: WriteBuffers::default(),
-            spare: Vec::new(),
-            operations: [const { None }; SLOTS],
-            next_slot: 0,
-            has_more: false,
-            counts: Counts::default(),
-        }
     }
 }
 

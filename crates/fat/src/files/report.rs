@@ -24,6 +24,7 @@ pub(crate) fn finish(operation: &FileOperation, stats: Option<FatStats>, report:
             _ => report.fail(format_args!("{path}: {error}")),
         };
     }
+    let output = &operation.buffer.bytes()[..operation.filled];
     let source = &operation.request.path;
     let old = match operation.has_replaced {
         true => ", replacing the old file",
@@ -33,18 +34,8 @@ pub(crate) fn finish(operation: &FileOperation, stats: Option<FatStats>, report:
         // The output was already streamed.
         FileAction::List | FileAction::Show => {}
         FileAction::Sum => sum(operation, report),
-        FileAction::Script => script(
-            path,
-            &operation.buffer.bytes()[..operation.filled],
-            operation.size,
-            report,
-        ),
-        FileAction::Edit => edited(
-            path,
-            &operation.buffer.bytes()[..operation.filled],
-            operation.size,
-            report,
-        ),
+        FileAction::Script => script(path, output, operation.size, report),
+        FileAction::Edit => edited(path, output, operation.size, report),
         FileAction::Put { .. } => line(
             report,
             format_args!("wrote {} to {path}{old}", ByteCount(operation.size)),

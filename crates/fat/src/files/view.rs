@@ -1,6 +1,5 @@
 //! File system statistics, for reports and tests.
 
-use super::error::FatMountError;
 use super::{Files, State};
 use crate::FatType;
 use rayos_base::disk::SECTOR_BYTES;
@@ -9,14 +8,6 @@ use rayos_base::limits::{FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITES_MAX};
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FilesState {
-    NoDisk,
-    Mounting,
-    Mounted(FatStats),
-    Failed(FatMountError),
-}
 
 /// Size and usage of a mounted volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,18 +21,6 @@ pub struct FatStats {
     pub free: Option<u32>,
     /// The number of lost clusters freed; `None` until reclaiming has finished.
     pub reclaimed: Option<u32>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FilesView {
-    pub state: FilesState,
-    pub operations: usize,
-    pub cache_hits: u64,
-    pub cache_misses: u64,
-    /// Committed transactions, and failed reads and commits.
-    pub changes: u64,
-    pub failures: u64,
-    pub answers_ignored: u64,
 }
 
 impl FatStats {
@@ -78,24 +57,6 @@ impl Files {
             free: mounted.free,
             reclaimed: mounted.reclaiming.last_result.map(|found| found.clusters),
         })
-    }
-
-    pub fn view(&self) -> FilesView {
-        let counts = &self.counts;
-        FilesView {
-            state: match (&self.state, self.stats()) {
-                (State::Mounting(_), _) => FilesState::Mounting,
-                (State::Failed(reason, _), _) => FilesState::Failed(*reason),
-                (_, Some(stats)) => FilesState::Mounted(stats),
-                (_, None) => FilesState::NoDisk,
-            },
-            operations: self.operations.iter().flatten().count(),
-            cache_hits: self.cache.hits,
-            cache_misses: self.cache.misses,
-            changes: counts.changes,
-            failures: counts.failures,
-            answers_ignored: counts.answers_ignored,
-        }
     }
 
     pub fn visit_measurements(&self, visit: &mut Visit<'_>) {

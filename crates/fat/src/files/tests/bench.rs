@@ -5,7 +5,6 @@ use super::checker::check;
 use crate::{FatFormat, FatType};
 use rayos_base::disk::DiskOperation;
 use rayos_base::file_sink::{FileId, FileSink};
-use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
@@ -79,6 +78,10 @@ impl Bench {
             rig,
             region,
         }
+    }
+
+    pub(crate) fn remount(&mut self) {
+        self.files.mount(self.region, &mut self.rig);
     }
 
     pub(crate) fn volume(&self) -> &[u8] {
@@ -181,16 +184,11 @@ impl Bench {
     pub(crate) fn free(&mut self) -> u64 {
         self.run("", FileAction::CountFree)
             .expect("the volume is well");
-        match self.files.view().state {
-            super::super::FilesState::Mounted(stats) => {
-                u64::from(stats.free.expect("they were counted"))
-            }
-            state => panic!("{state:?}"),
-        }
+        u64::from(self.files.stats().unwrap().free.expect("they were counted"))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.files.view().operations == 0 && self.rig.space(0) > 0 && FILE_WORKS_MAX > 0
+        self.files.operations.iter().all(Option::is_none) && self.rig.space(0) > 0
     }
 }
 

@@ -1,6 +1,6 @@
 //! Several commands on one volume at a time, and disks that are unplugged.
 
-use super::super::{FileAction, FileError, FileRequest, FilesState};
+use super::super::{FileAction, FileError, FileRequest, State};
 use super::bench::{Bench, FIRST, noise};
 use super::checker::check;
 use super::errors::scattered;
@@ -34,7 +34,7 @@ fn wait_for_outcome(bench: &mut Bench, id: FileId) -> Result<u64, String> {
 
 /// Completes disk requests until a commit fails, then clears the bad sectors.
 fn fail(bench: &mut Bench) {
-    while bench.files.view().failures == 0 {
+    while bench.files.counts.failures == 0 {
         let done = bench.rig.complete_next().expect("a change is on its way");
         bench.files.on_done(Instant::ZERO, done);
         bench.files.step(Instant::ZERO, &mut bench.rig);
@@ -192,8 +192,7 @@ fn a_free_count_that_races_with_writes_is_not_cached() {
         bench.put("file", "x").unwrap();
         bench.wait_for(id).unwrap();
         let counted = bench.free();
-        let region = bench.region;
-        bench.files.mount(region, &mut bench.rig);
+        bench.remount();
         assert_eq!(counted, bench.free(), "after {turns} turns");
     }
 }
@@ -252,7 +251,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
                     assert!(result.is_ok() || result.is_err_and(is_gone), "{case}");
                 }
             }
-            assert_eq!(bench.files.view().state, FilesState::NoDisk);
+            assert!(matches!(bench.files.state, State::NoDisk));
             let mut in_use = vec![];
             bench.files.visit_usages(&mut |usage| {
                 if usage.used > Some(0) {
@@ -260,8 +259,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
                 }
             });
             assert_eq!(in_use, Vec::<&str>::new(), "{case}");
-            let region = bench.region;
-            bench.files.mount(region, &mut bench.rig);
+            bench.remount();
             bench.put("after", "well").unwrap();
             assert_eq!(bench.run("after", FileAction::Show).unwrap(), "well");
             assert!(check(bench.volume()).is_ok(), "{case}");

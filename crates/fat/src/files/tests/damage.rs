@@ -3,7 +3,7 @@
 use super::super::FileAction;
 use super::bench::{Bench, FIRST, noise};
 use super::checker::check;
-use super::errors::{remount, slot};
+use super::errors::slot;
 use crate::FatType;
 use std::format;
 use std::string::String;
@@ -21,7 +21,7 @@ fn link(bench: &mut Bench, cluster: u16, next: u16) {
         let at = table + copy * table_bytes + usize::from(cluster) * 2;
         bench.rig.disks[0][at..at + 2].copy_from_slice(&next.to_le_bytes());
     }
-    remount(bench);
+    bench.remount();
 }
 
 fn is_damage(result: &Result<String, String>) -> bool {
@@ -91,11 +91,11 @@ fn freeing_a_cluster_with_a_split_entry_does_not_raise_the_free_count() {
     let foreign = slot(&mut bench, b"FOREIGN    ");
     foreign[26..28].copy_from_slice(&SPLIT.to_le_bytes());
     foreign[28] = 9;
-    remount(&mut bench);
+    bench.remount();
     let before = bench.free();
     bench.run("FOREIGN", FileAction::Remove).unwrap();
     assert_eq!(bench.free(), before);
-    remount(&mut bench);
+    bench.remount();
     assert_eq!(bench.free(), before);
     assert_eq!(check(bench.volume()).unwrap().lost, 0);
 }
@@ -105,7 +105,7 @@ fn fat16_ignores_the_high_word_of_the_first_cluster() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.put("NOTE", "text").unwrap();
     slot(&mut bench, b"NOTE       ")[20..22].copy_from_slice(&[0x34, 0x12]);
-    remount(&mut bench);
+    bench.remount();
     assert_eq!(bench.run("NOTE", FileAction::Show).unwrap(), "text");
     bench.append("NOTE", " and more").unwrap();
     assert_eq!(
@@ -118,9 +118,9 @@ fn fat16_ignores_the_high_word_of_the_first_cluster() {
 fn operations_fail_if_the_disk_disappears_during_the_mount() {
     let mut bench = Bench::new(FatType::Fat16);
     let disks = core::mem::take(&mut bench.rig.disks);
-    remount(&mut bench);
+    bench.remount();
     assert!(bench.run("", FileAction::List).is_err());
     bench.rig.disks = disks;
-    remount(&mut bench);
+    bench.remount();
     assert_eq!(bench.run("", FileAction::List).unwrap(), "");
 }

@@ -1,6 +1,6 @@
 //! Errors, and the state that they leave.
 
-use super::super::{FatMountError, FileAction, FileError, FileRequest, FilesState};
+use super::super::{FatMountError, FileAction, FileError, FileRequest, State};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
 use crate::{FatError, FatType};
@@ -15,10 +15,7 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
         let mut bench = Bench::new(kind);
         bench.put("kept", "kept").unwrap();
         let free = bench.free();
-        let cluster = match bench.files.view().state {
-            FilesState::Mounted(stats) => u64::from(stats.cluster_bytes),
-            _ => 0,
-        };
+        let cluster = u64::from(bench.files.stats().unwrap().cluster_bytes);
         let full = "no space left; see df";
         let mut all = noise((free * cluster) as usize + 1);
         assert_eq!(bench.receive("huge", &all), Err(full.into()));
@@ -45,8 +42,7 @@ pub(crate) fn scattered(is_free: impl Fn(u32) -> bool) -> Bench {
             bench.rig.disks[0][at..at + 2].copy_from_slice(&[0xf7, 0xff]);
         }
     }
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     bench
 }
 
@@ -157,8 +153,7 @@ fn device_names_cannot_be_created_but_existing_ones_work() {
     for (index, letter) in b"aux".iter().enumerate() {
         disk[at + 2 * index] = *letter;
     }
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     bench.put("AUX.TXT", "y").unwrap();
     assert_eq!(bench.run("aux.txt", FileAction::Show).unwrap(), "y");
     bench.run("aux.txt", FileAction::Remove).unwrap();
@@ -171,23 +166,18 @@ pub(crate) fn slot<'a>(bench: &'a mut Bench, name: &[u8; 11]) -> &'a mut [u8] {
     named.next().expect("it has a slot of its own")
 }
 
-pub(crate) fn remount(bench: &mut Bench) {
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
-}
-
 #[test]
 fn overwriting_preserves_attributes_and_sets_the_archive_bit() {
     let mut bench = Bench::new(FatType::Fat32);
     bench.put("SHY", "x").unwrap();
     // Hidden and system, with the archive attribute clear.
     slot(&mut bench, b"SHY        ")[11] = 0x06;
-    remount(&mut bench);
+    bench.remount();
     assert!(bench.run("", FileAction::List).unwrap().starts_with("SHY "));
     bench.put("SHY", "y").unwrap();
     assert_eq!(slot(&mut bench, b"SHY        ")[11], 0x26);
     slot(&mut bench, b"SHY        ")[11] = 0x07;
-    remount(&mut bench);
+    bench.remount();
     let message = Err("SHY: the file is marked read-only".into());
     assert_eq!(bench.put("SHY", "z"), message);
     assert_eq!(bench.append("SHY", "z"), message);
@@ -201,7 +191,7 @@ fn appending_to_an_empty_file_frees_its_old_clusters() {
     let free = bench.free();
     bench.receive("EMPTY", &noise(3000)).unwrap();
     slot(&mut bench, b"EMPTY      ")[28..].fill(0);
-    remount(&mut bench);
+    bench.remount();
     bench.append("EMPTY", "x").unwrap();
     assert_eq!(bench.free(), free - 1);
     expect(&bench, &[("EMPTY", b"x")]);
@@ -215,7 +205,7 @@ fn two_files_with_the_same_clusters_are_read_and_removed_without_harm_to_a_third
     }
     let first: [u8; 2] = slot(&mut bench, b"ONE        ")[26..28].try_into().unwrap();
     slot(&mut bench, b"TWO        ")[26..28].copy_from_slice(&first);
-    remount(&mut bench);
+    bench.remount();
     bench.run("TWO", FileAction::Sum).unwrap();
     bench.run("ONE", FileAction::Remove).unwrap();
     let message = bench.run("TWO", FileAction::Sum).unwrap_err();
@@ -234,17 +224,16 @@ fn a_missing_disk_and_a_foreign_one_give_different_errors() {
     );
     let at = super::bench::FIRST as usize * 512;
     bench.rig.disks[0][at + 510] = 0;
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     let message = "x: cannot use the exchange partition: no FAT file system: its first sector has no signature";
     assert_eq!(bench.run("x", FileAction::Show), Err(message.into()));
     assert_eq!(bench.run("x", FileAction::Show), Err(message.into()));
     let unusable = FatMountError::Fat(FatError::NotFat("its first sector has no signature"));
-    assert_eq!(bench.files.view().state, FilesState::Failed(unusable));
+    assert!(matches!(bench.files.state, State::Failed(error, _) if error == unusable));
     bench.rig.disks[0][at + 510] = 0x55;
     bench.rig.disks[0][at + 11] = 0;
     bench.rig.disks[0][at + 12] = 4;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     let message = bench.run("x", FileAction::Show).unwrap_err();
     assert!(message.contains("sectors of 1024 bytes"), "{message}");
 }
@@ -255,8 +244,7 @@ fn a_disk_error_is_reported_and_later_operations_succeed() {
     bench.put("before", "x").unwrap();
     let request = || FileRequest::new("before", FileAction::Show).unwrap();
     bench.files.unmount();
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     // Fail only sectors after the boot sector.
     bench.run_until_idle();
     bench.rig.bad_sectors = (super::bench::FIRST + 40..super::bench::FIRST + 90).collect();
@@ -282,11 +270,10 @@ fn unplugging_the_disk_fails_waiting_operations() {
     let gone = format!("x: {}", FileError::DiskGone);
     assert_eq!(bench.wait_for(id), Err(gone));
     // The new mount discards the old mount's reads.
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     bench.put("x", "new").unwrap();
     assert_eq!(bench.run("x", FileAction::Show).unwrap(), "new");
-    assert_eq!(bench.files.view().answers_ignored, 0);
+    assert_eq!(bench.files.counts.answers_ignored, 0);
 }
 
 #[test]
@@ -297,7 +284,7 @@ fn a_mount_is_retried_after_a_disk_error() {
     assert!(message.contains("the disk failed at sector"), "{message}");
     assert!(bench.put("x", "x").is_err());
     bench.run_until_idle();
-    assert!(matches!(bench.files.view().state, FilesState::Failed(_)));
+    assert!(matches!(bench.files.state, State::Failed(..)));
     bench.rig.bad_sectors.clear();
     bench.put("x", "well").unwrap();
     assert_eq!(bench.run("x", FileAction::Show).unwrap(), "well");

@@ -1,7 +1,6 @@
 //! Tests of other systems' entries: arbitrary names that may span sectors.
 
 use super::bench::{Bench, FIRST};
-use super::errors::remount;
 use std::vec::Vec;
 
 const SLOT: usize = 32;
@@ -59,5 +58,5 @@ pub(crate) fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents
     let end = directory.iter().position(|slot| slot[0] == 0).unwrap();
     let slots = slots(name, short, first, contents.len());
     directory[end..end + slots.len()].copy_from_slice(&slots);
-    remount(bench);
+    bench.remount();
 }

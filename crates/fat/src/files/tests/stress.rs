@@ -87,8 +87,7 @@ fn run(kind: FatType, seed: u64, fails: bool) {
         );
     }
     let free = bench.free();
-    let region = bench.region;
-    bench.files.mount(region, &mut bench.rig);
+    bench.remount();
     // The remount frees the clusters that disk errors had leaked.
     let again = bench.free();
     assert!(

@@ -1,6 +1,6 @@
 //! Tests of `cp` and `mv`.
 
-use super::super::{FileAction, FilesState};
+use super::super::FileAction;
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
 use crate::FatType;
@@ -139,10 +139,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
 fn a_copy_that_does_not_fit_leaks_no_clusters() {
     let mut bench = Bench::new(FatType::Fat12);
     let free = bench.free();
-    let cluster = match bench.files.view().state {
-        FilesState::Mounted(stats) => u64::from(stats.cluster_bytes),
-        state => panic!("{state:?}"),
-    };
+    let cluster = u64::from(bench.files.stats().unwrap().cluster_bytes);
     let large = noise((free * cluster) as usize * 2 / 3);
     bench.receive("large", &large).unwrap();
     let free = bench.free();
