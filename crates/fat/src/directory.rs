@@ -212,6 +212,16 @@ pub enum FatLookupResult {
     Absent(VacantSlots),
 }
 
+impl FatLookupResult {
+    /// The entry's first cluster; 0 if it is absent or has none.
+    pub(crate) fn first_cluster(&self) -> u32 {
+        match self {
+            Self::Present(item) => item.first,
+            Self::Absent(_) => 0,
+        }
+    }
+}
+
 /// Looks for a name in one directory.
 pub struct FatLookup {
     walk: DirectoryWalk,

@@ -26,6 +26,7 @@ const BACKUP_SECTOR: u64 = 6;
 /// A smaller volume would barely hold the tables.
 const SECTORS_MIN: u64 = 128;
 
+const LABEL: [u8; 11] = *b"RAYOS      ";
 /// The OEM name in the boot sector.
 pub const OEM_NAME: &[u8] = b"RAYOS   ";
 
@@ -42,29 +43,26 @@ pub struct FatFormat {
     /// Sectors before the volume on its disk.
     hidden: u32,
     serial: u32,
-    label: [u8; 11],
 }
 
 impl FatFormat {
     /// Chooses the default FAT type and cluster size; `None` if `sectors` is out of range. `serial` is the volume ID.
-    pub(crate) fn new(sectors: u64, hidden: u64, serial: u32, label: &[u8; 11]) -> Option<Self> {
+    pub(crate) fn new(sectors: u64, hidden: u64, serial: u32) -> Option<Self> {
         if !(SECTORS_MIN..=u64::from(u32::MAX)).contains(&sectors) {
             return None;
         }
         let (_, kind, sectors_per_cluster) =
             *DEFAULTS.iter().find(|(limit, ..)| sectors < *limit)?;
-        Some(Self::of(
-            kind,
-            sectors_per_cluster,
-            (sectors, hidden, serial, label),
-        ))
+        Some(Self::of(kind, sectors_per_cluster, sectors, hidden, serial))
     }
 
     /// Uses the given FAT type, which must suit the size.
     pub(crate) fn of(
         kind: FatType,
         sectors_per_cluster: u64,
-        (sectors, hidden, serial, label): (u64, u64, u32, &[u8; 11]),
+        sectors: u64,
+        hidden: u64,
+        serial: u32,
     ) -> Self {
         let is_fat32 = kind == FatType::Fat32;
         let mut format = Self {
@@ -80,7 +78,6 @@ impl FatFormat {
             clusters: 0,
             hidden: u32::try_from(hidden).unwrap_or(u32::MAX),
             serial,
-            label: *label,
         };
         format.fit_tables();
         format
@@ -172,7 +169,7 @@ impl FatFormat {
         };
         put(bytes, extended, &[0x80, 0, 0x29]);
         put(bytes, extended + 3, &self.serial.to_le_bytes());
-        put(bytes, extended + 7, &self.label);
+        put(bytes, extended + 7, &LABEL);
         put(bytes, extended + 18, self.kind.name().as_bytes());
         put(bytes, extended + 23, b"   ");
         put(bytes, code_at, &[0xf4, 0xeb, 0xfd]);
@@ -200,7 +197,7 @@ impl FatFormat {
     }
 
     fn fill_root(&self, bytes: &mut Sector) {
-        put(bytes, 0, &self.label);
+        put(bytes, 0, &LABEL);
         bytes[11] = LABEL_ATTRIBUTE;
         put(bytes, 22, &FatTimestamp::EPOCH.time.to_le_bytes());
         put(bytes, 24, &FatTimestamp::EPOCH.date.to_le_bytes());

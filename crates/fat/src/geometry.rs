@@ -173,6 +173,13 @@ impl FatGeometry {
         cluster >= 2 && cluster - 2 < self.clusters
     }
 
+    pub(crate) fn check_cluster(&self, cluster: u32) -> Result<(), FatError> {
+        match self.has_cluster(cluster) {
+            true => Ok(()),
+            false => Err(FatError::BrokenChain { cluster }),
+        }
+    }
+
     /// The first sector of a valid cluster.
     pub(crate) fn sector_of(&self, cluster: u32) -> u64 {
         let index = u64::from(cluster.saturating_sub(2));

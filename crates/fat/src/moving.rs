@@ -23,7 +23,9 @@ pub(crate) fn rename(
     geometry: &FatGeometry,
     search: ClusterSearch,
     item: &FatEntry,
-    (parent, name, found): (u32, &LongName, &FatLookupResult),
+    parent: u32,
+    name: &LongName,
+    found: &FatLookupResult,
 ) -> Result<Published, FatAbort> {
     let (first, size) = (item.first, item.size);
     let entry = match item.is_directory {

@@ -1,7 +1,7 @@
 //! The file allocation table.
 
 use crate::geometry::{FatGeometry, FatType};
-use crate::{CommitStage, FatAbort, FatError, Sectors, put, u16_at, u32_at};
+use crate::{CommitStage, FatAbort, Sectors, put, u16_at, u32_at};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// The upper four bits of a FAT32 entry are reserved.
@@ -68,9 +68,7 @@ pub(crate) fn link(
     geometry: &FatGeometry,
     cluster: u32,
 ) -> Result<FatLink, FatAbort> {
-    if !geometry.has_cluster(cluster) {
-        return Err(FatError::BrokenChain { cluster }.into());
-    }
+    geometry.check_cluster(cluster)?;
     let raw = raw(sectors, geometry, cluster)?;
     let end = match geometry.kind {
         FatType::Fat12 => 0xff8,
@@ -93,9 +91,7 @@ pub(crate) fn set_link(
     link: FatLink,
     stage: CommitStage,
 ) -> Result<(), FatAbort> {
-    if !geometry.has_cluster(cluster) {
-        return Err(FatError::BrokenChain { cluster }.into());
-    }
+    geometry.check_cluster(cluster)?;
     let value = match link {
         FatLink::Free => 0,
         FatLink::Next(next) => next,

@@ -67,7 +67,7 @@ fn the_size_of_a_new_volume_selects_its_fat_type() {
         (u64::from(u32::MAX), FatType::Fat32),
     ];
     for (sectors, kind) in cases {
-        let format = FatFormat::new(sectors, 2048, 1, b"RAYOS      ").expect("it can be made");
+        let format = FatFormat::new(sectors, 2048, 1).expect("it can be made");
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(
             (geometry.kind, geometry.label()),
@@ -81,8 +81,8 @@ fn the_size_of_a_new_volume_selects_its_fat_type() {
             RootDirectory::Sectors { count, .. } => assert_eq!(count, 32),
         }
     }
-    assert!(FatFormat::new(127, 0, 1, b"RAYOS      ").is_none());
-    assert!(FatFormat::new(1 << 32, 0, 1, b"RAYOS      ").is_none());
+    assert!(FatFormat::new(127, 0, 1).is_none());
+    assert!(FatFormat::new(1 << 32, 0, 1).is_none());
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_corrupt_boot_sector_is_rejected_or_stays_within_the_partition() {
     let mut accepted = 0;
     for seed in 0..60_000_u64 {
         let sectors = [2000, 40_000, 1 << 20][seed as usize % 3];
-        let format = FatFormat::new(sectors, 0, 1, b"RAYOS      ").expect("it can be made");
+        let format = FatFormat::new(sectors, 0, 1).expect("it can be made");
         let mut boot = [0; 512];
         format.fill(0, &mut boot);
         for _ in 0..1 + prng.below(4) {
@@ -122,7 +122,7 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         (FatType::Fat16, 9000, 1),
         (FatType::Fat32, 9000, 1),
     ] {
-        let format = FatFormat::of(kind, per_cluster, (sectors, 0, 1, b"RAYOS      "));
+        let format = FatFormat::of(kind, per_cluster, sectors, 0, 1);
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(geometry.kind, kind);
         let mut memory = Memory {

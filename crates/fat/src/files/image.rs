@@ -5,8 +5,6 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_block::image::FormatImage;
 use rayos_block::region::DiskRegion;
 
-const LABEL: &[u8; 11] = b"RAYOS      ";
-
 /// Generates the sectors of an empty FAT volume.
 pub struct EmptyFatImage {
     format: Option<FatFormat>,
@@ -17,7 +15,7 @@ impl EmptyFatImage {
     /// If no FAT volume suits the region's size, nothing is written.
     pub fn new(region: &DiskRegion, serial: u32) -> Self {
         Self {
-            format: FatFormat::new(region.sectors, region.first, serial, LABEL),
+            format: FatFormat::new(region.sectors, region.first, serial),
             next: 0,
         }
     }

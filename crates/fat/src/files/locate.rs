@@ -6,14 +6,11 @@ use crate::{
 use alloc::boxed::Box;
 
 /// The result of resolving a path.
-pub(crate) enum ResolvedPath {
-    Root,
-    Entry {
-        name: Box<LongName>,
-        /// The parent directory's first cluster; 0 for the root.
-        parent: u32,
-        found: FatLookupResult,
-    },
+pub(crate) struct ResolvedPath {
+    pub name: Box<LongName>,
+    /// The parent directory's first cluster; 0 for the root.
+    pub parent: u32,
+    pub found: FatLookupResult,
 }
 
 /// The state of a path resolution.
@@ -36,16 +33,17 @@ impl PathWalk {
         }
     }
 
+    /// Returns `None` for the root, which has no entry.
     pub(crate) fn step(
         &mut self,
         path: &str,
         sectors: &mut dyn Sectors,
         geometry: &FatGeometry,
-    ) -> Result<ResolvedPath, FatAbort> {
+    ) -> Result<Option<ResolvedPath>, FatAbort> {
         let names = path_components(path);
         loop {
             let Some(name) = names.clone().nth(self.at) else {
-                return Ok(ResolvedPath::Root);
+                return Ok(None);
             };
             let directory = self.directory.unwrap_or(geometry.root_cluster());
             let lookup = match &mut self.lookup {
@@ -57,11 +55,11 @@ impl PathWalk {
             };
             let found = lookup.step(sectors, geometry)?;
             if names.clone().count() == self.at + 1 {
-                return Ok(ResolvedPath::Entry {
+                return Ok(Some(ResolvedPath {
                     name: Box::new(lookup.name().clone()),
                     parent: self.directory.unwrap_or(0),
                     found,
-                });
+                }));
             }
             let FatLookupResult::Present(item) = found else {
                 return Err(FatError::NotFound.into());
@@ -69,10 +67,7 @@ impl PathWalk {
             if !item.is_directory {
                 return Err(FatError::NotADirectory.into());
             }
-            if !geometry.has_cluster(item.first) {
-                let cluster = item.first;
-                return Err(FatError::BrokenChain { cluster }.into());
-            }
+            geometry.check_cluster(item.first)?;
             if item.first == self.avoided {
                 return Err(FatError::IntoItself.into());
             }

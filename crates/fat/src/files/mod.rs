@@ -36,7 +36,7 @@ use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sec
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
 use commit::{CommitContext, FatCommit, WriteBuffers};
-use operation::{FatContext, FileOperation, FileStep};
+use operation::{FatContext, FileOperation};
 use overlay::{OVERLAY_BYTES, OverlayView, SectorOverlay};
 use partition::FatPartition;
 use rayos_base::buffer::Buffer;
@@ -431,9 +431,8 @@ impl Files {
             });
             operation.waits_for = None;
             match status {
-                Ok(FileStep::Idle) => continue,
-                Ok(FileStep::More) if self.overlay.is_empty() => {}
-                Ok(FileStep::More) => {
+                Ok(()) if self.overlay.is_empty() => {}
+                Ok(()) => {
                     let commit = Box::new(FatCommit::new(&self.overlay));
                     mounted.commit = Some((commit, index));
                     operation.is_committing = true;

@@ -37,14 +37,6 @@ pub(crate) struct FatContext<'a> {
     pub changes: u64,
 }
 
-/// The state of an operation after a step.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FileStep {
-    More,
-    /// Waiting for more input.
-    Idle,
-}
-
 enum Phase {
     Locating(Box<PathWalk>),
     Listing(Box<DirectoryWalk>),
@@ -68,6 +60,14 @@ enum Phase {
     Reclaiming(Option<Box<ClusterReclaimer>>),
     Freeing(ChainToFree),
     Ended,
+}
+
+/// The last phase of an operation that leaves the chain at `first` unreferenced; 0 for none.
+const fn freeing(first: u32) -> Phase {
+    match first {
+        0 => Phase::Ended,
+        first => Phase::Freeing(ChainToFree::new(first)),
+    }
 }
 
 pub(crate) struct FileOperation {
@@ -258,13 +258,6 @@ impl FileOperation {
         }
     }
 
-    fn freeing(&self, first: u32) -> Phase {
-        match first {
-            0 => Phase::Ended,
-            first => Phase::Freeing(ChainToFree::new(first)),
-        }
-    }
-
     /// Whether the operation waits for the caller to supply or consume data.
     pub(crate) fn is_idle(&self) -> bool {
         match self.phase {
@@ -277,8 +270,8 @@ impl FileOperation {
         }
     }
 
-    /// Runs one step. Its changes take effect only if it returns `Ok`.
-    pub(crate) fn step(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
+    /// Runs one step of an operation that is not idle. Its changes take effect only if it returns `Ok`.
+    pub(crate) fn step(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         if self.seen_generation != cx.generation && self.depends_on_directories() {
             self.restart();
         }
@@ -294,7 +287,7 @@ impl FileOperation {
             }
             Phase::Listing(_) => self.list(cx)?,
             Phase::Reading(_) => self.read(cx)?,
-            Phase::Writing => return self.write(cx),
+            Phase::Writing => self.write(cx)?,
             Phase::Publishing(..) => self.publish(cx)?,
             Phase::Seeking(..) => self.seek(cx)?,
             Phase::Appending(..) => self.append(cx)?,
@@ -306,14 +299,13 @@ impl FileOperation {
             }
             Phase::Removing(item) => {
                 crate::remove(cx.sectors, item, CommitStage::Visible)?;
-                let first = item.first;
-                self.phase = self.freeing(first);
+                self.phase = freeing(item.first);
             }
-            Phase::MakingDirectory(_) => self.make_directory(cx)?,
+            &mut Phase::MakingDirectory(parent) => self.make_directory(parent, cx)?,
             Phase::Moving(..) => self.rename(cx)?,
             Phase::EndingMove(at, replaced) => {
-                let (at, replaced) = (*at, *replaced);
-                return self.end_move(at, replaced, cx);
+                crate::end_move(cx.sectors, *at)?;
+                self.phase = freeing(*replaced);
             }
             Phase::Reclaiming(_) => self.reclaim(cx)?,
             Phase::Counting(count) => {
@@ -345,7 +337,7 @@ impl FileOperation {
             }
             Phase::Ended => {}
         }
-        Ok(FileStep::More)
+        Ok(())
     }
 
     /// Moves on to the directory entry once the contents are written.
@@ -395,27 +387,26 @@ impl FileOperation {
         self.phase = Phase::Locating(Box::default());
     }
 
-    fn on_located(&mut self, located: ResolvedPath, cx: &FatContext<'_>) -> Result<(), FatError> {
+    fn on_located(
+        &mut self,
+        located: Option<ResolvedPath>,
+        cx: &FatContext<'_>,
+    ) -> Result<(), FatError> {
         if self.transfer.is_some() {
             self.phase = self.on_transfer_located(located, cx)?;
             return Ok(());
         }
-        let (name, parent, found) = match located {
-            ResolvedPath::Root => {
-                return match self.request.action {
-                    FileAction::List => {
-                        let root = cx.geometry.root_cluster();
-                        self.phase = Phase::Listing(Box::new(DirectoryWalk::new(root)));
-                        Ok(())
-                    }
-                    _ => Err(FatError::IsADirectory),
-                };
+        let Some(ResolvedPath {
+            name,
+            parent,
+            found,
+        }) = located
+        else {
+            if self.request.action != FileAction::List {
+                return Err(FatError::IsADirectory);
             }
-            ResolvedPath::Entry {
-                name,
-                parent,
-                found,
-            } => (name, parent, found),
+            self.phase = Phase::Listing(Box::new(DirectoryWalk::new(cx.geometry.root_cluster())));
+            return Ok(());
         };
         let is_directory_wanted = is_directory_path(&self.request.path);
         let makes_directory = self.request.action == FileAction::MakeDirectory;
@@ -445,11 +436,9 @@ impl FileOperation {
                 if !item.is_directory {
                     self.push_entry(&item);
                     Phase::Ended
-                } else if cx.geometry.has_cluster(item.first) {
-                    Phase::Listing(Box::new(DirectoryWalk::new(item.first)))
                 } else {
-                    let cluster = item.first;
-                    return Err(FatError::BrokenChain { cluster });
+                    cx.geometry.check_cluster(item.first)?;
+                    Phase::Listing(Box::new(DirectoryWalk::new(item.first)))
                 }
             }
             (FileAction::Edit, FatLookupResult::Absent(_)) => Phase::Ended,

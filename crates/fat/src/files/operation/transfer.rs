@@ -3,12 +3,11 @@
 //! The source is resolved first, then the destination. If that is a directory, the source's name is appended. Both are
 //! resolved again after any directory changes.
 
-use super::{FatContext, FileOperation, FileStep, Phase};
+use super::{FatContext, FileOperation, Phase, freeing};
 use crate::files::locate::{PathWalk, ResolvedPath};
 use crate::files::request::FileAction;
 use crate::{
-    FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, LongName, SlotLocation,
-    is_directory_path, path_components,
+    FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, is_directory_path, path_components,
 };
 use alloc::boxed::Box;
 use alloc::format;
@@ -66,7 +65,7 @@ impl FileOperation {
 
     pub(super) fn on_transfer_located(
         &mut self,
-        located: ResolvedPath,
+        located: Option<ResolvedPath>,
         cx: &FatContext<'_>,
     ) -> Result<Phase, FatError> {
         let source = self.transfer.as_mut().and_then(|it| it.source.take());
@@ -82,14 +81,10 @@ impl FileOperation {
 
     fn on_source(
         &mut self,
-        located: ResolvedPath,
+        located: Option<ResolvedPath>,
         geometry: &FatGeometry,
     ) -> Result<Phase, FatError> {
-        let ResolvedPath::Entry {
-            found: FatLookupResult::Present(source),
-            ..
-        } = located
-        else {
+        let Some(FatLookupResult::Present(source)) = located.map(|it| it.found) else {
             return Err(FatError::NotFound);
         };
         let is_copy = matches!(self.request.action, FileAction::Copy { .. });
@@ -99,9 +94,8 @@ impl FileOperation {
         if !source.is_directory && is_directory_path(&self.request.path) {
             return Err(FatError::NotADirectory);
         }
-        if source.is_directory && !geometry.has_cluster(source.first) {
-            let cluster = source.first;
-            return Err(FatError::BrokenChain { cluster });
+        if source.is_directory {
+            geometry.check_cluster(source.first)?;
         }
         let paused = self.paused.take();
         let avoided = if source.is_directory { source.first } else { 0 };
@@ -118,23 +112,19 @@ impl FileOperation {
 
     fn on_destination(
         &mut self,
-        located: ResolvedPath,
+        located: Option<ResolvedPath>,
         source: &FatEntry,
         cx: &FatContext<'_>,
     ) -> Result<Phase, FatError> {
-        let Some(transfer) = &mut self.transfer else {
-            return Ok(Phase::Ended);
-        };
-        let (name, parent, found) = match located {
-            ResolvedPath::Entry {
-                name,
-                parent,
-                found,
-            } => (name, parent, found),
-            ResolvedPath::Root => {
-                transfer.append_name(&self.request.path);
-                return Ok(Phase::Locating(Box::default()));
-            }
+        let transfer = self.transfer.as_mut().expect("the source was located");
+        let Some(ResolvedPath {
+            name,
+            parent,
+            found,
+        }) = located
+        else {
+            transfer.append_name(&self.request.path);
+            return Ok(Phase::Locating(Box::default()));
         };
         match &found {
             FatLookupResult::Present(item) if item.is_directory && !transfer.is_in_directory => {
@@ -182,36 +172,29 @@ impl FileOperation {
     pub(super) fn rename(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let source = self.transfer.as_ref().and_then(|it| it.source.as_ref());
         let (Phase::Moving(parent, name, found), Some(source)) = (&self.phase, source) else {
-            return Ok(());
+            unreachable!("not moving");
         };
         let search = self.search.unwrap_or(cx.search.restarted());
-        let target: (u32, &LongName, &FatLookupResult) = (*parent, name, found);
-        let renamed = crate::rename(cx.sectors, cx.geometry, search, source, target)?;
+        let renamed = crate::rename(
+            cx.sectors,
+            cx.geometry,
+            search,
+            source,
+            *parent,
+            name,
+            found,
+        )?;
         self.search = Some(renamed.search);
         *cx.search = renamed.search;
         if let Some(at) = renamed.at {
             super::write::deduct_free(cx.free, renamed.clusters);
-            let replaced = match found {
-                FatLookupResult::Present(item) => item.first,
-                FatLookupResult::Absent(_) => 0,
-            };
+            let replaced = found.first_cluster();
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.phase = match at.sector == source.at.sector {
-                true => self.freeing(replaced),
+                true => freeing(replaced),
                 false => Phase::EndingMove(at, replaced),
             };
         }
         Ok(())
-    }
-
-    pub(super) fn end_move(
-        &mut self,
-        at: SlotLocation,
-        replaced: u32,
-        cx: &mut FatContext<'_>,
-    ) -> Result<FileStep, FatAbort> {
-        crate::end_move(cx.sectors, at)?;
-        self.phase = self.freeing(replaced);
-        Ok(FileStep::More)
     }
 }

@@ -1,7 +1,7 @@
 //! Steps that modify the volume, each as one transaction.
 
 use super::read::CHUNKS_PER_STEP;
-use super::{FatContext, FileOperation, FileStep, Phase};
+use super::{FatContext, FileOperation, Phase, freeing};
 use crate::files::request::FileAction;
 use crate::{
     ClusterReclaimer, DirectoryWalk, EntryTarget, FatAbort, FatEntry, FatError, FatGeometry,
@@ -10,10 +10,7 @@ use crate::{
 use alloc::boxed::Box;
 
 impl FileOperation {
-    pub(super) fn write(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
-        if self.is_idle() {
-            return Ok(FileStep::Idle);
-        }
+    pub(super) fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let data = &self.buffer.bytes()[..self.filled];
         let search = self.search.unwrap_or(cx.search.restarted());
         let geometry = cx.geometry;
@@ -27,7 +24,7 @@ impl FileOperation {
             .copy_within(extended.bytes..self.filled, 0);
         self.filled -= extended.bytes;
         if self.filled > 0 {
-            return Ok(FileStep::More);
+            return Ok(());
         }
         if self.is_input_complete {
             self.size = u64::from(self.new_chain.size);
@@ -36,12 +33,12 @@ impl FileOperation {
             // A copy continues with its next chunk.
             self.phase = Phase::Reading(reading);
         }
-        Ok(FileStep::More)
+        Ok(())
     }
 
     pub(super) fn publish(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let Phase::Publishing(name, found) = &self.phase else {
-            return Ok(());
+            unreachable!("not publishing");
         };
         let (first, size) = (self.new_chain.first, self.new_chain.size);
         let entry = match self.request.action {
@@ -55,13 +52,9 @@ impl FileOperation {
         *cx.search = published.search;
         if published.at.is_some() {
             deduct_free(cx.free, published.clusters);
-            let old = match found {
-                FatLookupResult::Present(item) => item.first,
-                FatLookupResult::Absent(_) => 0,
-            };
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.new_chain = NewChain::default();
-            self.phase = self.freeing(old);
+            self.phase = freeing(found.first_cluster());
         }
         Ok(())
     }
@@ -69,7 +62,7 @@ impl FileOperation {
     /// Uses the otherwise unused buffer as the mark bitmap.
     pub(super) fn reclaim(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let Phase::Reclaiming(reclaim) = &mut self.phase else {
-            return Ok(());
+            unreachable!("not reclaiming");
         };
         let marks = self.buffer.bytes_mut();
         let reclaim = match reclaim {
@@ -108,7 +101,7 @@ impl FileOperation {
 
     pub(super) fn append(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let Phase::Appending(item, last) = &self.phase else {
-            return Ok(());
+            unreachable!("not appending");
         };
         let data = &self.buffer.bytes()[..self.filled];
         let search = self.search.unwrap_or(cx.search.restarted());
@@ -121,15 +114,16 @@ impl FileOperation {
             self.size = u64::from(appended.size);
             // An empty file may still have clusters.
             let unused = if *last == 0 { item.first } else { 0 };
-            self.phase = self.freeing(unused);
+            self.phase = freeing(unused);
         }
         Ok(())
     }
 
-    pub(super) fn make_directory(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
-        let Phase::MakingDirectory(parent) = self.phase else {
-            return Ok(());
-        };
+    pub(super) fn make_directory(
+        &mut self,
+        parent: u32,
+        cx: &mut FatContext<'_>,
+    ) -> Result<(), FatAbort> {
         let search = self.search.unwrap_or(cx.search.restarted());
         let geometry = cx.geometry;
         let (made, search) = crate::make_directory(cx.sectors, geometry, search, parent)?;
@@ -152,11 +146,8 @@ pub(crate) fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Pha
     if !item.is_directory {
         return Ok(Phase::Removing(item));
     }
-    let cluster = item.first;
-    if !geometry.has_cluster(cluster) {
-        return Err(FatError::BrokenChain { cluster });
-    }
-    let walk = Box::new(DirectoryWalk::new(cluster));
+    geometry.check_cluster(item.first)?;
+    let walk = Box::new(DirectoryWalk::new(item.first));
     Ok(Phase::CheckingEmpty(item, walk))
 }
 

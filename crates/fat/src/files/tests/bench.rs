@@ -42,11 +42,7 @@ pub(crate) fn format(kind: FatType) -> FatFormat {
         FatType::Fat16 => (6000, 1),
         FatType::Fat32 => (3000, 1),
     };
-    FatFormat::of(
-        kind,
-        per_cluster,
-        (sectors, FIRST, 0x1234_5678, b"RAYOS      "),
-    )
+    FatFormat::of(kind, per_cluster, sectors, FIRST, 0x1234_5678)
 }
 
 impl Bench {
