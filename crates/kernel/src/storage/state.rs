@@ -12,7 +12,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::disk::Disks;
-use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX, DISKS_MAX, LOAD_BUFFERS_MAX};
+use rayos_base::limits::{DISKS_MAX, LOAD_BUFFERS_MAX};
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
@@ -45,15 +45,9 @@ pub struct Storage {
 impl Storage {
     #[inline(never)]
     pub fn new(seed: u64, areas: Vec<&'static LogArea>, memory: &mut dyn IoMemory) -> Self {
-        let mut raw_runner = RawDiskRunner::default();
-        for _ in 0..DISK_ERRANDS_MAX {
-            if let Some(buffer) = memory.take_buffer(DISK_ERRAND_BYTES) {
-                raw_runner.add_buffer(buffer);
-            }
-        }
         Self {
             queues: BlockQueues::default(),
-            raw_runner,
+            raw_runner: RawDiskRunner::new(memory),
             files: Files::boxed(),
             layouts: DiskLayouts::new(seed, memory),
             benchmark: DiskBenchmark::default(),

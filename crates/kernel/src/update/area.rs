@@ -2,14 +2,16 @@
 
 use super::state::BootState;
 use crate::storage::Storage;
-use crate::storage::raw_command::{RawDiskAction, RawDiskCommand};
+use crate::storage::raw_runner::execute;
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, Hasher};
+use rayos_base::disk::DiskOperation::{Flush, Read, Write};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
 use rayos_base::limits::DISK_ERRAND_BYTES;
 use rayos_block::region::DiskRegion;
+use rayos_block::{IoOwner, IoRequest};
 use rayos_partition::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
 
 const TABLE_HEADER_AT: u64 = 1;
@@ -39,9 +41,9 @@ impl UpdateArea {
 
     /// Flushes earlier writes, then writes the state durably.
     pub async fn set_state(self, cx: &mut TaskContext, state: &BootState) -> Result<(), Failure> {
-        self.submit(cx, RawDiskAction::Flush).await?;
+        self.flush(cx).await?;
         self.write(cx, BOOT_STATE_AT, &state.emit()).await?;
-        self.submit(cx, RawDiskAction::Flush).await.map(drop)
+        self.flush(cx).await
     }
 
     /// At most `DISK_ERRAND_BYTES`; the last sector is padded.
@@ -51,10 +53,9 @@ impl UpdateArea {
         sector: u64,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        let bytes = bytes.into();
-        self.submit(cx, RawDiskAction::Update { sector, bytes })
-            .await
-            .map(drop)
+        let sectors = bytes.len().div_ceil(SECTOR_BYTES) as u64;
+        let request = IoRequest::kernel(IoOwner::Update, self.0.disk, Write, sector, sectors);
+        execute(cx, request, bytes).await?.map(drop)
     }
 
     pub async fn digest(
@@ -82,25 +83,12 @@ impl UpdateArea {
         bytes: usize,
     ) -> Result<Box<[u8]>, Failure> {
         let sectors = bytes.div_ceil(SECTOR_BYTES) as u64;
-        self.submit(cx, RawDiskAction::Read { sector, sectors })
-            .await
+        let request = IoRequest::kernel(IoOwner::Raw(None), self.0.disk, Read, sector, sectors);
+        execute(cx, request, &[]).await?
     }
 
-    async fn submit(
-        self,
-        cx: &mut TaskContext,
-        request: RawDiskAction,
-    ) -> Result<Box<[u8]>, Failure> {
-        let command = RawDiskCommand {
-            disk: self.0.disk,
-            action: request,
-        };
-        let served = cx.request(|kernel, reply| {
-            let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
-            storage
-                .raw_runner
-                .start(now, reply, command, &mut storage.queues)
-        });
-        served.await?.into_bytes()
+    async fn flush(self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let request = IoRequest::kernel(IoOwner::Raw(None), self.0.disk, Flush, 0, 0);
+        execute(cx, request, &[]).await?.map(drop)
     }
 }

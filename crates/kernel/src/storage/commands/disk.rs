@@ -1,12 +1,20 @@
 //! `disk`: the disks, and commands on single sectors.
 
 use crate::storage::Storage;
-use crate::storage::{RawDiskAction, RawDiskCommand, benchmark, raw_command};
+use crate::storage::{benchmark, raw_runner};
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
+use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZeroes};
 use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
 use rayos_base::limits::MEASURE_DEPTH_MAX;
-use rayos_base::report::Report;
+use rayos_base::report::{ByteCount, Report, dump_from};
+use rayos_base::time::Duration;
 use rayos_block::overwrite::{self, OverwritePermit};
+use rayos_block::{IoOwner, IoRequest};
+
+/// Long enough for any disk, even one that has to spin up first.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const COUNT: Argument = required(
     "COUNT",
@@ -40,7 +48,7 @@ const COUNT_READ: Argument = optional(
     "COUNT",
     ArgumentKind::Number {
         min: 1,
-        max: raw_command::SECTORS_MAX,
+        max: raw_runner::SECTORS_MAX,
     },
 );
 const DISK: Argument = required("DISK", ArgumentKind::Text);
@@ -55,13 +63,17 @@ pub const ROWS: CommandTable = &[command(
     actions! {
         "list" [] "show the disks and their features", READ_ONLY, read_only(list);
         "stats" [] "show how many requests each disk has served", READ_ONLY, read_only(stats);
-        "read" [DISK, SECTOR, COUNT_READ] "show the contents of sectors", DISK_READ, change(read);
+        "read" [DISK, SECTOR, COUNT_READ] "show the contents of sectors",
+            DISK_READ, change(|call, cx, _| submit(call, cx, Read));
         "write" [DISK, SECTOR, required("TEXT", ArgumentKind::Text), FORCE]
-            "write a text to a sector, padded with zeroes", DISK_WRITE, change(write);
-        "zero" [DISK, SECTOR, COUNT, FORCE] "fill sectors with zeroes", DISK_WRITE, change(zero);
+            "write a text to a sector, padded with zeroes",
+            DISK_WRITE, change(|call, cx, _| submit(call, cx, Write));
+        "zero" [DISK, SECTOR, COUNT, FORCE] "fill sectors with zeroes",
+            DISK_WRITE, change(|call, cx, _| submit(call, cx, WriteZeroes));
         "discard" [DISK, SECTOR, COUNT, FORCE] "discard sectors (TRIM)",
-            DISK_WRITE, change(discard);
-        "flush" [DISK] "flush the disk's write cache", DISK_WRITE, change(flush);
+            DISK_WRITE, change(|call, cx, _| submit(call, cx, Discard));
+        "flush" [DISK] "flush the disk's write cache",
+            DISK_WRITE, change(|call, cx, _| submit(call, cx, Flush));
         "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READS)), DEPTH]
             "measure the read performance of a disk", DISK_READ, change(bench);
         "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::NAMES)), DEPTH]
@@ -98,69 +110,6 @@ fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         });
     }
     Ok(())
-}
-
-fn read(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    let request = RawDiskAction::Read {
-        sector: call.number(1).unwrap_or_default(),
-        sectors: call.number(2).unwrap_or(1),
-    };
-    submit(call, cx, request)
-}
-
-fn write(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    let text = call.text(2).unwrap_or_default();
-    if text.len() > SECTOR_BYTES {
-        return Err(too_long(text.len(), SECTOR_BYTES));
-    }
-    let request = RawDiskAction::Write {
-        sector: call.number(1).unwrap_or_default(),
-        text: text.into(),
-        permission: permission(call, 3, cx)?,
-    };
-    submit(call, cx, request)
-}
-
-fn zero(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    let request = RawDiskAction::Zero {
-        sector: call.number(1).unwrap_or_default(),
-        sectors: call.number(2).unwrap_or_default(),
-        permission: permission(call, 3, cx)?,
-    };
-    submit(call, cx, request)
-}
-
-fn discard(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    let request = RawDiskAction::Discard {
-        sector: call.number(1).unwrap_or_default(),
-        sectors: call.number(2).unwrap_or_default(),
-        permission: permission(call, 3, cx)?,
-    };
-    submit(call, cx, request)
-}
-
-fn flush(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    submit(call, cx, RawDiskAction::Flush)
 }
 
 fn bench(
@@ -247,34 +196,64 @@ fn permission(
         .map_err(|error| Failure::new(format_args!("{}: {error}", call.excerpt(0))))
 }
 
+/// Runs one request. The arguments are the disk, the sector, the count or text, and `force`.
 fn submit(
     call: &Call<'_>,
-    kernel: &mut KernelContext,
-    action: RawDiskAction,
+    kernel: &KernelContext,
+    operation: DiskOperation,
 ) -> Result<CommandOutcome, Failure> {
-    let disk = disk_of(call, kernel)?;
-    let sectors = facts_of(disk, kernel).map_or(0, |facts| facts.sectors);
-    let (_, first, count) = action.request();
-    if first.saturating_add(count) > sectors {
-        let (disk, last) = (call.excerpt(0), sectors.saturating_sub(1));
-        return Err(Failure::new(format_args!("{disk} has sectors 0 to {last}")));
+    let first = call.number(1).unwrap_or_default();
+    let (count, text) = match operation {
+        Write => (1, call.text(2).unwrap_or_default()),
+        Flush => (0, ""),
+        Read | WriteZeroes | Discard => (call.number(2).unwrap_or(1), ""),
+    };
+    if text.len() > SECTOR_BYTES {
+        return Err(too_long(text.len(), SECTOR_BYTES));
     }
-    Ok(CommandOutcome::wait(
-        raw_command::TIMEOUT,
-        async move |mut cx| {
-            let result = cx.request(|kernel, reply| {
-                let now = kernel.now();
-                let storage = kernel.get_mut::<Storage>();
-                let command = RawDiskCommand { disk, action };
-                storage
-                    .raw_runner
-                    .start(now, reply, command, &mut storage.queues)
-            });
-            let result = result.await?;
-            cx.show(|report| result.report(report));
-            Ok(())
-        },
-    ))
+    let permit = match operation {
+        Read | Flush => None,
+        Write | WriteZeroes | Discard => Some(permission(call, 3, kernel)?),
+    };
+    let disk = disk_of(call, kernel)?;
+    let DiskInfo { name, sectors, .. } = facts_of(disk, kernel).expect("the disk is listed");
+    if first.saturating_add(count) > sectors {
+        let last = sectors.saturating_sub(1);
+        return Err(Failure::new(format_args!("{name} has sectors 0 to {last}")));
+    }
+    let request = IoRequest::kernel(IoOwner::Raw(permit), disk, operation, first, count);
+    let text = String::from(text);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let bytes = match raw_runner::execute(&mut cx, request, text.as_bytes()).await? {
+            Ok(bytes) => bytes,
+            Err(failure) => {
+                cx.show(|report| report.fail(format_args!("{}", failure.text)));
+                return Ok(());
+            }
+        };
+        let span = match count {
+            0 | 1 => format!("sector {first}"),
+            _ => format!("sectors {first} to {}", first + count - 1),
+        };
+        match operation {
+            Read => cx.show(|report| {
+                report
+                    .fields("")
+                    .text("disk", name)
+                    .count("sector", first)
+                    .count("sectors", count);
+                dump_from(0, &bytes, report);
+            }),
+            Write => cx.print_line(format_args!(
+                "wrote {} to {span} of {name}; run disk flush {name} to make them durable",
+                ByteCount(text.len() as u64)
+            )),
+            Flush => cx.print_line(format_args!("flushed the write cache of {name}")),
+            WriteZeroes => cx.print_line(format_args!("zeroed {span} of {name}")),
+            Discard => cx.print_line(format_args!("discarded {span} of {name}")),
+        }
+        Ok(())
+    }))
 }
 
 pub fn too_long(bytes: usize, max: usize) -> Failure {
