@@ -5,6 +5,7 @@
 
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
+use super::logs::SubsystemLogs;
 use super::pool::DiskPool;
 use super::raw_runner::RawDiskRunner;
 use super::system_disk::{SystemDisk, SystemDiskChange};
@@ -133,7 +134,8 @@ impl Storage {
             now,
             volumes,
             &self.layouts,
-            (system_disk, self.pool_id),
+            system_disk,
+            self.pool_id,
             memory,
         );
         volumes.step(now, queues, pool);
@@ -144,12 +146,12 @@ impl Storage {
     fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
         // A new identity keeps the logs of a reformatted disk from accepting old records.
         let identity = self.pool_id ^ now.as_nanos();
-        let wanted = (&self.areas[..], identity);
+        let open = |layout: &_, buffers: &mut DmaBufferPool| {
+            let memory = &mut buffers.with_fallback(memory);
+            SubsystemLogs::open(layout, &self.areas, identity, memory)
+        };
         let buffers = &mut self.buffers;
-        match self
-            .system_disk
-            .step(now, &self.layouts, wanted, buffers, memory)
-        {
+        match self.system_disk.step(now, &self.layouts, buffers, open) {
             Some(SystemDiskChange::Opened(layout)) => self.files.mount(layout.exchange, memory),
             Some(SystemDiskChange::Closed) => self.files.unmount(),
             None => {}

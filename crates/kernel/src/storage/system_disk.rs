@@ -7,10 +7,8 @@ use super::buffer_pool::DmaBufferPool;
 use super::logs::{SubsystemLogs, accept_loss_message};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Instant;
-use rayos_block::IoMemory;
 use rayos_block::retry::DiskBackoff;
 use rayos_partition::{DiskLayout, DiskLayouts};
-use rayos_wal::LogArea;
 use rayos_wal::LogError;
 
 #[derive(Default)]
@@ -32,9 +30,6 @@ pub enum SystemDisk {
     },
 }
 
-/// The log areas that subsystems declare, and a random identity for newly created logs.
-type WantedLogs<'a> = (&'a [&'static LogArea], u64);
-
 /// A disk came into use, or went out of use.
 pub enum SystemDiskChange {
     Opened(DiskLayout),
@@ -47,15 +42,14 @@ impl SystemDisk {
         &mut self,
         now: Instant,
         layouts: &DiskLayouts,
-        wanted: WantedLogs<'_>,
         buffers: &mut DmaBufferPool,
-        memory: &mut dyn IoMemory,
+        mut open: impl FnMut(&DiskLayout, &mut DmaBufferPool) -> Result<SubsystemLogs, LogError>,
     ) -> Option<SystemDiskChange> {
         match core::mem::take(self) {
             Self::None if (0..DISKS_MAX).all(|disk| layouts.state(disk).layout().is_none()) => None,
             Self::None => {
                 let retry = DiskBackoff::default();
-                self.open_first(now, &formatted(layouts), wanted, retry, buffers, memory)
+                self.open_first(now, &formatted(layouts), retry, |it| open(it, buffers))
             }
             Self::InUse { layout, logs } => {
                 if is_present(&layout, layouts) {
@@ -80,7 +74,7 @@ impl SystemDisk {
                 let formatted = formatted(layouts);
                 let has_changed = tried != bits(&formatted);
                 if has_changed || error == LogError::NoMemory && retry.is_due(now) {
-                    return self.open_first(now, &formatted, wanted, retry, buffers, memory);
+                    return self.open_first(now, &formatted, retry, |it| open(it, buffers));
                 }
                 *self = Self::Failed {
                     tried,
@@ -96,15 +90,12 @@ impl SystemDisk {
         &mut self,
         now: Instant,
         formatted: &Formatted,
-        (areas, identity): WantedLogs<'_>,
         mut retry: DiskBackoff,
-        buffers: &mut DmaBufferPool,
-        memory: &mut dyn IoMemory,
+        mut open: impl FnMut(&DiskLayout) -> Result<SubsystemLogs, LogError>,
     ) -> Option<SystemDiskChange> {
         let mut failed = None;
         for layout in formatted.iter().flatten().copied() {
-            match SubsystemLogs::open(&layout, areas, identity, &mut buffers.with_fallback(memory))
-            {
+            match open(&layout) {
                 Ok(logs) => {
                     *self = Self::InUse { layout, logs };
                     return Some(SystemDiskChange::Opened(layout));
@@ -208,7 +199,7 @@ mod tests {
     use rayos_base::disk::SECTOR_BYTES;
     use rayos_block::rig::Rig;
     use rayos_partition::setup;
-    use rayos_wal::{Log, LogStateView, Lsn};
+    use rayos_wal::{Log, LogArea, LogStateView, Lsn};
 
     const SECTORS: u64 = 24 << 11;
     const NOW: Instant = Instant::from_nanos(1);
@@ -223,14 +214,8 @@ mod tests {
         formatted[..layouts.len()].copy_from_slice(layouts);
         let mut system_disk = SystemDisk::None;
         let retry = DiskBackoff::default();
-        let opened = system_disk.open_first(
-            NOW,
-            &formatted,
-            (AREAS, 1),
-            retry,
-            &mut DmaBufferPool::default(),
-            rig,
-        );
+        let open = |layout: &_| SubsystemLogs::open(layout, AREAS, 1, rig);
+        let opened = system_disk.open_first(NOW, &formatted, retry, open);
         assert_eq!(opened.is_some(), system_disk.logs().is_some());
         system_disk
     }

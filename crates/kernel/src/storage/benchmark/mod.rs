@@ -13,7 +13,6 @@ mod tests;
 
 use alloc::boxed::Box;
 use comparison::IoPolicyComparison;
-use core::fmt;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
@@ -22,11 +21,10 @@ use rayos_base::limits::MEASURE_DEPTH_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::overwrite::OverwritePermit;
 use rayos_block::schedulers::IoPolicy;
-use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 use rayos_partition::DiskState;
 use task::{DiskBenchTask, LARGE, TASKS};
 pub use task::{NAMES, READS};
@@ -86,10 +84,12 @@ pub struct DiskBenchRun {
 }
 
 /// Why a benchmark ended early.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 enum AbortReason {
+    #[error("{0}")]
     Io(IoError),
     /// Something else has written to the disk or formatted it.
+    #[error("the contents of the disk changed during the benchmark; run it again")]
     Changed,
 }
 
@@ -214,9 +214,7 @@ impl DiskBenchmark {
         if let Some(run) = &mut self.run {
             run.on_done(now, number, done.request.operation, done.result);
         }
-        if let Some(buffer) = done.request.data {
-            self.recycle(Some(buffer));
-        }
+        self.recycle(done.request.data);
         self.maybe_end();
     }
 
@@ -281,11 +279,11 @@ impl DiskBenchRun {
         run
     }
 
-    const fn tag(&self, number: usize) -> IoTag {
-        IoTag {
-            owner: IoOwner::Bench(self.config.permission),
-            number: number as u64,
-        }
+    fn request(&self, tag: usize, operation: DiskOperation, sector: u64, count: u64) -> IoRequest {
+        let owner = IoOwner::Bench(self.config.permission);
+        let mut request = IoRequest::kernel(owner, self.config.disk, operation, sector, count);
+        request.tag.number = tag as u64;
+        request
     }
 
     fn current(&self) -> Option<DiskBenchTask> {
@@ -389,17 +387,9 @@ impl DiskBenchRun {
             false => load.next_sector,
         };
         load.next_sector = (sector + task.sectors()) % (blocks * task.sectors());
-        let request = IoRequest {
-            disk: self.config.disk,
-            tag: self.tag(number),
-            operation: task.operation,
-            sector: EDGE_SECTORS + sector,
-            sectors: task.sectors(),
-            data: Some(buffer),
-            priority: IoPriority::DEFAULT,
-            deadline: None,
-            tenant: Tenant::KERNEL,
-        };
+        let sector = EDGE_SECTORS + sector;
+        let mut request = self.request(number, task.operation, sector, task.sectors());
+        request.data = Some(buffer);
         io.submit(now, request).map_err(|(error, request)| {
             self.failure = Some(AbortReason::Io(error));
             request.data
@@ -417,17 +407,7 @@ impl DiskBenchRun {
         let Some(number) = self.load.flush_due.take_if(|_| may_submit) else {
             return;
         };
-        let request = IoRequest {
-            disk,
-            tag: self.tag(number),
-            operation: DiskOperation::Flush,
-            sector: 0,
-            sectors: 0,
-            data: None,
-            priority: IoPriority::DEFAULT,
-            deadline: None,
-            tenant: Tenant::KERNEL,
-        };
+        let request = self.request(number, DiskOperation::Flush, 0, 0);
         if let Err((error, _)) = io.submit(now, request) {
             self.failure.get_or_insert(AbortReason::Io(error));
             self.load.in_flight -= 1;
@@ -469,17 +449,6 @@ impl Load {
             since: [Instant::ZERO; MEASURE_DEPTH_MAX],
             latency: Histogram::default(),
             flush_due: None,
-        }
-    }
-}
-
-impl fmt::Display for AbortReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Changed => {
-                f.write_str("the contents of the disk changed during the benchmark; run it again")
-            }
         }
     }
 }

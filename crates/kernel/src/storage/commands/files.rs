@@ -3,7 +3,6 @@
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::file_sink::FileSink;
@@ -309,13 +308,5 @@ fn line(call: &Call<'_>) -> Box<str> {
     if arguments.is_empty() {
         return Box::default();
     }
-    let mut line = String::new();
-    for (index, word) in arguments.iter().enumerate() {
-        if index > 0 {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    line.push('\n');
-    line.into_boxed_str()
+    (arguments.join(" ") + "\n").into()
 }

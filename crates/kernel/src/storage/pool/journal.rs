@@ -12,12 +12,9 @@ impl DiskPool {
     /// The joined logs, with their disk numbers.
     fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
         let copies = self.copies.iter_mut().enumerate();
-        copies.filter_map(|(disk, copy)| match copy {
-            Some(copy) => match &mut copy.state {
-                JournalCopyState::Joined(log, joined) => Some((disk, &mut **log, joined)),
-                _ => None,
-            },
-            None => None,
+        copies.filter_map(|(disk, copy)| match &mut copy.as_mut()?.state {
+            JournalCopyState::Joined(log, joined) => Some((disk, &mut **log, joined)),
+            _ => None,
         })
     }
 
