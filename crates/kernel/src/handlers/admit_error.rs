@@ -56,7 +56,12 @@ impl fmt::Display for CapabilityError {
 }
 
 /// An exceeded quota.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "tenant {tenant} exceeds its quota {name} of {limit} {unit}; raise it with device quota set {tenant} {name} LIMIT",
+    name = .resource.name(),
+    unit = .resource.unit()
+)]
 pub struct QuotaError {
     pub tenant: Tenant,
     pub resource: Resource,
@@ -64,19 +69,4 @@ pub struct QuotaError {
     pub requested: u64,
     /// When the operation would be allowed; `None` if waiting does not help.
     pub ready_at: Option<Instant>,
-}
-
-impl fmt::Display for QuotaError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "tenant {} exceeds its quota {} of {} {}; raise it with device quota set {} {} LIMIT",
-            self.tenant,
-            self.resource.name(),
-            self.limit,
-            self.resource.unit(),
-            self.tenant,
-            self.resource.name(),
-        )
-    }
 }

@@ -187,9 +187,3 @@ impl Audit {
         usage!(DEVICE_AUDIT_MAX, used: self.records.len()).ring()
     }
 }
-
-impl Default for Audit {
-    fn default() -> Self {
-        Self::new()
-    }
-}

@@ -5,6 +5,7 @@ use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
 use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_LIMIT};
 use crate::storage::Storage;
+use crate::storage::commands::files::is_ready;
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
 use rayos_base::limits::CHRONICLE_SHOWN_MAX;
@@ -56,7 +57,6 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .count("operations_denied", trail.operations_denied(&cx.handlers))
         .count("device_records_missed", trail.device_records_missed());
     report_persisted(cx, report);
-    let trail = &cx.get::<Security>().audit;
     report_verification(trail, report);
     report_anchors(trail, report);
     let counts = trail.counts();
@@ -84,7 +84,7 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     };
     let (log, writer) = (
         logs.get(&LogArea::AUDIT).view(),
-        cx.get::<PersistentLog>().trail(),
+        &cx.get::<PersistentLog>().trail,
     );
     let mut fields = report.fields("on disk");
     fields.text("log", log.state.name());
@@ -115,17 +115,13 @@ fn earlier(
 /// Runs a query and shows its result.
 pub fn read(request: LogQueryRequest) -> CommandOutcome {
     CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.until(is_disk_ready).await;
+        cx.until(is_ready).await;
         let query = cx
             .request(|kernel, reply| begin(kernel, request, reply))
             .await?;
         cx.show(|report| query.report(report));
         Ok(())
     })
-}
-
-fn is_disk_ready(cx: &KernelContext) -> bool {
-    !cx.get::<Storage>().is_preparing()
 }
 
 fn begin(
@@ -184,7 +180,7 @@ fn report_counts<'n>(
 
 fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     Ok(CommandOutcome::wait(VERIFY_LIMIT, async |mut cx| {
-        cx.until(is_disk_ready).await;
+        cx.until(is_ready).await;
         let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
         let on_disk = match has_disk {
             true => Some(
@@ -219,7 +215,7 @@ fn previous(
         return Ok(read(LogQueryRequest::Messages));
     };
     Ok(CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.until(is_disk_ready).await;
+        cx.until(is_ready).await;
         if let Ok(receiver) =
             cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Messages, reply))
         {

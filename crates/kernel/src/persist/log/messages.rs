@@ -15,7 +15,6 @@ const HEADER_BYTES: usize = 3 * 8 + 2;
 pub struct KernelLogWriter {
     /// The newest boot with messages on the disk.
     last: Option<Boot>,
-    boots: u64,
     /// The number of that boot's newest message; `before` is the boot that preceded it.
     newest: Option<u64>,
     before: Option<Boot>,
@@ -26,11 +25,6 @@ pub struct KernelLogWriter {
     identity: u64,
     /// Identity of the previously used log, and this boot's number in it.
     previous_log: Option<(u64, u64)>,
-    persisted: u64,
-    /// Messages overwritten in the ring before they could be written.
-    missed: u64,
-    /// All messages below this number were written or counted as missed.
-    accounted: u64,
     is_blocked: bool,
 }
 
@@ -105,7 +99,6 @@ impl KernelLogWriter {
         let first = match self.last.filter(|last| last.number == message.boot) {
             Some(last) => last.first,
             None => {
-                self.boots += 1;
                 self.before = self.last;
                 lsn
             }
@@ -121,7 +114,6 @@ impl KernelLogWriter {
     /// Forgets the current disk; the next one is replayed from scratch.
     pub fn detach(&mut self) {
         self.last = None;
-        self.boots = 0;
         self.newest = None;
         self.before = None;
         let previous_log = self.boot.take().map(|boot| (self.identity, boot));
@@ -134,7 +126,6 @@ impl KernelLogWriter {
         let is_own = |last: &Boot| self.previous_log == Some((log.identity(), last.number));
         let last = self.last.filter(is_own)?;
         self.next = self.newest? + 1;
-        self.boots -= 1;
         self.last = self.before;
         Some(last.number)
     }
@@ -161,10 +152,7 @@ impl KernelLogWriter {
                 self.is_blocked = true;
                 return;
             }
-            self.missed += record.number.saturating_sub(self.next.max(self.accounted));
             self.next = record.number + 1;
-            self.accounted = self.accounted.max(self.next);
-            self.persisted += 1;
         });
     }
 
@@ -190,18 +178,5 @@ impl KernelLogWriter {
     /// Whether the records of earlier boots have been replayed.
     pub const fn is_replayed(&self) -> bool {
         self.boot.is_some()
-    }
-
-    /// The number of earlier boots with messages on the disk.
-    pub const fn boots(&self) -> u64 {
-        self.boots
-    }
-
-    pub const fn persisted(&self) -> u64 {
-        self.persisted
-    }
-
-    pub const fn missed(&self) -> u64 {
-        self.missed
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the audit trail and the kernel log on disk across boots.
 //!
 //! Entries and messages wait in memory until a disk is in use, and are written as fast as its
-//! logs accept them; nothing blocks. What is dropped from memory before that is counted.
+//! logs accept them; nothing blocks. Audit entries that are dropped from memory before that are counted.
 //!
 //! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records per response.
 
@@ -133,14 +133,6 @@ impl PersistentLog {
         }
         self.query = Some(LogQuery::new(reply, request));
         Ok(())
-    }
-
-    pub const fn trail(&self) -> &AuditTrailWriter {
-        &self.trail
-    }
-
-    pub const fn messages(&self) -> &KernelLogWriter {
-        &self.messages
     }
 }
 

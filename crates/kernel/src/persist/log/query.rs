@@ -70,10 +70,10 @@ impl LogQuery {
         self.request
     }
 
-    fn log<'l>(&self, logs: &'l mut SubsystemLogs) -> &'l mut Log {
+    const fn area(&self) -> &'static LogArea {
         match self.request {
-            LogQueryRequest::Messages => logs.get_mut(&LogArea::MESSAGES),
-            LogQueryRequest::Trail { .. } | LogQueryRequest::Check => logs.get_mut(&LogArea::AUDIT),
+            LogQueryRequest::Messages => &LogArea::MESSAGES,
+            LogQueryRequest::Trail { .. } | LogQueryRequest::Check => &LogArea::AUDIT,
         }
     }
 
@@ -105,7 +105,7 @@ impl LogQuery {
         if self.end.is_some() {
             return;
         }
-        let log = self.log(logs);
+        let log = logs.get_mut(self.area());
         if !self.is_reading {
             match self.begin(log, range) {
                 Ok(()) => self.is_reading = true,
@@ -170,10 +170,7 @@ impl LogQuery {
 
     /// Whether the query can make progress without waiting for the disk.
     pub fn is_due(&self, logs: &SubsystemLogs, range: LogQueryRange) -> bool {
-        let log = match self.request {
-            LogQueryRequest::Messages => logs.get(&LogArea::MESSAGES),
-            LogQueryRequest::Trail { .. } | LogQueryRequest::Check => logs.get(&LogArea::AUDIT),
-        };
+        let log = logs.get(self.area());
         let may_advance = match self.is_reading {
             true => log.is_read_ready(),
             false => log.may_read() && (range != LogQueryRange::Unknown || !log.is_open()),
