@@ -197,10 +197,7 @@ impl Session {
             .write_u32(at + SEGMENT_AT + 8, request.sectors as u32);
         self.memory.write_u32(at + SEGMENT_AT + 12, 0);
         self.memory.write_u8(at + STATUS_AT, STATUS_UNWRITTEN);
-        let region = |offset: usize, bytes: usize| DmaRegion {
-            device_address: self.memory.device_address() + (at + offset) as u64,
-            bytes: bytes as u32,
-        };
+        let region = |offset, bytes| DmaRegion::of(&self.memory, at + offset, bytes);
         let (header, segment) = (region(0, HEADER_BYTES), region(SEGMENT_AT, SEGMENT_BYTES));
         let status = region(STATUS_AT, 1);
         let total = request.sectors as usize * SECTOR_BYTES;
@@ -313,12 +310,10 @@ impl Driver for BlockDriver {
         {
             session.config.reread_capacity(session.transport.as_mut())?;
         }
-        while let Some(session) = self.running() {
-            match session.queue.pop()? {
-                Some(used) => self.on_used(used)?,
-                None if session.queue.enable_interrupt()? => {}
-                None => break,
-            }
+        while let Some(session) = self.running()
+            && let Some(used) = session.queue.pop_or_arm()?
+        {
+            self.on_used(used)?;
         }
         match self.oldest() {
             Some(since) if now.since(since) >= REQUEST_TIMEOUT => Err(ProtocolError::Field {

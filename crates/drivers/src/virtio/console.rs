@@ -90,10 +90,7 @@ impl ConsoleDriver {
         };
         self.has_backlog = true;
         while self.input.space() >= BUFFER_BYTES {
-            let Some(used) = session.receive.pop()? else {
-                if session.receive.enable_interrupt()? {
-                    continue;
-                }
+            let Some(used) = session.receive.pop_or_arm()? else {
                 self.has_backlog = false;
                 break;
             };
@@ -123,7 +120,7 @@ impl ConsoleDriver {
             let bytes = &oldest[..oldest.len().min(BUFFER_BYTES)];
             let at = TRANSMIT_AT + index * BUFFER_BYTES;
             session.memory.write_bytes(at, bytes);
-            let region = session.region(at, bytes.len());
+            let region = DmaRegion::of(&session.memory, at, bytes.len());
             if session.transmit.add(&[region], &[], index as u32).is_err() {
                 break;
             }
@@ -137,16 +134,9 @@ impl ConsoleDriver {
 }
 
 impl Session {
-    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
-        DmaRegion {
-            device_address: self.memory.device_address() + at as u64,
-            bytes: bytes as u32,
-        }
-    }
-
     /// Adds a receive buffer to the queue.
     fn post_buffer(&mut self, index: usize) {
-        let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
+        let region = DmaRegion::of(&self.memory, index * BUFFER_BYTES, BUFFER_BYTES);
         // Cannot fail: the queue has an entry for each buffer.
         let _ = self.receive.add(&[], &[region], index as u32);
     }
@@ -232,12 +222,8 @@ impl Driver for ConsoleDriver {
             core::mem::swap(&mut session.transmit, transmit);
             session.post_all_buffers();
         }
-        loop {
-            match session.transmit.pop()? {
-                Some(used) => session.busy &= !(1 << (used.token % u32::BITS)),
-                None if session.transmit.enable_interrupt()? => {}
-                None => break,
-            }
+        while let Some(used) = session.transmit.pop_or_arm()? {
+            session.busy &= !(1 << (used.token % u32::BITS));
         }
         self.receive()?;
         self.transmit();

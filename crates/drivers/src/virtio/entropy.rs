@@ -37,18 +37,13 @@ struct Session {
 }
 
 impl EntropyDriver {
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             session: None,
             ready: [0; ENTROPY_BYTES],
             ready_bytes: 0,
             last: [0; COMPARED_BYTES],
-            view: EntropyView {
-                ready_bytes: 0,
-                received_bytes: 0,
-                given_bytes: 0,
-                refused: 0,
-            },
+            view: EntropyView::default(),
         }
     }
 
@@ -65,10 +60,7 @@ impl EntropyDriver {
         if let Some(session) = self.running()
             && session.queue.in_flight() == 0
         {
-            let region = DmaRegion {
-                device_address: session.memory.device_address(),
-                bytes: missing as u32,
-            };
+            let region = DmaRegion::of(&session.memory, 0, missing);
             // Nothing is in flight, so the queue has space.
             let _ = session.queue.add(&[], &[region], 0);
             session.queue.flush(session.transport.as_mut());
@@ -104,12 +96,6 @@ impl EntropyDriver {
     }
 }
 
-impl Default for EntropyDriver {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Driver for EntropyDriver {
     fn name(&self) -> &'static str {
         "virtio-rng"
@@ -132,12 +118,10 @@ impl Driver for EntropyDriver {
     }
 
     fn poll(&mut self, _: Instant, _: DeviceEvent) -> Result<(), ProtocolError> {
-        while let Some(session) = self.running() {
-            match session.queue.pop()? {
-                Some(used) => self.on_completion(used.bytes as usize)?,
-                None if session.queue.enable_interrupt()? => {}
-                None => break,
-            }
+        while let Some(session) = self.running()
+            && let Some(used) = session.queue.pop_or_arm()?
+        {
+            self.on_completion(used.bytes as usize)?;
         }
         self.maybe_refill();
         Ok(())

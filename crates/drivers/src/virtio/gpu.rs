@@ -178,12 +178,6 @@ impl GpuDriver {
     }
 }
 
-impl Default for GpuDriver {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Driver for GpuDriver {
     fn name(&self) -> &'static str {
         "virtio-gpu"

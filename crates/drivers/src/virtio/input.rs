@@ -97,10 +97,7 @@ impl InputDriver {
         };
         self.has_backlog = true;
         while self.events.space() > 0 {
-            let Some(used) = session.queue.pop()? else {
-                if session.queue.enable_interrupt()? {
-                    continue;
-                }
+            let Some(used) = session.queue.pop_or_arm()? else {
                 self.has_backlog = false;
                 break;
             };
@@ -126,15 +123,8 @@ impl InputDriver {
 }
 
 impl Session {
-    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
-        DmaRegion {
-            device_address: self.memory.device_address() + at as u64,
-            bytes: bytes as u32,
-        }
-    }
-
     fn post_buffer(&mut self, index: usize) {
-        let region = self.region(index * EVENT_BYTES, EVENT_BYTES);
+        let region = DmaRegion::of(&self.memory, index * EVENT_BYTES, EVENT_BYTES);
         // Cannot fail: the queue has an entry for each buffer.
         let _ = self.queue.add(&[], &[region], index as u32);
     }
@@ -168,12 +158,7 @@ impl Session {
         let Some(status) = &mut self.status else {
             return Ok(());
         };
-        loop {
-            while status.pop()?.is_some() {}
-            if !status.enable_interrupt()? {
-                break;
-            }
-        }
+        while status.pop_or_arm()?.is_some() {}
         if status.in_flight() > 0 {
             return Ok(());
         }
@@ -189,10 +174,7 @@ impl Session {
             self.memory.write_u16(at, event::LED);
             self.memory.write_u16(at + 2, code);
             self.memory.write_u32(at + 4, u32::from(is_on));
-            let region = DmaRegion {
-                device_address: self.memory.device_address() + at as u64,
-                bytes: EVENT_BYTES as u32,
-            };
+            let region = DmaRegion::of(&self.memory, at, EVENT_BYTES);
             // If the queue is too small for both events, only one LED is set.
             let _ = status.add(&[region], &[], index as u32);
         }

@@ -29,6 +29,16 @@ pub struct DmaRegion {
     pub bytes: u32,
 }
 
+impl DmaRegion {
+    /// The `bytes` of `memory` from offset `at`.
+    pub(crate) fn of(memory: &SharedMemory, at: usize, bytes: usize) -> Self {
+        Self {
+            device_address: memory.device_address() + at as u64,
+            bytes: bytes as u32,
+        }
+    }
+}
+
 /// A completed request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UsedElement {
@@ -320,6 +330,17 @@ impl Virtqueue {
             token: slot.token,
             bytes: bytes.min(slot.offered),
         }))
+    }
+
+    /// Like `pop`, but returns `None` only once the next completion is sure to raise an interrupt.
+    #[inline]
+    pub(crate) fn pop_or_arm(&mut self) -> Result<Option<UsedElement>, ProtocolError> {
+        loop {
+            let used = self.pop()?;
+            if used.is_some() || !self.enable_interrupt()? {
+                return Ok(used);
+            }
+        }
     }
 
     /// Reads the used index; true if there is something new.

@@ -209,13 +209,10 @@ impl Adapter<'_> {
     }
 
     fn take_completion(&mut self) -> Result<Option<(usize, ScsiStatus)>> {
-        let token = loop {
-            match self.queue.pop()? {
-                Some(used) => break used.token as usize,
-                None if self.queue.enable_interrupt()? => {}
-                None => return Ok(None),
-            }
+        let Some(used) = self.queue.pop_or_arm()? else {
+            return Ok(None);
         };
+        let token = used.token as usize;
         let at = token * SLOT_BYTES + RESPONSE_AT;
         let status = match self.memory.read_u16(at + 10).to_le_bytes() {
             [0, 0] => ScsiStatus::Good,

@@ -72,7 +72,7 @@ pub enum StartError {
     #[error("too many devices of this type; see {0} in limits")]
     TooMany(&'static str),
     #[error("protocol error: {0}")]
-    Protocol(ProtocolError),
+    Protocol(#[from] ProtocolError),
     /// The device was removed.
     #[error("the device is gone")]
     Gone,
@@ -81,12 +81,6 @@ pub enum StartError {
 impl From<MemoryError> for StartError {
     fn from(error: MemoryError) -> Self {
         Self::Memory(error)
-    }
-}
-
-impl From<ProtocolError> for StartError {
-    fn from(error: ProtocolError) -> Self {
-        Self::Protocol(error)
     }
 }
 

@@ -77,12 +77,7 @@ impl ConsolePorts {
             self.busy &= !(1 << (used.token % u32::BITS));
         }
         let was_found = self.agent.is_some();
-        loop {
-            let used = match self.control[0].pop()? {
-                Some(used) => used,
-                None if self.control[0].enable_interrupt()? => continue,
-                None => break,
-            };
+        while let Some(used) = self.control[0].pop_or_arm()? {
             let (mut bytes, index) = ([0; BUFFER_BYTES], used.token as usize);
             let message = &mut bytes[..(used.bytes as usize).min(BUFFER_BYTES)];
             self.memory.read_bytes(index * BUFFER_BYTES, message);
@@ -110,15 +105,8 @@ impl ConsolePorts {
         }
     }
 
-    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
-        DmaRegion {
-            device_address: self.memory.device_address() + at as u64,
-            bytes: bytes as u32,
-        }
-    }
-
     fn post_buffer(&mut self, index: usize) {
-        let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
+        let region = DmaRegion::of(&self.memory, index * BUFFER_BYTES, BUFFER_BYTES);
         // Cannot fail: the queue has an entry for each buffer.
         let _ = self.control[0].add(&[], &[region], index as u32);
     }
@@ -130,7 +118,7 @@ impl ConsolePorts {
             let message = u64::from(port) | u64::from(event) << 32 | 1 << 48;
             let at = TRANSMIT_AT + index * HEADER_BYTES;
             self.memory.write_bytes(at, &message.to_le_bytes());
-            let region = self.region(at, HEADER_BYTES);
+            let region = DmaRegion::of(&self.memory, at, HEADER_BYTES);
             let is_sent = self.control[1].add(&[region], &[], index as u32).is_ok();
             self.busy |= u32::from(is_sent) << index;
         }

@@ -144,10 +144,7 @@ impl Scanout {
             // An old response must not be read as a new one.
             self.memory
                 .write_bytes(at + RESPONSE_AT, &[0; RESPONSE_BYTES_MAX]);
-            let region = |offset: usize, bytes: usize| DmaRegion {
-                device_address: self.memory.device_address() + (at + offset) as u64,
-                bytes: bytes as u32,
-            };
+            let region = |offset, bytes| DmaRegion::of(&self.memory, at + offset, bytes);
             let response = region(RESPONSE_AT, command.response_bytes());
             let readable = region(0, length);
             // The queue has two entries for each slot, so the command fits.
@@ -171,10 +168,7 @@ impl Scanout {
         &mut self,
     ) -> Result<Option<(GpuCommand, GpuResponse)>, ProtocolError> {
         loop {
-            let Some(used) = self.queue.pop()? else {
-                if self.queue.enable_interrupt()? {
-                    continue;
-                }
+            let Some(used) = self.queue.pop_or_arm()? else {
                 return Ok(None);
             };
             let index = used.token as usize;

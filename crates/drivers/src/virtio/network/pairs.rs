@@ -192,10 +192,7 @@ fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
 
 fn send(queue: &mut Virtqueue, memory: &SharedMemory, command: &[u8]) {
     memory.write_bytes(0, command);
-    let region = |at: usize, bytes: usize| DmaRegion {
-        device_address: memory.device_address() + at as u64,
-        bytes: bytes as u32,
-    };
+    let region = |at, bytes| DmaRegion::of(memory, at, bytes);
     // If the queue is too small for the command, nothing is steered.
     let _ = queue.add(&[region(0, command.len())], &[region(ACK_AT, 1)], 0);
 }
