@@ -174,15 +174,6 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         })
     }
 
-    /// Sends a byte to the keyboard if the controller is ready; never waits.
-    pub fn try_send(&mut self, byte: u8) -> bool {
-        let is_ready = self.ports.read_status() & INPUT_FULL == 0;
-        if is_ready {
-            self.ports.write_data(byte);
-        }
-        is_ready
-    }
-
     /// Detects a keyboard. Resets it only if it does not respond, because a reset is slow.
     fn start_keyboard(&mut self) -> Result<bool, Ps2Error> {
         let begin = [CHOOSE_SCANCODES, SCANCODE_SET_2, BEGIN_SCANNING];

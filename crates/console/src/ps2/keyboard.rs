@@ -101,6 +101,7 @@ impl Keyboard {
         self.layout = Layout::of(keymap);
     }
 
+    #[cfg(test)]
     pub(crate) fn scancodes_ignored(&self) -> u64 {
         self.scancodes_ignored
     }

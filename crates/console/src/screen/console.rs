@@ -1,6 +1,6 @@
 //! The screen with its keyboard as a console.
 
-use super::framebuffer::{Framebuffer, Geometry};
+use super::framebuffer::Framebuffer;
 use super::painter::Painter;
 use super::panic::PanicWriter;
 use super::text_console::TextConsole;
@@ -15,26 +15,6 @@ use rayos_base::input::Keymap;
 pub struct ScreenConsole<M = &'static mut [u8]> {
     pub(super) text: TextConsole,
     pub(super) painter: Painter<M>,
-}
-
-/// A snapshot of the screen, for reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScreenView {
-    pub display: Geometry,
-    pub columns: usize,
-    pub rows: usize,
-    /// Lines of scroll-back.
-    pub history_lines: usize,
-    /// How far the view is scrolled back; 0 at the prompt.
-    pub view_back_lines: usize,
-    /// Cells painted since boot.
-    pub cells_painted: u64,
-    /// Cells that may have to be painted.
-    pub cells_waiting: usize,
-    /// Unsupported escape sequences.
-    pub sequences_ignored: u64,
-    /// Unknown scan codes.
-    pub scancodes_ignored: u64,
 }
 
 impl<M: AsMut<[u8]>> ScreenConsole<M> {
@@ -75,21 +55,6 @@ impl<M: AsMut<[u8]>> ScreenConsole<M> {
     /// The writer for a panic report; use one for the whole report.
     pub fn panic_writer(&mut self) -> PanicWriter<'_, M> {
         PanicWriter::new(&mut self.text.terminal, &mut self.painter)
-    }
-
-    pub fn screen_view(&self) -> ScreenView {
-        let grid = self.text.terminal.grid();
-        ScreenView {
-            display: *self.painter.framebuffer().geometry(),
-            columns: grid.columns(),
-            rows: grid.rows(),
-            history_lines: grid.history(),
-            view_back_lines: grid.view_back(),
-            cells_painted: self.painter.cells_painted(),
-            cells_waiting: grid.changed_rows() * grid.columns(),
-            sequences_ignored: self.text.terminal.sequences_ignored(),
-            scancodes_ignored: self.text.scancodes_ignored(),
-        }
     }
 }
 

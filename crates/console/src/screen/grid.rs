@@ -49,6 +49,7 @@ impl Grid {
         self.history
     }
 
+    #[cfg(test)]
     pub(crate) fn view_back(&self) -> usize {
         self.view_back
     }

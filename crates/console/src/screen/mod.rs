@@ -21,7 +21,7 @@ mod terminal;
 mod text_console;
 mod utf8;
 
-pub use console::{ScreenConsole, ScreenView};
+pub use console::ScreenConsole;
 pub use framebuffer::{Framebuffer, FramebufferError, Geometry};
 pub use painter::Painter;
 pub use panel::{PANEL_ROWS, Panel};

@@ -88,10 +88,12 @@ impl<M: AsMut<[u8]>> Painter<M> {
         self.rows
     }
 
+    #[cfg(test)]
     pub(crate) fn cells_painted(&self) -> u64 {
         self.cells_painted
     }
 
+    #[cfg(test)]
     pub(crate) fn framebuffer(&self) -> &Framebuffer<M> {
         &self.framebuffer
     }

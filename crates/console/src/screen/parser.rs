@@ -105,6 +105,7 @@ impl Parser {
     }
 
     /// The number of skipped sequences.
+    #[cfg(test)]
     pub(crate) fn ignored(&self) -> u64 {
         self.ignored
     }

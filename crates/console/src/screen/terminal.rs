@@ -114,6 +114,7 @@ impl Terminal {
         (self.page.cursor.row, self.page.cursor.column)
     }
 
+    #[cfg(test)]
     pub(crate) fn sequences_ignored(&self) -> u64 {
         self.parser.ignored()
     }

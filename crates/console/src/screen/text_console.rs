@@ -92,10 +92,6 @@ impl TextConsole {
     pub(crate) fn take_keyboard_command(&mut self) -> Option<u8> {
         self.keyboard.take_command()
     }
-
-    pub(crate) fn scancodes_ignored(&self) -> u64 {
-        self.keyboard.scancodes_ignored()
-    }
 }
 
 impl Console for TextConsole {

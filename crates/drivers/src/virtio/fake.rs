@@ -304,10 +304,6 @@ impl Transport for FakeTransport {
         u32::from_le_bytes(self.config(offset))
     }
 
-    fn write_config_u8(&mut self, offset: usize, value: u8) {
-        self.write_config(offset, &[value]);
-    }
-
     fn write_config_u32(&mut self, offset: usize, value: u32) {
         self.write_config(offset, &value.to_le_bytes());
     }

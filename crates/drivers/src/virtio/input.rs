@@ -1,8 +1,7 @@
 //! Virtio input devices (virtio 1.2, 5.8): keyboards, mice, tablets.
 //!
 //! Limits: `VIRTIO_INPUT_EVENTS_MAX` pending events.
-//! Invariant: every event of the device is counted; when the buffers are full, the device
-//! drops its oldest events.
+//! Invariant: the driver loses no event; when the buffers are full, the device drops its oldest.
 
 use super::features::EVENT_INDEX;
 use super::negotiation;
@@ -11,7 +10,7 @@ use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
-use rayos_base::fixed::{self, Text};
+use rayos_base::fixed;
 use rayos_base::input::{InputDevice, InputEvent, KeyboardLeds, event};
 use rayos_base::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use rayos_base::time::Instant;
@@ -33,22 +32,12 @@ const MEMORY_BYTES: usize = LEDS_AT + LED_EVENTS * EVENT_BYTES;
 const LED_NUM_LOCK: u16 = 0;
 const LED_CAPS_LOCK: u16 = 1;
 
-/// Configuration space is read by selecting one item at a time (5.8.4).
-const SELECT_AT: usize = 0;
-const SUBSELECT_AT: usize = 1;
-const SIZE_AT: usize = 2;
-const DATA_AT: usize = 8;
-const SELECT_NAME: u8 = 1;
-const NAME_MAX: usize = 32;
-const DATA_BYTES_MAX: u8 = 128;
-
 const _: () = assert!(VIRTIO_INPUT_EVENTS_MAX.is_power_of_two());
 
 pub(crate) struct InputDriver {
     label: &'static str,
     session: Option<Session>,
     events: fixed::Queue<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
-    view: InputView,
     has_backlog: bool,
     now: Instant,
 }
@@ -64,15 +53,6 @@ struct Session {
     is_stopped: bool,
 }
 
-#[derive(Clone, Default, Debug)]
-pub(crate) struct InputView {
-    /// The device's name, without non-ASCII characters.
-    pub name: Text<NAME_MAX>,
-    pub keys: u64,
-    pub movements: u64,
-    pub others: u64,
-}
-
 impl InputDriver {
     /// Returns `None` if all device names are in use.
     pub(crate) fn new(instance: usize) -> Option<Self> {
@@ -80,15 +60,9 @@ impl InputDriver {
             label: NAMES.get(instance)?,
             session: None,
             events: fixed::Queue::new(),
-            view: InputView::default(),
             has_backlog: false,
             now: Instant::ZERO,
         })
-    }
-
-    #[cfg(test)]
-    pub(crate) const fn view(&self) -> &InputView {
-        &self.view
     }
 
     fn receive(&mut self) -> Result<(), ProtocolError> {
@@ -108,11 +82,6 @@ impl InputDriver {
                 });
             }
             let event = session.read_event(used.token as usize);
-            match event.kind {
-                event::KEY => self.view.keys += 1,
-                event::RELATIVE | event::ABSOLUTE => self.view.movements += 1,
-                _ => self.view.others += 1,
-            }
             // The loop condition guarantees space.
             let _ = self.events.push(event);
             session.post_buffer(used.token as usize);
@@ -136,21 +105,6 @@ impl Session {
             code: self.memory.read_u16(at + 2),
             value: self.memory.read_u32(at + 4) as i32,
         }
-    }
-
-    fn read_name(&mut self) -> Text<NAME_MAX> {
-        let transport = self.transport.as_mut();
-        transport.write_config_u8(SELECT_AT, SELECT_NAME);
-        transport.write_config_u8(SUBSELECT_AT, 0);
-        let length = transport.config_u8(SIZE_AT).min(DATA_BYTES_MAX);
-        let mut name = Text::new();
-        for index in 0..usize::from(length) {
-            let byte = transport.config_u8(DATA_AT + index);
-            if byte.is_ascii_graphic() || byte == b' ' {
-                name.push_truncated(char::from(byte).encode_utf8(&mut [0; 4]));
-            }
-        }
-        name
     }
 
     /// Sends the LED state, once the previous update has completed.
@@ -223,7 +177,6 @@ impl Driver for InputDriver {
             pending_leds: None,
             is_stopped: false,
         };
-        self.view.name = session.read_name();
         for index in 0..usize::from(session.queue.size()) {
             session.post_buffer(index);
         }

@@ -144,10 +144,6 @@ impl Transport for MmioTransport {
         self.registers.read_u32(CONFIG + offset)
     }
 
-    fn write_config_u8(&mut self, offset: usize, value: u8) {
-        self.registers.write_u8(CONFIG + offset, value);
-    }
-
     fn write_config_u32(&mut self, offset: usize, value: u32) {
         self.registers.write_u32(CONFIG + offset, value);
     }

@@ -274,12 +274,6 @@ impl Transport for PciTransport {
         device.map_or(u32::MAX, |region| region.registers.read_u32(offset))
     }
 
-    fn write_config_u8(&mut self, offset: usize, value: u8) {
-        if let Some(device) = &self.device {
-            device.registers.write_u8(offset, value);
-        }
-    }
-
     fn write_config_u32(&mut self, offset: usize, value: u32) {
         if let Some(device) = &self.device {
             device.registers.write_u32(offset, value);

@@ -38,7 +38,6 @@ pub trait Transport: Send {
     fn config_u8(&mut self, offset: usize) -> u8;
     fn config_u16(&mut self, offset: usize) -> u16;
     fn config_u32(&mut self, offset: usize) -> u32;
-    fn write_config_u8(&mut self, offset: usize, value: u8);
     fn write_config_u32(&mut self, offset: usize, value: u32);
     /// Incremented whenever the configuration changes.
     fn config_generation(&mut self) -> u8;

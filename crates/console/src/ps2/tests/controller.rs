@@ -179,13 +179,3 @@ fn a_key_pressed_meanwhile_is_not_taken_for_an_answer() {
     let started = Simulated::new(Fault::KeyPressed).start();
     assert_eq!(started.map(|it| it.has_keyboard), Ok(true));
 }
-
-#[test]
-fn a_byte_for_the_keyboard_never_waits() {
-    let deaf = Simulated::new(Fault::Deaf);
-    assert!(!Ps2Controller::new(deaf.clone()).try_send(0xed));
-    assert_eq!(deaf.0.borrow().status_reads, 1);
-    let whole = Simulated::new(Fault::None);
-    assert!(Ps2Controller::new(whole.clone()).try_send(0xed));
-    assert_eq!(whole.0.borrow().keyboard_received, [0xed]);
-}

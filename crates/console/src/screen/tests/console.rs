@@ -60,7 +60,7 @@ fn a_page_back_shows_old_lines_and_typing_returns() {
         console.feed_scancode(code);
     }
     assert!(!text(&console).contains("line 99"));
-    assert!(console.screen_view().view_back_lines > 0);
+    assert!(console.text.terminal.grid().view_back() > 0);
     for code in PAGE_DOWN.repeat(6) {
         console.feed_scancode(code);
     }
@@ -78,22 +78,21 @@ fn painting_respects_the_budget_and_finishes() {
     let mut console = small_console();
     let mut calls = 0;
     loop {
-        let before = console.screen_view().cells_painted;
+        let before = console.painter.cells_painted();
         let waiting = console.draw(50);
-        assert!(console.screen_view().cells_painted - before <= 50);
+        assert!(console.painter.cells_painted() - before <= 50);
         calls += 1;
         if waiting == 0 {
             break;
         }
     }
-    let view = console.screen_view();
-    let cells = view.columns * view.rows;
-    assert_eq!(view.cells_painted, cells as u64);
+    let cells = console.painter.columns() * console.painter.rows();
+    assert_eq!(console.painter.cells_painted(), cells as u64);
     assert_eq!(calls, cells.div_ceil(50));
     // One typed letter costs two cells: its own and the cursor's.
     write_all(&mut console, b"x");
     assert_eq!(console.draw(50), 0);
-    assert_eq!(console.screen_view().cells_painted, view.cells_painted + 2);
+    assert_eq!(console.painter.cells_painted(), cells as u64 + 2);
 }
 
 #[test]
@@ -129,7 +128,7 @@ fn a_panic_is_shown_at_once_in_any_terminal_state() {
     writeln!(writer, "panic: the reason").unwrap();
     write!(writer, "the end").unwrap();
     drop(writer);
-    assert_eq!(console.screen_view().cells_waiting, 0);
+    assert_eq!(console.text.terminal.grid().changed_rows(), 0);
     assert_eq!(text(&console), "panic: the reason\nthe end");
     // The reason is visible as pixels brighter than the background.
     let is_lit = |y: usize| (0..50).any(|x| pixel(&console, 7 + x, 7 + y)[0] > 0x80);
@@ -153,7 +152,7 @@ fn the_reason_of_a_panic_stays_in_view_however_long_the_report_is() {
             shown.ends_with("more lines on the serial console"),
             "{shown}"
         );
-        assert_eq!(console.screen_view().cells_waiting, 0);
+        assert_eq!(console.text.terminal.grid().changed_rows(), 0);
     }
 }
 

@@ -5,10 +5,7 @@ use crate::virtio::fake::FakeDevice;
 use rayos_base::input::InputClass;
 
 fn device() -> FakeDevice {
-    let mut config = std::vec![0; 136];
-    config[SIZE_AT] = 9;
-    config[DATA_AT..DATA_AT + 9].copy_from_slice(b"A\x07 Board\xff");
-    FakeDevice::new(18, 0, &config, &[64, 64])
+    FakeDevice::new(18, 0, &[0; 136], &[64, 64])
 }
 
 fn rig() -> (FakeDevice, InputDriver) {
@@ -35,9 +32,8 @@ fn send(device: &FakeDevice, kind: u16, code: u16, value: i32) -> bool {
 }
 
 #[test]
-fn events_come_in_order_and_are_counted_by_kind() {
+fn events_come_in_order_with_their_class() {
     let (device, mut driver) = rig();
-    assert_eq!(driver.view().name.as_str(), "A Board");
     send(&device, event::KEY, 30, 1);
     send(&device, event::RELATIVE, 0, -5);
     send(&device, event::SYNCHRONIZE, 0, 0);
@@ -51,8 +47,6 @@ fn events_come_in_order_and_are_counted_by_kind() {
     assert_eq!((moved.class(), moved.value), (InputClass::Pointer, -5));
     assert_eq!(driver.next_event().unwrap().class(), InputClass::Other);
     assert_eq!(driver.next_event(), None);
-    let view = driver.view();
-    assert_eq!((view.keys, view.movements, view.others), (1, 1, 1));
 }
 
 #[test]
