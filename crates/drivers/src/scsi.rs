@@ -78,7 +78,8 @@ pub(crate) fn encode(command: Command) -> Cdb {
 /// Identifies a unit, or marks it idle with a reason and returns `None`. `execute` runs a data-in command.
 pub(crate) async fn identify(
     host: &Host,
-    (unit, description): (&Unit, &'static str),
+    unit: &Unit,
+    description: &'static str,
     mut execute: impl AsyncFnMut(Cdb, &mut [u8]) -> Result<ScsiStatus>,
 ) -> Result<Option<Geometry>> {
     let idle = |reason: &str| {

@@ -123,7 +123,8 @@ impl Entry {
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
         capabilities: &Capabilities,
-        (index, source): (usize, &'static str),
+        index: usize,
+        source: &'static str,
     ) -> Result<(), StartError> {
         const WHOLE_BYTES_MAX: u64 = 64 << 10;
         let on = COMMAND_MEMORY | COMMAND_MASTER;

@@ -126,7 +126,7 @@ impl Devices {
         let capabilities = Capabilities::read(self.setup.config.as_ref(), &function);
         self.ensure_addresses(index, &capabilities)?;
         let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
-        self.entries[index].link(config, platform, &capabilities, (index, source))
+        self.entries[index].link(config, platform, &capabilities, index, source)
     }
 
     /// An idle driver of this type, or a new one.

@@ -34,7 +34,7 @@ impl SlotEntry {
         let message = platform
             .allocate_message("pcie slot", Signal::Slot(number))
             .and_then(|message| {
-                match connect(config, platform, (function, &capabilities), &message) {
+                match connect(config, platform, function, &capabilities, &message) {
                     true => Some(message),
                     false => {
                         platform.release_message(message);
@@ -59,7 +59,8 @@ impl SlotEntry {
 fn connect(
     config: &dyn ConfigSpace,
     platform: &dyn Platform,
-    (function, capabilities): (&PciFunction, &Capabilities),
+    function: &PciFunction,
+    capabilities: &Capabilities,
     message: &MsiMessage,
 ) -> bool {
     let bars = bars::assigned(config, function);

@@ -52,7 +52,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
         .collect();
     tasks.push(Box::pin(async {
         // Record the error instead of returning it, so that the ports can release their devices first.
-        if let Err(error) = listen(hub, (&pipe, endpoint.packet_bytes), &ports).await {
+        if let Err(error) = listen(hub, &pipe, endpoint.packet_bytes, &ports).await {
             hub.fail(error);
         }
         Ok(())
@@ -61,7 +61,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
     Err(hub.failure.get().unwrap_or(Error::Gone))
 }
 
-async fn listen(hub: &UsbDevice<'_>, (pipe, bytes): (&Pipe, u16), ports: &[UsbPort<'_>]) -> Result {
+async fn listen(hub: &UsbDevice<'_>, pipe: &Pipe, bytes: u16, ports: &[UsbPort<'_>]) -> Result {
     loop {
         hub.memory.write_u16(BUFFER_AT, 0);
         hub.transfer(pipe, hub.buffer(bytes.into()), None).await?;

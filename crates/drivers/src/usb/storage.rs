@@ -54,7 +54,7 @@ pub(crate) async fn run(
             true => Ok(ScsiStatus::Good),
             false => transport.sense().await,
         };
-        if let Some(found) = scsi::identify(host, (unit, "USB disk"), execute).await? {
+        if let Some(found) = scsi::identify(host, unit, "USB disk", execute).await? {
             let geometry = Geometry {
                 serial: serial.clone(),
                 is_removable: true,

@@ -355,9 +355,11 @@ impl NetworkPort for NetworkCard {
 
     fn visit_offloads(&self, visit: &mut dyn FnMut(&OffloadView)) {
         if let Some(session) = &self.session {
-            session
-                .settings
-                .visit_offloads((self.facts.tso_bytes_max > 0, self.pairs.are_used()), visit);
+            session.settings.visit_offloads(
+                self.facts.tso_bytes_max > 0,
+                self.pairs.are_used(),
+                visit,
+            );
         }
     }
 

@@ -130,7 +130,8 @@ impl VirtioNetConfig {
 
     pub(crate) fn visit_offloads(
         &self,
-        (sends_large, is_spread): (bool, bool),
+        sends_large: bool,
+        is_spread: bool,
         visit: &mut dyn FnMut(&OffloadView),
     ) {
         for (name, features, reason) in OFFLOADS {
