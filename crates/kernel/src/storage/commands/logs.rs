@@ -3,6 +3,7 @@
 use super::pool::PoolProblem;
 use crate::storage::{Storage, SubsystemLogs};
 use crate::subsystem::*;
+use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
@@ -146,10 +147,11 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
     let columns = &["disk", "first_record", "last_record", "records", "changed"];
     let mut table = report.table("lost records", columns);
     visit_damaged(storage, name, &mut |log, damage, changed| {
+        let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();
         let (first, last) = (damage.lsn.0, damage.through.0);
         table.row(cells! {
             log.view().region.disk as u64, first, last, last + 1 - first,
-            Value::Format(format_args!("{}", Names(changed)))
+            &*names.join(", ")
         });
     });
     let mut lines = report.text("");
@@ -175,17 +177,5 @@ fn visit_damaged(storage: &Storage, name: &str, visit: &mut VisitDamaged<'_>) {
                 storage.pool.affected_by_loss(log.view().region.disk),
             );
         }
-    }
-}
-
-struct Names<'a>(&'a [VolumeName]);
-
-impl fmt::Display for Names<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, name) in self.0.iter().enumerate() {
-            let comma = if index > 0 { ", " } else { "" };
-            write!(f, "{comma}{name}")?;
-        }
-        Ok(())
     }
 }

@@ -2,9 +2,8 @@
 
 use super::disk::disk_of;
 use crate::storage::Storage;
-use crate::storage::pool::{MountDecision, PoolChange};
+use crate::storage::pool::MountDecision;
 use crate::subsystem::*;
-use core::fmt;
 use rayos_base::report::Report;
 
 pub const ROWS: CommandTable = &[extend_command(
@@ -18,11 +17,19 @@ pub const ROWS: CommandTable = &[extend_command(
 )];
 
 /// The reason why the pool is not mounted. Its text includes the remedy.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum PoolProblem {
+    #[error("the volumes log on disk{disk} is damaged; see storage accept-loss volumes")]
     Damaged { disk: usize },
+    #[error(
+        "{missing} of {members} disks are missing and may have newer data; connect them, or start without them with storage degraded"
+    )]
     MissingDisks { missing: u32, members: u8 },
+    #[error("every connected disk is out of date; connect the disk that has the newest data")]
     AllStale,
+    #[error(
+        "two disks were used without each other and now differ; disconnect the one to give up and format it again"
+    )]
     Diverged,
 }
 
@@ -52,27 +59,6 @@ impl PoolProblem {
     }
 }
 
-impl fmt::Display for PoolProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Damaged { disk } => write!(
-                f,
-                "the volumes log on disk{disk} is damaged; see storage accept-loss volumes"
-            ),
-            Self::MissingDisks { missing, members } => write!(
-                f,
-                "{missing} of {members} disks are missing and may have newer data; connect them, or start without them with storage degraded"
-            ),
-            Self::AllStale => f.write_str(
-                "every connected disk is out of date; connect the disk that has the newest data",
-            ),
-            Self::Diverged => f.write_str(
-                "two disks were used without each other and now differ; disconnect the one to give up and format it again",
-            ),
-        }
-    }
-}
-
 /// Reports the pool, mounted or not, for `storage status`.
 pub fn view(storage: &Storage, report: &mut Report) {
     if storage.volumes.is_mounted() {
@@ -92,7 +78,8 @@ fn join(
 ) -> Result<CommandOutcome, Failure> {
     let disk = disk_of(call, cx)?;
     let name = call.text(0).unwrap_or_default();
-    apply(cx, PoolChange::Join { disk })?;
+    let storage = cx.get_mut::<Storage>();
+    storage.pool.join(disk, &mut storage.volumes)?;
     report.text("").line(format_args!(
         "mirroring the pool to {name}; see storage status"
     ));
@@ -104,14 +91,10 @@ fn degraded(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    apply(cx, PoolChange::Degraded)?;
+    let storage = cx.get_mut::<Storage>();
+    storage.pool.allow_degraded(&storage.volumes)?;
     report
         .text("")
         .line("starting the pool without its missing disks");
     Ok(CommandOutcome::Done)
-}
-
-fn apply(cx: &mut KernelContext, change: PoolChange) -> Result<(), &'static str> {
-    let storage = cx.get_mut::<Storage>();
-    storage.pool.apply(change, &mut storage.volumes)
 }

@@ -28,15 +28,6 @@ use rayos_volumes::{MemberLocations, PoolFailure, VolumeName, Volumes};
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogError, LogId, LogStateView};
 
-/// An operator's request to the pool.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PoolChange {
-    /// Adds this disk as a member.
-    Join { disk: usize },
-    /// Mounts without the missing disks.
-    Degraded,
-}
-
 pub struct DiskPool {
     copies: [Option<JournalCopy>; DISKS_MAX],
     /// The number of the next record.
@@ -311,22 +302,17 @@ impl DiskPool {
         }
     }
 
-    pub fn apply(&mut self, change: PoolChange, volumes: &mut Volumes) -> Result<(), &'static str> {
-        match change {
-            PoolChange::Join { disk } => self.join(disk, volumes),
-            PoolChange::Degraded => {
-                if volumes.is_mounted()
-                    || !matches!(self.decision, MountDecision::MissingDisks { .. })
-                {
-                    return Err("the pool is not waiting for a disk; see storage status");
-                }
-                self.allow_degraded = true;
-                Ok(())
-            }
+    /// Lets the pool mount without its missing disks.
+    pub fn allow_degraded(&mut self, volumes: &Volumes) -> Result<(), &'static str> {
+        if volumes.is_mounted() || !matches!(self.decision, MountDecision::MissingDisks { .. }) {
+            return Err("the pool is not waiting for a disk; see storage status");
         }
+        self.allow_degraded = true;
+        Ok(())
     }
 
-    fn join(&mut self, disk: usize, volumes: &mut Volumes) -> Result<(), &'static str> {
+    /// Adds a disk as a member.
+    pub fn join(&mut self, disk: usize, volumes: &mut Volumes) -> Result<(), &'static str> {
         let copy = self.copies.get_mut(disk).and_then(Option::as_mut);
         let copy = copy.ok_or("the disk is not formatted; see storage format")?;
         if copy.joined().is_some() {
