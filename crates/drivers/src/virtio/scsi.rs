@@ -125,7 +125,7 @@ impl Adapter<'_> {
                 continue;
             }
             let execute = async |cdb, data: &mut [u8]| self.execute(lun, cdb, data).await;
-            if let Some(found) = scsi::identify(host, (&unit, "SCSI disk"), execute).await? {
+            if let Some(found) = scsi::identify(host, &unit, "SCSI disk", execute).await? {
                 // The page with the unit's identifiers.
                 let (mut inquiry, mut page) = (scsi::cdb6(0x12, 0x83, 64), [0; 64]);
                 inquiry[1] = 1;
@@ -209,13 +209,10 @@ impl Adapter<'_> {
     }
 
     fn take_completion(&mut self) -> Result<Option<(usize, ScsiStatus)>> {
-        let token = loop {
-            match self.queue.pop()? {
-                Some(used) => break used.token as usize,
-                None if self.queue.enable_interrupt()? => {}
-                None => return Ok(None),
-            }
+        let Some(used) = self.queue.pop_or_arm()? else {
+            return Ok(None);
         };
+        let token = used.token as usize;
         let at = token * SLOT_BYTES + RESPONSE_AT;
         let status = match self.memory.read_u16(at + 10).to_le_bytes() {
             [0, 0] => ScsiStatus::Good,

@@ -38,7 +38,6 @@ pub trait Transport: Send {
     fn config_u8(&mut self, offset: usize) -> u8;
     fn config_u16(&mut self, offset: usize) -> u16;
     fn config_u32(&mut self, offset: usize) -> u32;
-    fn write_config_u8(&mut self, offset: usize, value: u8);
     fn write_config_u32(&mut self, offset: usize, value: u32);
     /// Incremented whenever the configuration changes.
     fn config_generation(&mut self) -> u8;
@@ -72,7 +71,7 @@ pub enum StartError {
     #[error("too many devices of this type; see {0} in limits")]
     TooMany(&'static str),
     #[error("protocol error: {0}")]
-    Protocol(ProtocolError),
+    Protocol(#[from] ProtocolError),
     /// The device was removed.
     #[error("the device is gone")]
     Gone,
@@ -81,12 +80,6 @@ pub enum StartError {
 impl From<MemoryError> for StartError {
     fn from(error: MemoryError) -> Self {
         Self::Memory(error)
-    }
-}
-
-impl From<ProtocolError> for StartError {
-    fn from(error: ProtocolError) -> Self {
-        Self::Protocol(error)
     }
 }
 

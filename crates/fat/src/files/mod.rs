@@ -31,17 +31,16 @@ pub use error::{FatMountError, FileError};
 pub use file_task::FileTask;
 pub use image::EmptyFatImage;
 pub use request::{FileAction, FileRequest, TIMEOUT};
-pub use view::{FilesState, FilesView};
 
 use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sectors};
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
 use commit::{CommitContext, FatCommit, WriteBuffers};
-use operation::{FatContext, FileOperation, FileStep};
+use operation::{FatContext, FileOperation};
 use overlay::{OVERLAY_BYTES, OverlayView, SectorOverlay};
 use partition::FatPartition;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_LINE_BYTES, FILE_WORK_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
 use rayos_base::time::Instant;
@@ -56,8 +55,10 @@ const STEP_BUDGET: usize = 8;
 /// One slot per command, followed by one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
+#[derive(Default)]
 enum State {
     /// No disk has an exchange partition.
+    #[default]
     NoDisk,
     /// The boot sector is being read.
     Mounting(FatPartition),
@@ -78,6 +79,7 @@ struct Mounted {
     commit: Option<(Box<FatCommit>, usize)>,
 }
 
+#[derive(Default)]
 pub struct Files {
     /// The source of file timestamps.
     pub clock: WallClock,
@@ -113,24 +115,6 @@ counters! {
         failures,
         /// Disk completions ignored because no operation was waiting for them.
         answers_ignored,
-    }
-}
-
-impl Default for Files {
-    fn default() -> Self {
-        Self {
-            clock: WallClock::default(),
-            state: State::NoDisk,
-            mounts: 0,
-            cache: SectorCache::default(),
-            overlay: SectorOverlay::default(),
-            writes: WriteBuffers::default(),
-            spare: Vec::new(),
-            operations: [const { None }; SLOTS],
-            next_slot: 0,
-            has_more: false,
-            counts: Counts::default(),
-        }
     }
 }
 
@@ -186,8 +170,8 @@ impl Files {
             self.writes
                 .add_buffer(memory.take_buffer(FILE_WRITE_BYTES)?);
         }
-        if !self.overlay.has_buffer() {
-            self.overlay.set_buffer(memory.take_buffer(OVERLAY_BYTES)?);
+        if self.overlay.buffer.is_none() {
+            self.overlay.buffer = Some(memory.take_buffer(OVERLAY_BYTES)?);
         }
         let running = self.operations.iter().flatten().count();
         for _ in running + self.spare.len()..SLOTS {
@@ -263,16 +247,11 @@ impl Files {
             return;
         }
         let first = sector / LINE_SECTORS * LINE_SECTORS;
-        let count = volume
-            .region
-            .sectors
-            .saturating_sub(first)
-            .min(LINE_SECTORS);
+        let end = volume.region.sectors.clamp(first, first + LINE_SECTORS);
         let mut failure = None;
         self.cache.load(sector, |slot, buffer| {
-            let data = Some(buffer);
-            let request = volume.request(DiskOperation::Read, first, count, data);
-            let sent = request.tagged(FileIoTag::Line(slot)).submit(now, io);
+            let tag = FileIoTag::Line(slot);
+            let sent = volume.submit(now, io, tag, first..end, Some(buffer));
             sent.map_err(|(error, buffer)| {
                 failure = Some(error);
                 buffer
@@ -332,12 +311,13 @@ impl Files {
             (FileIoTag::Write(slot), Some(buffer)) => {
                 self.writes.release(slot, buffer);
                 if let Some((commit, _)) = self.commit_of(is_current) {
-                    commit.on_written(done.result);
+                    commit.on_done(done.result);
                 }
             }
             (FileIoTag::Flush, _) => {
                 if let Some((commit, volume)) = self.commit_of(is_current) {
-                    commit.on_flushed(done.result, volume);
+                    volume.needs_flush &= done.result.is_err();
+                    commit.on_done(done.result);
                 }
             }
             (FileIoTag::Line(_) | FileIoTag::Write(_), None) => self.counts.answers_ignored += 1,
@@ -390,9 +370,7 @@ impl Files {
         let mut is_visible = false;
         for (slot, (sector, stage)) in slots {
             is_visible |= matches!(stage, CommitStage::Visible | CommitStage::Last);
-            if let Some(bytes) = self.overlay.bytes(slot) {
-                self.cache.on_written(*sector, bytes);
-            }
+            self.cache.on_written(*sector, self.overlay.bytes(slot));
         }
         self.counts.changes += u64::from(result.is_ok());
         mounted.generation += u64::from(is_visible || result.is_err());
@@ -453,9 +431,8 @@ impl Files {
             });
             operation.waits_for = None;
             match status {
-                Ok(FileStep::Idle) => continue,
-                Ok(FileStep::More) if self.overlay.is_empty() => {}
-                Ok(FileStep::More) => {
+                Ok(()) if self.overlay.is_empty() => {}
+                Ok(()) => {
                     let commit = Box::new(FatCommit::new(&self.overlay));
                     mounted.commit = Some((commit, index));
                     operation.is_committing = true;

@@ -5,6 +5,7 @@
 
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
+use super::logs::SubsystemLogs;
 use super::pool::DiskPool;
 use super::raw_runner::RawDiskRunner;
 use super::system_disk::{SystemDisk, SystemDiskChange};
@@ -12,14 +13,13 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::disk::Disks;
-use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX, DISKS_MAX, LOAD_BUFFERS_MAX};
+use rayos_base::limits::{DISKS_MAX, LOAD_BUFFERS_MAX};
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::queues;
 use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
 use rayos_fat::files::Files;
-use rayos_partition::initial_images;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
 use rayos_wal::LogArea;
@@ -29,7 +29,7 @@ pub struct Storage {
     pub queues: BlockQueues,
     pub raw_runner: RawDiskRunner,
     pub files: Box<Files>,
-    pub layouts: Box<DiskLayouts>,
+    pub layouts: DiskLayouts,
     pub benchmark: DiskBenchmark,
     pub system_disk: SystemDisk,
     pub volumes: Box<Volumes>,
@@ -46,17 +46,11 @@ pub struct Storage {
 impl Storage {
     #[inline(never)]
     pub fn new(seed: u64, areas: Vec<&'static LogArea>, memory: &mut dyn IoMemory) -> Self {
-        let mut raw_runner = RawDiskRunner::default();
-        for _ in 0..DISK_ERRANDS_MAX {
-            if let Some(buffer) = memory.take_buffer(DISK_ERRAND_BYTES) {
-                raw_runner.add_buffer(buffer);
-            }
-        }
         Self {
             queues: BlockQueues::default(),
-            raw_runner,
+            raw_runner: RawDiskRunner::new(memory),
             files: Files::boxed(),
-            layouts: Box::new(DiskLayouts::new(seed, initial_images, memory)),
+            layouts: DiskLayouts::new(seed, memory),
             benchmark: DiskBenchmark::default(),
             system_disk: SystemDisk::None,
             volumes: Volumes::boxed(),
@@ -140,7 +134,8 @@ impl Storage {
             now,
             volumes,
             &self.layouts,
-            (system_disk, self.pool_id),
+            system_disk,
+            self.pool_id,
             memory,
         );
         volumes.step(now, queues, pool);
@@ -151,12 +146,12 @@ impl Storage {
     fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
         // A new identity keeps the logs of a reformatted disk from accepting old records.
         let identity = self.pool_id ^ now.as_nanos();
-        let wanted = (&self.areas[..], identity);
+        let open = |layout: &_, buffers: &mut DmaBufferPool| {
+            let memory = &mut buffers.with_fallback(memory);
+            SubsystemLogs::open(layout, &self.areas, identity, memory)
+        };
         let buffers = &mut self.buffers;
-        match self
-            .system_disk
-            .step(now, &self.layouts, wanted, buffers, memory)
-        {
+        match self.system_disk.step(now, &self.layouts, buffers, open) {
             Some(SystemDiskChange::Opened(layout)) => self.files.mount(layout.exchange, memory),
             Some(SystemDiskChange::Closed) => self.files.unmount(),
             None => {}
