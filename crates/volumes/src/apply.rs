@@ -7,19 +7,14 @@ use crate::live::LiveVolume;
 use crate::page::PagePosition;
 use crate::pointer::BLOCK_BYTES;
 use crate::row::{
-    JournalRecord, JournalRow, MapTree, SnapshotRow, VolumeKind, VolumeLimits, VolumeName,
-    VolumeRow,
+    JournalRow, MapTree, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
 };
 use crate::state::{VolumeEvent, VolumeState};
 use crate::table::TreeRoot;
 use crate::tree::DroppedTree;
 
 impl Volumes {
-    pub(crate) fn apply_change(
-        &mut self,
-        change: &VolumeChange,
-        record: &mut JournalRecord,
-    ) -> Result<(), VolumeError> {
+    pub(crate) fn apply_change(&mut self, change: &VolumeChange) -> Result<(), VolumeError> {
         // Validate again: an earlier change in this transaction may conflict with this change.
         match change {
             VolumeChange::Snapshot { volume, name } => {
@@ -34,39 +29,37 @@ impl Volumes {
         match change {
             VolumeChange::Create { name, kind, bytes } => {
                 let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
-                self.add_volume(name, *kind, blocks, MapTree::default(), 0, record)
+                self.add_volume(name, *kind, blocks, MapTree::default(), 0)
             }
-            VolumeChange::Snapshot { volume, name } => self.apply_snapshot(volume, name, record),
-            VolumeChange::Restore { volume, snapshot } => {
-                self.apply_restore(volume, snapshot, record)
-            }
+            VolumeChange::Snapshot { volume, name } => self.apply_snapshot(volume, name),
+            VolumeChange::Restore { volume, snapshot } => self.apply_restore(volume, snapshot),
             VolumeChange::Clone { snapshot, name } => {
-                let found = self.table.snapshot_named(snapshot);
-                let (_, row) = found.ok_or(VolumeError::NoSnapshot)?;
+                let (_, row) = self.table.snapshot_named(snapshot)?;
                 let (kind, blocks, tree, id) = (row.kind, row.blocks, row.tree, row.id);
-                self.add_volume(name, kind, blocks, tree, id, record)
+                self.add_volume(name, kind, blocks, tree, id)
             }
-            VolumeChange::Delete { name } => self.apply_delete(name, record),
+            VolumeChange::Delete { name } => self.apply_delete(name),
             VolumeChange::Attach { volume, tenant } => {
-                self.edit(volume, record, |row| row.tenant = Some(*tenant))?;
-                self.on_event(volume, VolumeEvent::Attach);
-                self.edit_live(volume, |live| live.tenant = Some(*tenant))
+                let live = self.edit(volume, |row| row.tenant = Some(*tenant))?;
+                live.transition(VolumeEvent::Attach);
+                live.tenant = Some(*tenant);
+                Ok(())
             }
             VolumeChange::Detach { volume } => {
-                self.edit(volume, record, |row| row.tenant = None)?;
-                self.on_event(volume, VolumeEvent::Drained);
                 let is_degraded = self.is_degraded();
-                self.edit_live(volume, |live| {
-                    live.tenant = None;
-                    // A damaged volume stays degraded after it is detached.
-                    if live.is_damaged || is_degraded {
-                        live.transition(VolumeEvent::Damage);
-                    }
-                })
+                let live = self.edit(volume, |row| row.tenant = None)?;
+                live.transition(VolumeEvent::Drained);
+                live.tenant = None;
+                // A damaged volume stays degraded after it is detached.
+                if live.is_damaged || is_degraded {
+                    live.transition(VolumeEvent::Damage);
+                }
+                Ok(())
             }
             VolumeChange::Limit { volume, limits } => {
-                self.edit(volume, record, |row| row.limits = *limits)?;
-                self.edit_live(volume, |live| live.set_limits(limits))
+                let live = self.edit(volume, |row| row.limits = *limits)?;
+                live.set_limits(limits);
+                Ok(())
             }
         }
     }
@@ -74,42 +67,23 @@ impl Volumes {
     fn edit(
         &mut self,
         volume: &VolumeName,
-        record: &mut JournalRecord,
         edit: impl FnOnce(&mut VolumeRow),
-    ) -> Result<(), VolumeError> {
-        let (slot, row) = self
-            .table
-            .volume_named(volume)
-            .ok_or(VolumeError::NoVolume)?;
+    ) -> Result<&mut LiveVolume, VolumeError> {
+        let (slot, row) = self.table.volume_named(volume)?;
         let mut row = row.clone();
         edit(&mut row);
-        self.put_row(record, JournalRow::Volume(slot, row));
-        Ok(())
+        self.put_row(JournalRow::Volume(slot, row));
+        Ok(self.live_mut(slot))
     }
 
-    fn edit_live(
-        &mut self,
-        volume: &VolumeName,
-        edit: impl FnOnce(&mut LiveVolume),
-    ) -> Result<(), VolumeError> {
-        let (slot, _) = self
-            .table
-            .volume_named(volume)
-            .ok_or(VolumeError::NoVolume)?;
-        if let Some(live) = &mut self.live[slot] {
-            edit(live);
-        }
-        Ok(())
-    }
-
-    fn next_id(&mut self, record: &mut JournalRecord) -> Result<u32, VolumeError> {
+    fn next_id(&mut self) -> Result<u32, VolumeError> {
         let mut pool = self.pool_row().ok_or(VolumeError::NotMounted)?;
         pool.last_id = pool
             .last_id
             .checked_add(1)
             .ok_or(VolumeError::TooManyVolumes)?;
         let id = pool.last_id;
-        self.put_row(record, JournalRow::Pool(pool));
+        self.put_row(JournalRow::Pool(pool));
         Ok(id)
     }
 
@@ -120,10 +94,9 @@ impl Volumes {
         blocks: u64,
         tree: MapTree,
         latest_snapshot: u32,
-        record: &mut JournalRecord,
     ) -> Result<(), VolumeError> {
         let slot = self.free_slot()?;
-        let id = self.next_id(record)?;
+        let id = self.next_id()?;
         let row = VolumeRow {
             id,
             name: name.clone(),
@@ -139,7 +112,7 @@ impl Volumes {
             self.counts.increment(tree.root.block);
         }
         self.live[slot] = Some(LiveVolume::new(&row, VolumeState::Created));
-        self.put_row(record, JournalRow::Volume(slot, row));
+        self.put_row(JournalRow::Volume(slot, row));
         Ok(())
     }
 
@@ -147,17 +120,13 @@ impl Volumes {
         &mut self,
         volume: &VolumeName,
         name: &VolumeName,
-        record: &mut JournalRecord,
     ) -> Result<(), VolumeError> {
         let slot = self
             .table
             .free_snapshot()
             .ok_or(VolumeError::TooManySnapshots)?;
-        let id = self.next_id(record)?;
-        let (at, row) = self
-            .table
-            .volume_named(volume)
-            .ok_or(VolumeError::NoVolume)?;
+        let id = self.next_id()?;
+        let (at, row) = self.table.volume_named(volume)?;
         let mut row = row.clone();
         let snapshot = SnapshotRow {
             id,
@@ -172,8 +141,8 @@ impl Volumes {
             self.counts.increment(row.tree.root.block);
         }
         row.latest_snapshot = id;
-        self.put_row(record, JournalRow::Snapshot(slot, snapshot));
-        self.put_row(record, JournalRow::Volume(at, row));
+        self.put_row(JournalRow::Snapshot(slot, snapshot));
+        self.put_row(JournalRow::Volume(at, row));
         Ok(())
     }
 
@@ -181,15 +150,10 @@ impl Volumes {
         &mut self,
         volume: &VolumeName,
         snapshot: &VolumeName,
-        record: &mut JournalRecord,
     ) -> Result<(), VolumeError> {
-        let found = self.table.snapshot_named(snapshot);
-        let (_, from) = found.ok_or(VolumeError::NoSnapshot)?;
+        let (_, from) = self.table.snapshot_named(snapshot)?;
         let (tree, id) = (from.tree, from.id);
-        let (slot, row) = self
-            .table
-            .volume_named(volume)
-            .ok_or(VolumeError::NoVolume)?;
+        let (slot, row) = self.table.volume_named(volume)?;
         let mut row = row.clone();
         self.drop_tree(TreeRoot::Volume(slot));
         if !tree.root.is_none() {
@@ -197,30 +161,22 @@ impl Volumes {
         }
         row.tree = tree;
         row.latest_snapshot = id;
-        if let Some(live) = &mut self.live[slot] {
-            live.tree = tree;
-        }
-        self.put_row(record, JournalRow::Volume(slot, row));
+        self.live_mut(slot).tree = tree;
+        self.put_row(JournalRow::Volume(slot, row));
         Ok(())
     }
 
-    fn apply_delete(
-        &mut self,
-        name: &VolumeName,
-        record: &mut JournalRecord,
-    ) -> Result<(), VolumeError> {
-        let found = self.table.snapshot_named(name).map(|(slot, _)| slot);
-        let (root, row) = match found {
-            Some(slot) => (TreeRoot::Snapshot(slot), JournalRow::SnapshotDeleted(slot)),
-            None => {
-                let found = self.table.volume_named(name);
-                let (slot, _) = found.ok_or(VolumeError::NoVolume)?;
+    fn apply_delete(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
+        let (root, row) = match self.table.snapshot_named(name) {
+            Ok((slot, _)) => (TreeRoot::Snapshot(slot), JournalRow::SnapshotDeleted(slot)),
+            Err(_) => {
+                let (slot, _) = self.table.volume_named(name)?;
                 self.on_event(name, VolumeEvent::Delete);
                 (TreeRoot::Volume(slot), JournalRow::VolumeDeleted(slot))
             }
         };
         self.drop_tree(root);
-        self.put_row(record, row);
+        self.put_row(row);
         Ok(())
     }
 

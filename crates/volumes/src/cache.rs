@@ -8,6 +8,7 @@ use crate::data_path::is_medium_error;
 use crate::error::DamageKind;
 use crate::page::{self, PagePosition};
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
+use crate::tree::TreeMiss;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_MAP_PAGES};
@@ -44,6 +45,12 @@ enum FrameState {
     Bad(BadPage),
 }
 
+impl FrameState {
+    const fn is_evictable(self) -> bool {
+        matches!(self, Self::Empty | Self::Clean | Self::Bad(_))
+    }
+}
+
 struct Frame {
     buffer: Option<Buffer>,
     state: FrameState,
@@ -58,14 +65,6 @@ pub(crate) struct MapCache {
     dirty: usize,
     dirty_high_water: usize,
     pub misses: u64,
-}
-
-pub(crate) enum CacheLookup {
-    Hit(usize),
-    /// Being read or written.
-    InFlight,
-    Bad(BadPage),
-    Absent,
 }
 
 impl MapCache {
@@ -108,25 +107,30 @@ impl MapCache {
         self.dirty = 0;
     }
 
-    pub(crate) fn find(&mut self, pointer: &BlockPointer, position: PagePosition) -> CacheLookup {
+    /// The frame of a page.
+    pub(crate) fn find(
+        &mut self,
+        pointer: BlockPointer,
+        position: PagePosition,
+    ) -> Result<usize, TreeMiss> {
         // Match the position too, so that a forged pointer cannot pass one valid page off as another.
         let is_match = |frame: &Frame| {
             frame.state != FrameState::Empty
-                && frame.pointer == *pointer
+                && frame.pointer == pointer
                 && frame.position == position
         };
         let Some(index) = self.frames.iter().position(is_match) else {
-            return CacheLookup::Absent;
+            return Err(TreeMiss::NotCached(pointer, position));
         };
         let frame = &mut self.frames[index];
         match frame.state {
             FrameState::Clean | FrameState::Dirty(_) | FrameState::Sealed => {
                 self.clock += 1;
                 frame.used_at = self.clock;
-                CacheLookup::Hit(index)
+                Ok(index)
             }
-            FrameState::Bad(bad) => CacheLookup::Bad(bad),
-            _ => CacheLookup::InFlight,
+            FrameState::Bad(bad) => Err(TreeMiss::Bad(pointer, position, bad)),
+            _ => Err(TreeMiss::InFlight),
         }
     }
 
@@ -138,18 +142,12 @@ impl MapCache {
 
     /// Picks the frame to evict; `None` if all are in use.
     fn pick_victim(&mut self) -> Option<usize> {
-        let is_evictable = |frame: &Frame| {
-            matches!(
-                frame.state,
-                FrameState::Empty | FrameState::Clean | FrameState::Bad(_)
-            )
-        };
         let age = |frame: &Frame| match frame.state {
             FrameState::Empty => 0,
             _ => frame.used_at + 1,
         };
         let frames = self.frames.iter().enumerate();
-        let idle = frames.filter(|(_, frame)| is_evictable(frame));
+        let idle = frames.filter(|(_, frame)| frame.state.is_evictable());
         let (index, _) = idle.min_by_key(|(_, frame)| age(frame))?;
         Some(index)
     }
@@ -200,13 +198,8 @@ impl MapCache {
 
     /// Whether `count` more pages can be dirtied.
     pub(crate) fn can_dirty(&self, count: usize) -> bool {
-        let is_pinned = |frame: &&Frame| {
-            !matches!(
-                frame.state,
-                FrameState::Empty | FrameState::Clean | FrameState::Bad(_)
-            )
-        };
-        let idle = self.frames.len() - self.frames.iter().filter(is_pinned).count();
+        let frames = self.frames.iter();
+        let idle = frames.filter(|frame| frame.state.is_evictable()).count();
         // Leave enough frames for one root-to-leaf path.
         self.dirty + count <= VOLUME_DIRTY_PAGES_MAX && count + 8 <= idle
     }
@@ -269,13 +262,13 @@ impl MapCache {
         matches!(self.frames[index].state, FrameState::Dirty(_))
     }
 
-    /// The frame and volume of each dirty page at `level`.
-    pub(crate) fn dirty_at(&self, level: u8) -> impl Iterator<Item = (usize, usize)> {
+    /// The frame and volume of a dirty page at `level`.
+    pub(crate) fn next_dirty(&self, level: u8) -> Option<(usize, usize)> {
         let of_level = move |(index, frame): (usize, &Frame)| match frame.state {
             FrameState::Dirty(volume) if frame.position.level == level => Some((index, volume)),
             _ => None,
         };
-        self.frames.iter().enumerate().filter_map(of_level)
+        self.frames.iter().enumerate().find_map(of_level)
     }
 
     /// Freezes a page and records its checksum.
@@ -346,11 +339,5 @@ impl MapCache {
 impl MapCache {
     pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.frames.into_iter().filter_map(|frame| frame.buffer)
-    }
-}
-
-impl Default for MapCache {
-    fn default() -> Self {
-        Self::new()
     }
 }

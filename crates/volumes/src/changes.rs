@@ -8,7 +8,7 @@ use crate::Volumes;
 use crate::error::VolumeError;
 use crate::live::LiveVolume;
 use crate::pointer::BLOCK_BYTES;
-use crate::row::{JournalRecord, VolumeKind, VolumeLimits, VolumeName, is_name};
+use crate::row::{VolumeKind, VolumeLimits, VolumeName, is_name};
 use crate::state::{VolumeEvent, VolumeState};
 use rayos_base::fixed::Table;
 use rayos_base::limits::VOLUME_CHANGES_MAX;
@@ -57,11 +57,10 @@ pub enum VolumeChange {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChangeId(u64);
 
+#[derive(Default)]
 pub(crate) struct ChangeQueue {
     pending: Table<PendingChange, VOLUME_CHANGES_MAX>,
     last: u64,
-    /// Changes applied since boot.
-    pub applied: u64,
 }
 
 struct PendingChange {
@@ -81,19 +80,6 @@ enum ChangeProgress {
 }
 
 impl ChangeQueue {
-    pub(crate) fn new() -> Self {
-        Self {
-            pending: Table::default(),
-            last: 0,
-            applied: 0,
-        }
-    }
-
-    fn is_waiting(&self) -> bool {
-        let mut pending = self.pending.iter();
-        pending.any(|pending| pending.progress == ChangeProgress::Waiting)
-    }
-
     pub(crate) fn usage(&self) -> Usage {
         self.pending.usage("VOLUME_CHANGES_MAX")
     }
@@ -129,10 +115,8 @@ impl Volumes {
         capacity.map_err(|_| VolumeError::Busy)?;
         self.check(&change)?;
         match &change {
-            VolumeChange::Snapshot { volume, .. } => {
-                self.on_event(volume, VolumeEvent::Snapshot);
-            }
-            VolumeChange::Detach { volume } => drop(self.on_event(volume, VolumeEvent::Detach)),
+            VolumeChange::Snapshot { volume, .. } => self.on_event(volume, VolumeEvent::Snapshot),
+            VolumeChange::Detach { volume } => self.on_event(volume, VolumeEvent::Detach),
             _ => {}
         }
         self.changes.last += 1;
@@ -180,10 +164,9 @@ impl Volumes {
 
     /// Whether a waiting change can be applied now.
     pub(crate) fn has_ready_changes(&self) -> bool {
-        self.changes.is_waiting()
-            && self.changes.pending.iter().any(|pending| {
-                pending.progress == ChangeProgress::Waiting && self.can_apply(&pending.change)
-            })
+        self.changes.pending.iter().any(|pending| {
+            pending.progress == ChangeProgress::Waiting && self.can_apply(&pending.change)
+        })
     }
 
     /// Detach and restore wait for running operations on their volume.
@@ -207,17 +190,19 @@ impl Volumes {
     }
 
     pub(crate) fn live_named(&self, name: &VolumeName) -> Option<&LiveVolume> {
-        let (slot, _) = self.table.volume_named(name)?;
+        let (slot, _) = self.table.volume_named(name).ok()?;
         self.live[slot].as_ref()
     }
 
-    pub(crate) fn on_event(&mut self, name: &VolumeName, event: VolumeEvent) -> bool {
-        let Some((slot, _)) = self.table.volume_named(name) else {
-            return false;
-        };
-        self.live[slot]
-            .as_mut()
-            .is_some_and(|live| live.transition(event))
+    pub(crate) fn on_event(&mut self, name: &VolumeName, event: VolumeEvent) {
+        if let Ok((slot, _)) = self.table.volume_named(name) {
+            self.live_mut(slot).transition(event);
+        }
+    }
+
+    /// The volume in `slot`, which must have a row in the table or a running request.
+    pub(crate) fn live_mut(&mut self, slot: usize) -> &mut LiveVolume {
+        self.live[slot].as_mut().expect("the slot is in use")
     }
 
     /// Validates a change against the current state.
@@ -241,14 +226,8 @@ impl Volumes {
                 free.map(drop).ok_or(VolumeError::TooManySnapshots)
             }
             VolumeChange::Restore { volume, snapshot } => {
-                let (_, row) = self
-                    .table
-                    .volume_named(volume)
-                    .ok_or(VolumeError::NoVolume)?;
-                let (_, of) = self
-                    .table
-                    .snapshot_named(snapshot)
-                    .ok_or(VolumeError::NoSnapshot)?;
+                let (_, row) = self.table.volume_named(volume)?;
+                let (_, of) = self.table.snapshot_named(snapshot)?;
                 if of.volume != row.id {
                     return Err(VolumeError::ForeignSnapshot);
                 }
@@ -256,14 +235,12 @@ impl Volumes {
             }
             VolumeChange::Clone { snapshot, name } => {
                 self.check_new(name)?;
-                self.table
-                    .snapshot_named(snapshot)
-                    .ok_or(VolumeError::NoSnapshot)?;
+                self.table.snapshot_named(snapshot)?;
                 self.free_slot().map(drop)
             }
             VolumeChange::Delete { name } => match self.table.snapshot_named(name) {
-                Some(_) => Ok(()),
-                None => self.check_event(name, VolumeEvent::Delete),
+                Ok(_) => Ok(()),
+                Err(_) => self.check_event(name, VolumeEvent::Delete),
             },
             VolumeChange::Attach { volume, .. } => self.check_event(volume, VolumeEvent::Attach),
             VolumeChange::Detach { volume } => {
@@ -274,10 +251,7 @@ impl Volumes {
                 }
                 self.check_event(volume, VolumeEvent::Detach)
             }
-            VolumeChange::Limit { volume, .. } => self
-                .live_named(volume)
-                .map(drop)
-                .ok_or(VolumeError::NoVolume),
+            VolumeChange::Limit { volume, .. } => self.table.volume_named(volume).map(drop),
         }
     }
 
@@ -321,21 +295,18 @@ impl Volumes {
     }
 
     /// Applies as many waiting changes as fit into the record.
-    pub(crate) fn apply_changes(&mut self, generation: u64, record: &mut JournalRecord) {
+    pub(crate) fn apply_changes(&mut self, generation: u64) {
         for index in 0..self.changes.pending.len() {
             let pending = &self.changes.pending[index];
-            if pending.progress != ChangeProgress::Waiting || !record.can_fit_change() {
+            if pending.progress != ChangeProgress::Waiting || !self.commit.record.can_fit_change() {
                 continue;
             }
             let change = pending.change.clone();
             if !self.can_apply(&change) {
                 continue;
             }
-            let progress = match self.apply_change(&change, record) {
-                Ok(()) => {
-                    self.changes.applied += 1;
-                    ChangeProgress::Sealed(generation)
-                }
+            let progress = match self.apply_change(&change) {
+                Ok(()) => ChangeProgress::Sealed(generation),
                 Err(error) => {
                     self.on_change_done(&change);
                     ChangeProgress::Done(Err(error))
@@ -379,7 +350,7 @@ impl Volumes {
 
     /// Frees the slots of deleted volumes once their blocks are released.
     pub(crate) fn purge_deleted(&mut self) {
-        if self.is_giving_up() {
+        if self.has_deferred_frees() {
             return;
         }
         for slot in 0..self.live.len() {

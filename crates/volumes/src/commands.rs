@@ -84,7 +84,7 @@ impl VolumeCommand {
     }
 }
 
-pub struct VolumeCommands {
+pub(crate) struct VolumeCommands {
     slots: Vec<Slot>,
     high_water: usize,
     refused: u64,
@@ -193,12 +193,6 @@ impl VolumeCommands {
     #[cfg(test)]
     pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.slots.into_iter().filter_map(|slot| slot.buffer)
-    }
-}
-
-impl Default for VolumeCommands {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

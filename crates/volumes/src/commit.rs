@@ -7,14 +7,13 @@ use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
 use crate::page::LEVELS_MAX;
 use crate::row::{JournalRecord, JournalRow};
-use crate::transfers::{TransferPurpose, TransferSpec};
+use crate::transfers::TransferPurpose;
 use crate::tree::{DeferredFrees, seal};
 use crate::{COMMIT_AFTER, Volumes};
 use alloc::boxed::Box;
 use rayos_base::crc32c::crc32c;
-use rayos_base::disk::DiskOperation;
+use rayos_base::disk::DiskOperation::{Flush, Write};
 use rayos_base::limits::VOLUME_FREED_MAX;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
@@ -38,8 +37,7 @@ pub(crate) struct CommittingTransaction {
     stage: Stage,
     generation: u64,
     released: DeferredFrees,
-    /// `None` only while it is being filled.
-    record: Option<Box<JournalRecord>>,
+    pub record: Box<JournalRecord>,
     /// Pages that are being written.
     writing: usize,
     started_at: Instant,
@@ -96,6 +94,13 @@ impl OpenTransaction {
         self.since.get_or_insert(now);
     }
 
+    /// Requests a commit that includes the pool row.
+    pub(crate) fn touch_pool(&mut self, now: Instant) {
+        self.is_pool_changed = true;
+        self.is_commit_requested = true;
+        self.touch(now);
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.since.map(|since| since + COMMIT_AFTER)
     }
@@ -107,7 +112,7 @@ impl CommittingTransaction {
             stage: Stage::Idle,
             generation: 0,
             released: DeferredFrees::new(),
-            record: Some(Box::new(JournalRecord::new(0))),
+            record: Box::new(JournalRecord::new(0)),
             writing: 0,
             started_at: Instant::ZERO,
             durable: 0,
@@ -131,10 +136,6 @@ impl CommittingTransaction {
         self.writing = 0;
         self.durable = generation;
         self.table = None;
-    }
-
-    fn bytes(&self) -> &[u8] {
-        self.record.as_ref().map_or(&[], |record| record.bytes())
     }
 
     /// Generation of the transaction being committed, if any.
@@ -167,22 +168,18 @@ impl Volumes {
     fn seal(&mut self) {
         let generation = self.open.generation;
         self.table.begin(generation);
-        let Some(mut record) = self.commit.record.take() else {
-            return;
-        };
-        record.begin(generation);
+        self.commit.record.begin(generation);
         self.seal_pages();
         if self.open.is_pool_changed
             && let Some(pool) = self.pool_row()
         {
-            self.put_row(&mut record, JournalRow::Pool(pool));
+            self.put_row(JournalRow::Pool(pool));
         }
         let mut damaged_left = DAMAGED_ROWS_MAX;
         for slot in 0..self.live.len() {
-            self.seal_volume(slot, &mut record, &mut damaged_left);
+            self.seal_volume(slot, &mut damaged_left);
         }
-        self.apply_changes(generation, &mut record);
-        self.commit.record = Some(record);
+        self.apply_changes(generation);
         core::mem::swap(&mut self.commit.released, &mut self.open.released);
         self.open.generation = generation + 1;
         self.open.since = None;
@@ -196,10 +193,7 @@ impl Volumes {
 
     fn seal_pages(&mut self) {
         for level in 0..LEVELS_MAX {
-            while let Some((frame, volume)) = {
-                let mut dirty = self.cache.dirty_at(level);
-                dirty.next()
-            } {
+            while let Some((frame, volume)) = self.cache.next_dirty(level) {
                 let crc = crc32c(self.cache.bytes(frame));
                 match self.live[volume].as_mut() {
                     Some(live) => {
@@ -212,7 +206,7 @@ impl Volumes {
         }
     }
 
-    fn seal_volume(&mut self, slot: usize, record: &mut JournalRecord, damaged_left: &mut usize) {
+    fn seal_volume(&mut self, slot: usize, damaged_left: &mut usize) {
         let Some(live) = self.live[slot].as_mut() else {
             return;
         };
@@ -226,15 +220,15 @@ impl Volumes {
             let mut row = row.clone();
             row.is_damaged = is_damaged;
             row.tree = tree;
-            self.put_row(record, JournalRow::Volume(slot, row));
+            self.put_row(JournalRow::Volume(slot, row));
         } else if is_changed {
-            self.put_row(record, JournalRow::Tree(slot, id, tree));
+            self.put_row(JournalRow::Tree(slot, id, tree));
         }
     }
 
     /// Adds a row to the table and the record. The caller ensures that it fits.
-    pub(crate) fn put_row(&mut self, record: &mut JournalRecord, row: JournalRow) {
-        let is_pushed = record.push(&row).is_ok();
+    pub(crate) fn put_row(&mut self, row: JournalRow) {
+        let is_pushed = self.commit.record.push(&row).is_ok();
         let result = self.table.apply(row);
         invariant!(
             is_pushed && result.is_ok(),
@@ -292,29 +286,14 @@ impl Volumes {
             && let Some((pointer, buffer)) = self.cache.begin_writing(frame)
         {
             self.commit.writing += 1;
-            let spec = TransferSpec {
-                purpose: TransferPurpose::PageOut(frame),
-                operation: DiskOperation::Write,
-                block: pointer.block,
-                blocks: 1,
-                priority: IoPriority::URGENT,
-                tenant: Tenant::KERNEL,
-                deadline: None,
-            };
+            let spec =
+                TransferPurpose::PageOut(frame).spec(Write, pointer.block, IoPriority::URGENT);
             self.transfers.start(spec, Some(buffer), &self.members);
         }
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
         if is_written && self.transfers.space() > 0 {
             self.commit.stage = Stage::Flushing;
-            let spec = TransferSpec {
-                purpose: TransferPurpose::Flush,
-                operation: DiskOperation::Flush,
-                block: 0,
-                blocks: 0,
-                priority: IoPriority::URGENT,
-                tenant: Tenant::KERNEL,
-                deadline: None,
-            };
+            let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
             self.transfers.start(spec, None, &self.members);
         }
     }
@@ -361,31 +340,24 @@ impl Volumes {
         // By now it is known which members missed writes of this transaction. The row fits, because each change leaves
         // spare space.
         let missed = self.unrecorded_stale_members();
-        if missed != 0
-            && let Some(mut record) = self.commit.record.take()
-        {
+        if missed != 0 {
             self.table.mark_stale(missed);
             if let Some(pool) = self.table.pool().cloned() {
-                self.put_row(&mut record, JournalRow::Pool(pool));
+                self.put_row(JournalRow::Pool(pool));
             }
-            self.commit.record = Some(record);
         }
-        journal.append(self.commit.bytes())
+        journal.append(self.commit.record.bytes())
     }
 
     /// Logs newly failed members as stale before any write is acknowledged. Their disks may lack that write, so they
     /// must never be trusted as complete.
     fn log_stale_members(&mut self, missed: u8, journal: &mut dyn Journal) {
-        let (Some(mut record), Some(mut pool)) =
-            (self.commit.record.take(), self.table.pool().cloned())
-        else {
-            return;
-        };
+        let mut pool = self.table.pool().expect("the pool is mounted").clone();
         pool.stale |= missed;
-        record.begin(self.commit.generation);
+        self.commit.record.begin(self.commit.generation);
         // A row always fits into an empty record.
-        let _ = record.push(&JournalRow::Pool(pool));
-        match journal.append(record.bytes()) {
+        let _ = self.commit.record.push(&JournalRow::Pool(pool));
+        match journal.append(self.commit.record.bytes()) {
             Ok(lsn) => {
                 self.table.mark_stale(missed);
                 self.commit.stage = Stage::Journal(lsn);
@@ -393,19 +365,11 @@ impl Volumes {
             Err(JournalError::Full) => {}
             Err(JournalError::Failed) => self.fail(PoolFailure::Journal),
         }
-        self.commit.record = Some(record);
     }
 
     /// Appends the whole table, so that the journal can drop earlier records.
     fn append_table(&mut self, journal: &mut dyn Journal) {
-        let Some(mut record) = self.commit.record.take() else {
-            return;
-        };
-        self.append_rows(&mut record, journal);
-        self.commit.record = Some(record);
-    }
-
-    fn append_rows(&mut self, record: &mut JournalRecord, journal: &mut dyn Journal) {
+        let record = &mut self.commit.record;
         loop {
             record.begin(self.table.generation());
             // The marker rows always fit: table rows leave spare space.
@@ -415,9 +379,8 @@ impl Volumes {
             };
             let _ = record.push(&first);
             let rows = self.table.rows().skip(self.commit.table_rows);
-            let has_space = |record: &JournalRecord| record.can_fit_change();
             let taken = rows
-                .take_while(|row| has_space(record) && record.push(row).is_ok())
+                .take_while(|row| record.can_fit_change() && record.push(row).is_ok())
                 .count();
             let is_last = self.commit.table_rows + taken == self.table.rows().count();
             if is_last {
@@ -444,7 +407,7 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn is_giving_up(&self) -> bool {
+    pub(crate) fn has_deferred_frees(&self) -> bool {
         !self.commit.released.is_empty() || !self.open.released.is_empty()
     }
 }

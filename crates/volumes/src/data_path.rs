@@ -14,7 +14,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_base::tenant::Tenant;
-use rayos_block::{IoError, SubmitIo};
+use rayos_block::{IoError, IoPriority, SubmitIo};
 
 /// 1/n of the pool's blocks is reserved for map pages.
 const RESERVE_DIVISOR: u32 = 64;
@@ -43,7 +43,7 @@ impl Volumes {
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.
     pub(crate) fn wait_for_blocks(&mut self, slot: usize) -> RequestStep {
         let may_free_blocks =
-            self.is_giving_up() || !self.reaper.is_idle() || !self.commit.is_idle();
+            self.has_deferred_frees() || !self.reaper.is_idle() || !self.commit.is_idle();
         if may_free_blocks {
             self.open.is_commit_requested |= self.open.has_changes();
             return RequestStep::Blocked;
@@ -74,7 +74,6 @@ impl Volumes {
                 VolumeCaller::Tenant(tenant) => tenant,
                 _ => Tenant::KERNEL,
             },
-            deadline: None,
         })
     }
 
@@ -365,15 +364,8 @@ impl Volumes {
     /// Rewrites a corrupt block on `member`. An extra reference prevents reallocation until the write completes.
     pub(crate) fn repair(&mut self, pointer: BlockPointer, member: usize, buffer: Buffer) {
         self.counts.increment(pointer.block);
-        let spec = TransferSpec {
-            purpose: TransferPurpose::Repair,
-            operation: DiskOperation::Write,
-            block: pointer.block,
-            blocks: 1,
-            priority: rayos_block::IoPriority::DEFAULT,
-            tenant: Tenant::KERNEL,
-            deadline: None,
-        };
+        let spec =
+            TransferPurpose::Repair.spec(DiskOperation::Write, pointer.block, IoPriority::DEFAULT);
         self.transfers.start_on(spec, Some(buffer), member);
     }
 

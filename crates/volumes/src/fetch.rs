@@ -5,11 +5,10 @@ use crate::cache::BadPage;
 use crate::error::{DamageKind, PoolFailure, VolumeDamage};
 use crate::page::{self, PagePosition};
 use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
-use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
+use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::tree::TreeMiss;
 use crate::walk::TreeWalk;
-use rayos_base::disk::DiskOperation;
-use rayos_base::tenant::Tenant;
+use rayos_base::disk::DiskOperation::Read;
 use rayos_block::IoPriority;
 
 /// Transfer slots reserved for writers.
@@ -31,15 +30,7 @@ impl Volumes {
         let Some((frame, buffer)) = self.cache.begin_reading(pointer, position) else {
             return;
         };
-        let spec = TransferSpec {
-            purpose: TransferPurpose::PageIn(frame),
-            operation: DiskOperation::Read,
-            block: pointer.block,
-            blocks: 1,
-            priority,
-            tenant: Tenant::KERNEL,
-            deadline: None,
-        };
+        let spec = TransferPurpose::PageIn(frame).spec(Read, pointer.block, priority);
         self.transfers.start(spec, Some(buffer), &self.members);
     }
 

@@ -167,8 +167,6 @@ impl Volumes {
     /// Creates an instance with no pool mounted.
     #[inline(never)]
     pub(crate) fn new() -> Self {
-        let mut live = Vec::with_capacity(VOLUMES_MAX);
-        live.resize_with(VOLUMES_MAX, || None);
         Self {
             distributed: DistributedVolumes::default(),
             phase: Phase::Unmounted,
@@ -176,15 +174,15 @@ impl Volumes {
             members: PoolMembers::new(),
             transfers: PoolTransfers::new(),
             cache: MapCache::new(),
-            counts: RefCounts::new(),
-            live: live.into_boxed_slice(),
+            counts: RefCounts::default(),
+            live: (0..VOLUMES_MAX).map(|_| None).collect(),
             open: OpenTransaction::new(),
             commit: CommittingTransaction::new(),
-            reaper: Reaper::new(),
-            changes: ChangeQueue::new(),
+            reaper: Reaper::default(),
+            changes: ChangeQueue::default(),
             requests: VolumeRequests::new(),
             scrub: Scrub::new(),
-            objects: Objects::new(),
+            objects: Objects::default(),
             commands: VolumeCommands::new(),
             bounce_buffers: Vec::new(),
             lost_pages: 0,
@@ -374,12 +372,11 @@ impl Volumes {
 
     pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
         self.check_ready()?;
-        let local = self
-            .table
-            .volume_named(name)
-            .map(|(slot, row)| (slot, row.id));
-        let found = local.or_else(|| Some((distributed::SLOT, self.distributed_named(name)?.id)));
-        let (slot, id) = found.ok_or(VolumeError::NoVolume)?;
+        let (slot, id) = match (self.table.volume_named(name), self.distributed_named(name)) {
+            (Ok((slot, row)), _) => (slot, row.id),
+            (_, Some(volume)) => (distributed::SLOT, volume.id),
+            (Err(error), None) => return Err(error),
+        };
         Ok(VolumeId { slot, id })
     }
 }
@@ -405,11 +402,5 @@ impl Volumes {
         buffers.extend(self.objects.into_buffers());
         buffers.extend(self.commands.into_buffers());
         buffers
-    }
-}
-
-impl Default for Volumes {
-    fn default() -> Self {
-        Self::new()
     }
 }

@@ -43,37 +43,33 @@ impl PoolMembers {
     }
 
     pub(crate) fn set(&mut self, member: usize, region: DiskRegion, state: MemberState) {
-        if let Some(entry) = self.all.get_mut(member) {
-            *entry = PoolMember {
-                region: Some(region),
-                state,
-                errors: 0,
-            };
-        }
+        self.all[member] = PoolMember {
+            region: Some(region),
+            state,
+            errors: 0,
+        };
     }
 
     /// Marks a member as absent, so that it gets no more I/O.
     pub(crate) fn remove(&mut self, member: usize) {
-        if let Some(entry) = self.all.get_mut(member) {
-            entry.region = None;
-            entry.state = MemberState::Absent;
-        }
+        self.all[member].region = None;
+        self.all[member].state = MemberState::Absent;
     }
 
-    pub(crate) fn get(&self, member: usize) -> Option<&PoolMember> {
-        self.all.get(member)
+    pub(crate) fn get(&self, member: usize) -> &PoolMember {
+        &self.all[member]
+    }
+
+    pub(crate) fn state(&self, member: usize) -> MemberState {
+        self.all[member].state
     }
 
     pub(crate) fn set_state(&mut self, member: usize, state: MemberState) {
-        if let Some(entry) = self.all.get_mut(member) {
-            entry.state = state;
-        }
+        self.all[member].state = state;
     }
 
     pub(crate) fn count_error(&mut self, member: usize) {
-        if let Some(entry) = self.all.get_mut(member) {
-            entry.errors += 1;
-        }
+        self.all[member].errors += 1;
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &PoolMember)> {
@@ -101,15 +97,9 @@ impl PoolMembers {
 
     /// Maps a member's block to a disk and sector.
     pub(crate) fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
-        let region = self.get(member)?.region?;
+        let region = self.get(member).region?;
         let (first, count) = (u64::from(block), u64::from(blocks));
         let sector = region.at(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
         Some((region.disk, sector))
-    }
-}
-
-impl Default for PoolMembers {
-    fn default() -> Self {
-        Self::new()
     }
 }

@@ -37,10 +37,7 @@ impl Volumes {
             return Err(VolumeError::DiskTooSmall);
         }
         let own = pool.disks.iter().position(|disk| *disk == location.journal);
-        let is_free = |member: &usize| {
-            let member = self.members.get(*member);
-            member.is_some_and(|member| member.region.is_none())
-        };
+        let is_free = |member: &usize| self.members.get(*member).region.is_none();
         let mut free = (0..VOLUME_REPLICAS_MAX).filter(is_free);
         let member = match own {
             Some(own) => free.find(|member| *member == own),
@@ -50,9 +47,7 @@ impl Volumes {
         self.table.add_member(member, location.journal);
         self.members
             .set(member, location.region, MemberState::Stale);
-        self.open.is_pool_changed = true;
-        self.open.is_commit_requested = true;
-        self.open.touch(self.now);
+        self.open.touch_pool(self.now);
         self.become_degraded();
         self.request_resync();
         Ok(member)
@@ -82,9 +77,7 @@ impl Volumes {
             self.become_degraded();
         }
         if !self.open.is_pool_changed {
-            self.open.is_pool_changed = true;
-            self.open.is_commit_requested = true;
-            self.open.touch(self.now);
+            self.open.touch_pool(self.now);
         }
     }
 

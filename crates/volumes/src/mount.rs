@@ -11,13 +11,12 @@ use crate::ref_counts::CHUNK_BYTES;
 use crate::row::{PoolRow, RowError};
 use crate::state::{VolumeEvent, VolumeState};
 use crate::table::{TreeRoot, VolumeTable};
-use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
+use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};
 use crate::{Phase, Volumes};
 use alloc::boxed::Box;
 use rayos_base::disk::DiskOperation;
 use rayos_base::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};
@@ -152,9 +151,7 @@ impl Volumes {
         self.table
             .apply(crate::row::JournalRow::Pool(pool))
             .map_err(PoolFailure::Row)?;
-        self.open.is_pool_changed = true;
-        self.open.is_commit_requested = true;
-        self.open.touch(self.now);
+        self.open.touch_pool(self.now);
         Ok(())
     }
 
@@ -194,15 +191,7 @@ impl Volumes {
         if let Phase::Mounting(mounting) = &mut self.phase {
             mounting.waiting += 1;
         }
-        let spec = TransferSpec {
-            purpose: TransferPurpose::Header(member),
-            operation,
-            block: 0,
-            blocks: 1,
-            priority: IoPriority::URGENT,
-            tenant: Tenant::KERNEL,
-            deadline: None,
-        };
+        let spec = TransferPurpose::Header(member).spec(operation, 0, IoPriority::URGENT);
         self.transfers.start_on(spec, Some(buffer), member);
     }
 
@@ -267,14 +256,13 @@ impl Volumes {
             return Err(PoolFailure::WrongPool);
         }
         for (index, header) in headers.iter().enumerate() {
-            let state = self.members.get(index).map(|member| member.state);
             let is_expected = header
                 .as_ref()
                 .is_some_and(|header| is_ours(header) && usize::from(header.member) == index);
             // A sole disk is trusted even with a damaged header: its maps are verified anyway.
             let is_trusted = is_expected || pool.members == 1;
             let is_stale = pool.stale >> index & 1 != 0;
-            if state == Some(MemberState::Healthy) && (is_stale || !is_trusted) {
+            if self.members.state(index) == MemberState::Healthy && (is_stale || !is_trusted) {
                 self.members.set_state(index, MemberState::Stale);
             }
         }
@@ -408,13 +396,7 @@ impl Volumes {
 
     pub(crate) fn stale_members(&self) -> u8 {
         let members = self.table.pool().map_or(0, |pool| pool.members);
-        let is_stale = |member: &u8| {
-            let state = self
-                .members
-                .get(usize::from(*member))
-                .map(|member| member.state);
-            state != Some(MemberState::Healthy)
-        };
+        let is_stale = |at: &u8| self.members.state(usize::from(*at)) != MemberState::Healthy;
         (0..members)
             .filter(is_stale)
             .fold(0, |bits, member| bits | 1 << member)

@@ -57,6 +57,7 @@ pub struct KeyListing {
     pub bytes: u64,
 }
 
+#[derive(Default)]
 pub(crate) struct Objects {
     /// Buffer for directory blocks.
     buffer: Option<Buffer>,
@@ -94,15 +95,6 @@ enum Stage {
 }
 
 impl Objects {
-    pub(crate) fn new() -> Self {
-        Self {
-            buffer: None,
-            running: None,
-            completed: None,
-            listing: KeyListing::default(),
-        }
-    }
-
     pub(crate) const fn needs_memory(&self) -> bool {
         self.buffer.is_none() && self.running.is_none()
     }

@@ -16,25 +16,13 @@ use rayos_block::IoPriority;
 /// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 1024;
 
+#[derive(Default)]
 pub(crate) struct Reaper {
     waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
     walk: TreeWalk,
-    /// Trees freed.
-    pub trees: u64,
-    /// Unreadable pages. Blocks that only they refer to are freed at the next mount.
-    pub unreadable_pages: u64,
 }
 
 impl Reaper {
-    pub(crate) fn new() -> Self {
-        Self {
-            waiting: Box::default(),
-            walk: TreeWalk::default(),
-            trees: 0,
-            unreadable_pages: 0,
-        }
-    }
-
     pub(crate) fn reset(&mut self) {
         self.waiting.clear();
         self.walk = TreeWalk::default();
@@ -106,7 +94,7 @@ impl Volumes {
         if self.fetch_for(&walk, miss, IoPriority::IDLE).is_ok() {
             return false;
         }
-        self.reaper.unreadable_pages += 1;
+        // Blocks that only this page refers to are freed at the next mount.
         if let Some((pointer, _)) = self.reaper.walk.leave() {
             self.counts.decrement(pointer.block);
         }
@@ -116,9 +104,6 @@ impl Volumes {
 
     /// Purges deleted volumes once the last tree is freed.
     fn on_reaped(&mut self) {
-        if self.reaper.walk.is_done() {
-            self.reaper.trees += 1;
-        }
         if self.reaper.is_idle() {
             self.purge_deleted();
         }

@@ -3,7 +3,6 @@
 //! Counts are not stored on disk but rebuilt at every mount. A count that reaches `SATURATED` stays there, and its
 //! block cannot be freed until the next mount.
 
-use crate::pointer::BLOCK_BYTES;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 
@@ -15,6 +14,7 @@ pub(crate) const CHUNK_BYTES: usize = CHUNK_BLOCKS + CHUNK_BLOCKS / 8;
 /// Chunks searched for a contiguous run before falling back to single blocks.
 const RUN_CHUNKS_MAX: usize = 4;
 
+#[derive(Default)]
 pub(crate) struct RefCounts {
     chunks: Vec<Chunk>,
     blocks: u32,
@@ -31,17 +31,6 @@ struct Chunk {
 }
 
 impl RefCounts {
-    /// Does not allocate.
-    pub(crate) const fn new() -> Self {
-        Self {
-            chunks: Vec::new(),
-            blocks: 0,
-            used: 0,
-            next: 0,
-            underflows: 0,
-        }
-    }
-
     /// Initialises the counts for `blocks` blocks, all free except block 0. Returns the number of blocks covered, which
     /// is lower if memory runs out.
     pub(crate) fn init(&mut self, blocks: u32, take: &mut dyn FnMut() -> Option<Buffer>) -> u32 {
@@ -190,10 +179,6 @@ impl RefCounts {
         *seen |= bit;
         is_new
     }
-
-    pub(crate) const fn free_bytes(&self) -> u64 {
-        self.free() as u64 * BLOCK_BYTES as u64
-    }
 }
 
 #[cfg(test)]
@@ -214,7 +199,7 @@ mod tests {
     use std::vec;
 
     fn counts(blocks: u32, chunks: usize) -> RefCounts {
-        let (mut counts, mut left) = (RefCounts::new(), chunks);
+        let (mut counts, mut left) = (RefCounts::default(), chunks);
         counts.init(blocks, &mut || {
             left = left.checked_sub(1)?;
             Some(Buffer::new(vec![0xa5; CHUNK_BYTES].leak(), 0))

@@ -72,10 +72,8 @@ pub(crate) struct VolumeRequests {
 impl VolumeRequests {
     #[inline(never)]
     pub(crate) fn new() -> Self {
-        let mut slots = alloc::vec::Vec::with_capacity(VOLUME_REQUESTS_MAX);
-        slots.resize_with(VOLUME_REQUESTS_MAX, || None);
         Self {
-            slots: slots.into_boxed_slice(),
+            slots: (0..VOLUME_REQUESTS_MAX).map(|_| None).collect(),
             order: Vec::new(),
             done: Box::default(),
             internal_done: Box::default(),

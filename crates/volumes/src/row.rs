@@ -21,9 +21,9 @@ const CHANGE_BYTES_MAX: usize = 320;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeKind {
-    Block,
-    Object,
-    File,
+    Block = 0,
+    Object = 1,
+    File = 2,
 }
 
 /// The root and size of a tree of map pages.
@@ -132,14 +132,6 @@ impl VolumeKind {
         matches!(self, Self::Object | Self::File)
     }
 
-    const fn code(self) -> u8 {
-        match self {
-            Self::Block => 0,
-            Self::Object => 1,
-            Self::File => 2,
-        }
-    }
-
     const fn of(code: u8) -> Option<Self> {
         Some(match code {
             0 => Self::Block,
@@ -225,7 +217,7 @@ impl JournalRecord {
                 put(&[1, *slot as u8])?;
                 put(&volume.id.to_le_bytes())?;
                 put_name(&mut put, &volume.name)?;
-                put(&[volume.kind.code(), tenant as u8, flags])?;
+                put(&[volume.kind as u8, tenant as u8, flags])?;
                 put(&volume.blocks.to_le_bytes())?;
                 put_tree(&mut put, &volume.tree)?;
                 put(&volume.latest_snapshot.to_le_bytes())?;
@@ -242,7 +234,7 @@ impl JournalRecord {
                 put(&[4, *slot as u8])?;
                 put(&snapshot.id.to_le_bytes())?;
                 put_name(&mut put, &snapshot.name)?;
-                put(&[snapshot.kind.code()])?;
+                put(&[snapshot.kind as u8])?;
                 put(&snapshot.volume.to_le_bytes())?;
                 put(&snapshot.parent.to_le_bytes())?;
                 put(&snapshot.blocks.to_le_bytes())?;
@@ -408,9 +400,5 @@ fn read_snapshot(reader: &mut Reader<'_>) -> Result<SnapshotRow, RowError> {
 }
 
 fn require<T>(value: T, is_valid: bool) -> Result<T, RowError> {
-    if is_valid {
-        Ok(value)
-    } else {
-        Err(RowError::Value)
-    }
+    is_valid.then_some(value).ok_or(RowError::Value)
 }

@@ -446,9 +446,7 @@ impl Volumes {
     }
 
     fn end_resync(&mut self, member: usize, lost: u64) {
-        let is_resyncing = |state| state == Some(MemberState::Resyncing);
-        let state = self.members.get(member).map(|member| member.state);
-        if !is_resyncing(state) {
+        if self.members.state(member) != MemberState::Resyncing {
             return;
         }
         let next = match lost {

@@ -7,7 +7,6 @@ use crate::scrub::ScrubMode;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
-use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 
 #[derive(Clone, Copy)]
@@ -57,15 +56,11 @@ impl Volumes {
         };
         job.is_submitted = true;
         let job = *job;
-        let spec = TransferSpec {
-            purpose: TransferPurpose::Scrub(at),
-            operation: DiskOperation::Read,
-            block: job.pointer.block,
-            blocks: 1,
-            priority: IoPriority::IDLE,
-            tenant: Tenant::KERNEL,
-            deadline: None,
-        };
+        let spec = TransferPurpose::Scrub(at).spec(
+            DiskOperation::Read,
+            job.pointer.block,
+            IoPriority::IDLE,
+        );
         match job.stage {
             ScrubJobStage::Checking(member) => self.transfers.start_on(spec, Some(buffer), member),
             ScrubJobStage::Repairing(bad) => {

@@ -2,12 +2,13 @@
 //!
 //! Invariant: at runtime and during recovery, rows change the table through the same `apply`.
 
+use crate::error::VolumeError;
 use crate::row::{
     JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
     levels_of,
 };
 use alloc::boxed::Box;
-use alloc::vec::Vec;
+use alloc::vec;
 use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 
 pub struct VolumeTable {
@@ -45,14 +46,10 @@ impl TreeRoot {
 impl VolumeTable {
     #[inline(never)]
     pub fn new() -> Self {
-        let mut volumes = Vec::with_capacity(VOLUMES_MAX);
-        volumes.resize_with(VOLUMES_MAX, || None);
-        let mut snapshots = Vec::with_capacity(VOLUME_SNAPSHOTS_MAX);
-        snapshots.resize_with(VOLUME_SNAPSHOTS_MAX, || None);
         Self {
             pool: None,
-            volumes: volumes.into_boxed_slice(),
-            snapshots: snapshots.into_boxed_slice(),
+            volumes: vec![None; VOLUMES_MAX].into(),
+            snapshots: vec![None; VOLUME_SNAPSHOTS_MAX].into(),
             generation: 0,
             next: None,
         }
@@ -75,9 +72,8 @@ impl VolumeTable {
     }
 
     pub(crate) fn volumes(&self) -> impl Iterator<Item = (usize, &VolumeRow)> {
-        let filled = |(slot, row): (usize, &'_ Option<VolumeRow>)| row.as_ref().map(|_| slot);
-        let slots = self.volumes.iter().enumerate().filter_map(filled);
-        slots.filter_map(|slot| Some((slot, self.volume(slot)?)))
+        let rows = self.volumes.iter().enumerate();
+        rows.filter_map(|(slot, row)| Some((slot, row.as_ref()?)))
     }
 
     pub(crate) fn snapshots(&self) -> impl Iterator<Item = (usize, &SnapshotRow)> {
@@ -85,16 +81,18 @@ impl VolumeTable {
         rows.filter_map(|(slot, row)| Some((slot, row.as_ref()?)))
     }
 
-    pub(crate) fn volume_named(&self, name: &str) -> Option<(usize, &VolumeRow)> {
-        self.volumes().find(|(_, row)| row.name.as_str() == name)
+    pub(crate) fn volume_named(&self, name: &str) -> Result<(usize, &VolumeRow), VolumeError> {
+        let found = self.volumes().find(|(_, row)| row.name.as_str() == name);
+        found.ok_or(VolumeError::NoVolume)
     }
 
-    pub(crate) fn snapshot_named(&self, name: &str) -> Option<(usize, &SnapshotRow)> {
-        self.snapshots().find(|(_, row)| row.name.as_str() == name)
+    pub(crate) fn snapshot_named(&self, name: &str) -> Result<(usize, &SnapshotRow), VolumeError> {
+        let found = self.snapshots().find(|(_, row)| row.name.as_str() == name);
+        found.ok_or(VolumeError::NoSnapshot)
     }
 
     pub(crate) fn is_taken(&self, name: &str) -> bool {
-        self.volume_named(name).is_some() || self.snapshot_named(name).is_some()
+        self.volume_named(name).is_ok() || self.snapshot_named(name).is_ok()
     }
 
     pub(crate) fn free_snapshot(&self) -> Option<usize> {
@@ -202,10 +200,7 @@ impl VolumeTable {
     fn apply_record(&mut self, bytes: &[u8]) -> Result<(), RowError> {
         let before = self.generation;
         let generation = JournalRecord::parse(bytes, &mut |generation, row| {
-            let is_late = generation < before;
-            if is_late {
-                return Err(RowError::Inconsistent);
-            }
+            require(generation >= before)?;
             self.generation = generation;
             self.apply(row)
         })?;
@@ -329,11 +324,7 @@ impl Default for VolumeTable {
 }
 
 fn require(is_consistent: bool) -> Result<(), RowError> {
-    if is_consistent {
-        Ok(())
-    } else {
-        Err(RowError::Inconsistent)
-    }
+    is_consistent.then_some(()).ok_or(RowError::Inconsistent)
 }
 
 #[cfg(test)]

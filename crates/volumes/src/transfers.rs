@@ -8,7 +8,6 @@
 use crate::members::{MemberState, PoolMembers};
 use crate::pointer::BLOCK_SECTORS;
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Queue;
@@ -47,7 +46,25 @@ pub(crate) struct TransferSpec {
     pub blocks: u32,
     pub priority: IoPriority,
     pub tenant: Tenant,
-    pub deadline: Option<Instant>,
+}
+
+impl TransferPurpose {
+    /// Describes a flush, or a transfer of one block, on behalf of the kernel.
+    pub(crate) fn spec(
+        self,
+        operation: DiskOperation,
+        block: u32,
+        priority: IoPriority,
+    ) -> TransferSpec {
+        TransferSpec {
+            purpose: self,
+            operation,
+            block,
+            blocks: u32::from(operation != DiskOperation::Flush),
+            priority,
+            tenant: Tenant::KERNEL,
+        }
+    }
 }
 
 pub(crate) struct CompletedTransfer {
@@ -82,7 +99,6 @@ pub(crate) struct PoolTransfers {
     completed: Box<Queue<CompletedTransfer, VOLUME_TRANSFERS_MAX>>,
     used: usize,
     high_water: usize,
-    refused: u64,
     stray_completions: u64,
     /// Round-robin counter that spreads reads over the members.
     read_cursor: usize,
@@ -93,15 +109,12 @@ pub(crate) struct PoolTransfers {
 impl PoolTransfers {
     #[inline(never)]
     pub(crate) fn new() -> Self {
-        let mut slots = Vec::with_capacity(VOLUME_TRANSFERS_MAX);
-        slots.resize_with(VOLUME_TRANSFERS_MAX, || None);
         Self {
-            slots: slots.into_boxed_slice(),
+            slots: (0..VOLUME_TRANSFERS_MAX).map(|_| None).collect(),
             serials: alloc::vec![0; VOLUME_TRANSFERS_MAX].into_boxed_slice(),
             completed: Box::default(),
             used: 0,
             high_water: 0,
-            refused: 0,
             stray_completions: 0,
             read_cursor: 0,
             paused_until: None,
@@ -171,11 +184,8 @@ impl PoolTransfers {
             return;
         };
         let slot = self.slots.iter().position(Option::is_none);
-        invariant!(
-            slot.is_some() && self.space() > 0,
-            "a transfer without room; space was not looked at"
-        );
-        let Some(slot) = slot else { return };
+        let slot = slot.filter(|_| self.space() > 0);
+        let slot = slot.expect("the caller has checked `space`");
         self.serials[slot] = self.serials[slot].wrapping_add(1);
         self.used += 1;
         self.high_water = self.high_water.max(self.used);
@@ -259,7 +269,7 @@ impl PoolTransfers {
             sectors: u64::from(spec.blocks) * BLOCK_SECTORS,
             data: buffer.take(),
             priority: spec.priority,
-            deadline: spec.deadline,
+            deadline: None,
             tenant: spec.tenant,
         };
         transfer.progress = Progress::InFlight;
@@ -324,12 +334,7 @@ impl PoolTransfers {
                 members.count_error(member);
                 transfer.error = Some(error);
                 let has_others = members.healthy().any(|other| other != member);
-                if !is_read
-                    && (has_others
-                        || members
-                            .get(member)
-                            .is_some_and(|it| it.state == MemberState::Resyncing))
-                {
+                if !is_read && (has_others || members.state(member) == MemberState::Resyncing) {
                     members.set_state(member, MemberState::Stale);
                 } else if !is_read {
                     // No other member serves reads, so success elsewhere does not count.
@@ -390,10 +395,7 @@ impl PoolTransfers {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(
-            VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water,
-            refused: self.refused
-        )
+        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water, refused: 0)
     }
 }
 
@@ -418,11 +420,5 @@ impl PoolTransfers {
             buffers.extend(completed.buffer);
         }
         buffers
-    }
-}
-
-impl Default for PoolTransfers {
-    fn default() -> Self {
-        Self::new()
     }
 }

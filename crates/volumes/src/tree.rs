@@ -6,7 +6,7 @@
 //! Invariant: a page holds one reference to each block it points to. An unshared page passes its references to its
 //! copy; a shared page keeps them, and the copy takes new ones.
 
-use crate::cache::{BadPage, CacheLookup, MapCache};
+use crate::cache::{BadPage, MapCache};
 use crate::page::{ENTRIES, PagePosition, is_empty, set_entry};
 use crate::pointer::BlockPointer;
 use crate::ref_counts::RefCounts;
@@ -82,12 +82,6 @@ impl DeferredFrees {
     }
 }
 
-impl Default for DeferredFrees {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// Resolves a volume block to its pointer.
 pub(crate) fn look_up(
     cache: &mut MapCache,
@@ -100,7 +94,7 @@ pub(crate) fn look_up(
         if pointer.is_none() {
             return Ok(BlockPointer::NONE);
         }
-        let frame = page_of(cache, pointer, position)?;
+        let frame = cache.find(pointer, position)?;
         let index = position.index_of(block);
         pointer = cache.entry(frame, index);
         if position.level == 0 {
@@ -125,14 +119,14 @@ pub(crate) fn look_up_run(
         let count = left.min(found.len() - done);
         let (mut pointer, mut position) = (root, PagePosition::root(levels));
         while position.level > 0 && !pointer.is_none() {
-            let frame = page_of(cache, pointer, position)?;
+            let frame = cache.find(pointer, position)?;
             let index = position.index_of(block);
             pointer = cache.entry(frame, index);
             position = position.child(index);
         }
         let leaf = match pointer.is_none() {
             true => None,
-            false => Some(page_of(cache, pointer, position)?),
+            false => Some(cache.find(pointer, position)?),
         };
         for (at, slot) in found[done..done + count].iter_mut().enumerate() {
             *slot = leaf.map_or(BlockPointer::NONE, |leaf| {
@@ -142,20 +136,6 @@ pub(crate) fn look_up_run(
         done += count;
     }
     Ok(())
-}
-
-/// The frame of a page.
-pub(crate) fn page_of(
-    cache: &mut MapCache,
-    pointer: BlockPointer,
-    position: PagePosition,
-) -> Result<usize, TreeMiss> {
-    match cache.find(&pointer, position) {
-        CacheLookup::Hit(frame) => Ok(frame),
-        CacheLookup::InFlight => Err(TreeMiss::InFlight),
-        CacheLookup::Bad(bad) => Err(TreeMiss::Bad(pointer, position, bad)),
-        CacheLookup::Absent => Err(TreeMiss::NotCached(pointer, position)),
-    }
 }
 
 impl TreeWriter<'_> {
@@ -221,7 +201,7 @@ impl TreeWriter<'_> {
             return Ok(Some(u64::MAX));
         }
         while position.level > 0 {
-            let frame = page_of(self.cache, pointer, position)?;
+            let frame = self.cache.find(pointer, position)?;
             let index = position.index_of(block);
             pointer = self.cache.entry(frame, index);
             if pointer.is_none() {
@@ -229,7 +209,7 @@ impl TreeWriter<'_> {
             }
             position = position.child(index);
         }
-        page_of(self.cache, pointer, position)?;
+        self.cache.find(pointer, position)?;
         Ok(None)
     }
 
@@ -265,7 +245,7 @@ impl TreeWriter<'_> {
     ) -> Result<usize, TreeMiss> {
         let old = match pointer.is_none() {
             true => None,
-            false => Some(page_of(self.cache, pointer, position)?),
+            false => Some(self.cache.find(pointer, position)?),
         };
         if let Some(frame) = old
             && self.cache.is_dirty(frame)
@@ -317,13 +297,13 @@ impl TreeWriter<'_> {
             let (mut parent, mut pointer, mut position) =
                 (None, self.tree.root, PagePosition::root(self.levels));
             while position.level > level {
-                let frame = page_of(self.cache, pointer, position)?;
+                let frame = self.cache.find(pointer, position)?;
                 let index = position.index_of(block);
                 parent = Some((frame, index));
                 pointer = self.cache.entry(frame, index);
                 position = position.child(index);
             }
-            let frame = page_of(self.cache, pointer, position)?;
+            let frame = self.cache.find(pointer, position)?;
             if !is_empty(self.cache.bytes(frame)) {
                 return Ok(());
             }
@@ -352,10 +332,8 @@ pub(crate) fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapT
         return;
     }
     loop {
-        let Ok(parent) = page_of(cache, pointer, above) else {
-            invariant!(false, "a changed page has a parent that is not in memory");
-            return;
-        };
+        let parent = cache.find(pointer, above);
+        let parent = parent.expect("the ancestors of a dirty page are dirty, and so cached");
         let index = above.index_of(position.first);
         if above.level == position.level + 1 {
             set_entry(cache.bytes_mut(parent), index, &sealed);

@@ -6,7 +6,6 @@ use crate::pointer::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
 use crate::state::VolumeState;
-use crate::table::TreeRoot;
 use crate::{Phase, PoolFailure, VolumeDamage, Volumes};
 use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::log::Level;
@@ -103,7 +102,7 @@ impl Volumes {
             failure,
             size_bytes: bytes(u64::from(self.counts.blocks())),
             used_bytes: bytes(u64::from(self.counts.used())),
-            free_bytes: self.counts.free_bytes(),
+            free_bytes: bytes(u64::from(self.counts.free())),
             // Plus one block for the header.
             metadata_bytes: map_pages.map(|pages| bytes(pages + 1)),
             is_reclaiming: !self.reaper.is_idle(),
@@ -193,7 +192,7 @@ impl Volumes {
             .table
             .pool()
             .map_or(0, |pool| usize::from(pool.members));
-        for member in (0..count).filter_map(|member| self.members.get(member)) {
+        for member in (0..count).map(|member| self.members.get(member)) {
             visit(&MemberView {
                 disk: member.region.map(|region| region.disk),
                 state: member.state,
@@ -220,5 +219,3 @@ impl Volumes {
         self.cache.usages().iter().for_each(visit);
     }
 }
-
-const _: () = assert!(TreeRoot::COUNT == VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX);

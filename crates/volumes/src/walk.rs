@@ -3,10 +3,10 @@
 //! Invariant: the walk terminates, because each page is one level below its parent. A page's level is stored in its
 //! header and verified when it is read.
 
-use crate::cache::{CacheLookup, MapCache};
+use crate::cache::MapCache;
 use crate::page::{ENTRIES, LEVELS_MAX, PagePosition};
 use crate::pointer::BlockPointer;
-use crate::tree::{TreeMiss, page_of};
+use crate::tree::TreeMiss;
 use rayos_base::fixed::Vec;
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ impl TreeWalk {
         let Some(cursor) = self.path.last_mut() else {
             return Ok(TreeItem::End);
         };
-        let frame = page_of(cache, cursor.pointer, cursor.position)?;
+        let frame = cache.find(cursor.pointer, cursor.position)?;
         while cursor.next < ENTRIES {
             let (index, position) = (cursor.next, cursor.position);
             cursor.next += 1;
@@ -91,13 +91,10 @@ impl TreeWalk {
         cache: &mut MapCache,
         visit: &mut dyn FnMut(BlockPointer, PagePosition),
     ) {
-        let Some(above) = self.path.len().checked_sub(2) else {
+        let [.., cursor, _] = &self.path[..] else {
             return;
         };
-        let Some(cursor) = self.path.get(above) else {
-            return;
-        };
-        let CacheLookup::Hit(frame) = cache.find(&cursor.pointer, cursor.position) else {
+        let Ok(frame) = cache.find(cursor.pointer, cursor.position) else {
             return;
         };
         for index in cursor.next..ENTRIES {

@@ -165,15 +165,15 @@ fn a_failed_member_is_excluded_and_resynced_when_it_returns() {
     rig.disks.images[1].is_gone = true;
     assert_eq!(rig.write("db", 500, &[1, 2, 3], true), Ok(()));
     rig.run_until_idle();
-    let member = |rig: &Rig| rig.volumes.members.get(1).map(|it| it.state);
-    assert_eq!(member(&rig), Some(MemberState::Stale));
+    let member = |rig: &Rig| rig.volumes.members.state(1);
+    assert_eq!(member(&rig), MemberState::Stale);
     assert_eq!(rig.volumes.view().state, "degraded");
     assert_eq!(rig.write("db", 600, &[4], true), Ok(()));
     // The member returns at the next mount, is recognised as stale, and is resynced.
     rig.disks.images[1].is_gone = false;
     let mut rig = rig.cut();
     rig.run_until_idle();
-    assert_eq!(member(&rig), Some(MemberState::Healthy));
+    assert_eq!(member(&rig), MemberState::Healthy);
     assert_eq!(rig.volumes.view().state, "ready");
     audit(&rig, 1);
     let progress = scrub(&mut rig);
