@@ -1,6 +1,6 @@
 //! Applies changes of the table when a transaction is sealed.
 
-use crate::Volumes;
+use crate::BlockPool;
 use crate::changes::VolumeChange;
 use crate::error::VolumeError;
 use crate::live::LiveVolume;
@@ -13,19 +13,8 @@ use crate::state::{VolumeEvent, VolumeState};
 use crate::table::TreeRoot;
 use crate::tree::DroppedTree;
 
-impl Volumes {
+impl BlockPool {
     pub(crate) fn apply_change(&mut self, change: &VolumeChange) -> Result<(), VolumeError> {
-        // Validate again: an earlier change in this transaction may conflict with this change.
-        match change {
-            VolumeChange::Snapshot { volume, name } => {
-                self.check_new(name)?;
-                self.live_named(volume).ok_or(VolumeError::NoVolume)?;
-            }
-            VolumeChange::Detach { volume } => {
-                self.live_named(volume).ok_or(VolumeError::NoVolume)?;
-            }
-            _ => self.check(change)?,
-        }
         match change {
             VolumeChange::Create { name, kind, bytes } => {
                 let blocks = bytes.div_ceil(BLOCK_BYTES as u64);

@@ -4,12 +4,13 @@
 //! Invariant: a change is applied atomically, in the same transaction as the trees it affects, or is rejected without
 //! effect.
 
-use crate::Volumes;
 use crate::error::VolumeError;
 use crate::live::LiveVolume;
+use crate::objects::Objects;
 use crate::pointer::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName, is_name};
 use crate::state::{VolumeEvent, VolumeState};
+use crate::{BlockPool, DistributedVolumes, Volumes};
 use rayos_base::fixed::Table;
 use rayos_base::limits::VOLUME_CHANGES_MAX;
 use rayos_base::metric::Usage;
@@ -110,13 +111,15 @@ impl ChangeQueue {
 impl Volumes {
     /// Queues a change; `poll_change` reports when it is durable.
     pub fn change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
-        self.check_ready()?;
+        self.pool.check_ready()?;
         let capacity = self.changes.pending.check_capacity();
         capacity.map_err(|_| VolumeError::Busy)?;
-        self.check(&change)?;
+        change.check(&self.pool, &self.distributed)?;
         match &change {
-            VolumeChange::Snapshot { volume, .. } => self.on_event(volume, VolumeEvent::Snapshot),
-            VolumeChange::Detach { volume } => self.on_event(volume, VolumeEvent::Detach),
+            VolumeChange::Snapshot { volume, .. } => {
+                self.pool.on_event(volume, VolumeEvent::Snapshot)
+            }
+            VolumeChange::Detach { volume } => self.pool.on_event(volume, VolumeEvent::Detach),
             _ => {}
         }
         self.changes.last += 1;
@@ -162,33 +165,28 @@ impl Volumes {
         self.changes.sweep();
     }
 
+    pub fn check_new(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        self.pool.check_name(name, &self.distributed)
+    }
+}
+
+impl ChangeQueue {
     /// Whether a waiting change can be applied now.
-    pub(crate) fn has_ready_changes(&self) -> bool {
-        self.changes.pending.iter().any(|pending| {
-            pending.progress == ChangeProgress::Waiting && self.can_apply(&pending.change)
+    pub(crate) fn has_ready(&self, pool: &BlockPool, objects: &Objects) -> bool {
+        self.pending.iter().any(|pending| {
+            pending.progress == ChangeProgress::Waiting && pending.change.can_apply(pool, objects)
         })
     }
 
-    /// Detach and restore wait for running operations on their volume.
-    fn can_apply(&self, change: &VolumeChange) -> bool {
-        match change {
-            VolumeChange::Detach { volume } => self.is_drained(volume),
-            VolumeChange::Restore { volume, .. } => !self.has_operation_on(volume),
-            _ => true,
-        }
-    }
-
     pub(crate) fn is_restore_waiting(&self, name: &VolumeName) -> bool {
-        self.changes.pending.iter().any(|pending| {
+        self.pending.iter().any(|pending| {
             pending.progress == ChangeProgress::Waiting
                 && matches!(&pending.change, VolumeChange::Restore { volume, .. } if volume == name)
         })
     }
+}
 
-    fn is_drained(&self, volume: &VolumeName) -> bool {
-        self.live_named(volume).is_none_or(|live| live.pending == 0)
-    }
-
+impl BlockPool {
     pub(crate) fn live_named(&self, name: &VolumeName) -> Option<&LiveVolume> {
         let (slot, _) = self.table.volume_named(name).ok()?;
         self.live[slot].as_ref()
@@ -204,70 +202,110 @@ impl Volumes {
     pub(crate) fn live_mut(&mut self, slot: usize) -> &mut LiveVolume {
         self.live[slot].as_mut().expect("the slot is in use")
     }
+}
+
+impl VolumeChange {
+    /// Detach and restore wait for running operations on their volume.
+    fn can_apply(&self, pool: &BlockPool, objects: &Objects) -> bool {
+        match self {
+            VolumeChange::Detach { volume } => {
+                pool.live_named(volume).is_none_or(|it| it.pending == 0)
+            }
+            VolumeChange::Restore { volume, .. } => !objects.is_running_on(pool, volume),
+            _ => true,
+        }
+    }
+
+    /// Validates again at seal time, as an earlier change in the transaction may conflict.
+    fn recheck(
+        &self,
+        pool: &BlockPool,
+        distributed: &DistributedVolumes,
+    ) -> Result<(), VolumeError> {
+        match self {
+            Self::Snapshot { volume, name } => {
+                pool.check_name(name, distributed)?;
+                pool.table.volume_named(volume).map(drop)
+            }
+            Self::Detach { volume } => pool.table.volume_named(volume).map(drop),
+            _ => self.check(pool, distributed),
+        }
+    }
 
     /// Validates a change against the current state.
-    pub(crate) fn check(&self, change: &VolumeChange) -> Result<(), VolumeError> {
-        if self.lost_pages > 0 && !matches!(change, VolumeChange::Delete { .. }) {
+    fn check(&self, pool: &BlockPool, distributed: &DistributedVolumes) -> Result<(), VolumeError> {
+        let check_event = |name, event| pool.check_event(name, event, distributed);
+        if pool.lost_pages > 0 && !matches!(self, VolumeChange::Delete { .. }) {
             return Err(VolumeError::ReadOnly);
         }
-        match change {
+        match self {
             VolumeChange::Create { name, bytes, .. } => {
-                self.check_new(name)?;
+                pool.check_name(name, distributed)?;
                 let max_bytes = BYTES_MAX;
                 if !(1..=max_bytes).contains(bytes) {
                     return Err(VolumeError::TooLarge { max_bytes });
                 }
-                self.free_slot().map(drop)
+                pool.free_slot().map(drop)
             }
             VolumeChange::Snapshot { volume, name } => {
-                self.check_new(name)?;
-                self.check_event(volume, VolumeEvent::Snapshot)?;
-                let free = self.table.free_snapshot();
+                pool.check_name(name, distributed)?;
+                check_event(volume, VolumeEvent::Snapshot)?;
+                let free = pool.table.free_snapshot();
                 free.map(drop).ok_or(VolumeError::TooManySnapshots)
             }
             VolumeChange::Restore { volume, snapshot } => {
-                let (_, row) = self.table.volume_named(volume)?;
-                let (_, of) = self.table.snapshot_named(snapshot)?;
+                let (_, row) = pool.table.volume_named(volume)?;
+                let (_, of) = pool.table.snapshot_named(snapshot)?;
                 if of.volume != row.id {
                     return Err(VolumeError::ForeignSnapshot);
                 }
-                self.check_event(volume, VolumeEvent::Restore)
+                check_event(volume, VolumeEvent::Restore)
             }
             VolumeChange::Clone { snapshot, name } => {
-                self.check_new(name)?;
-                self.table.snapshot_named(snapshot)?;
-                self.free_slot().map(drop)
+                pool.check_name(name, distributed)?;
+                pool.table.snapshot_named(snapshot)?;
+                pool.free_slot().map(drop)
             }
-            VolumeChange::Delete { name } => match self.table.snapshot_named(name) {
+            VolumeChange::Delete { name } => match pool.table.snapshot_named(name) {
                 Ok(_) => Ok(()),
-                Err(_) => self.check_event(name, VolumeEvent::Delete),
+                Err(_) => check_event(name, VolumeEvent::Delete),
             },
-            VolumeChange::Attach { volume, .. } => self.check_event(volume, VolumeEvent::Attach),
+            VolumeChange::Attach { volume, .. } => check_event(volume, VolumeEvent::Attach),
             VolumeChange::Detach { volume } => {
-                let live = self.live_named(volume).ok_or(VolumeError::NoVolume)?;
+                let live = pool.live_named(volume).ok_or(VolumeError::NoVolume)?;
                 if live.tenant.is_none() {
                     let name = volume.clone();
                     return Err(VolumeError::NotAttached { name });
                 }
-                self.check_event(volume, VolumeEvent::Detach)
+                check_event(volume, VolumeEvent::Detach)
             }
-            VolumeChange::Limit { volume, .. } => self.table.volume_named(volume).map(drop),
+            VolumeChange::Limit { volume, .. } => pool.table.volume_named(volume).map(drop),
         }
     }
+}
 
-    pub fn check_new(&self, name: &VolumeName) -> Result<(), VolumeError> {
+impl BlockPool {
+    fn check_name(
+        &self,
+        name: &VolumeName,
+        distributed: &DistributedVolumes,
+    ) -> Result<(), VolumeError> {
         if !is_name(name) {
             return Err(VolumeError::BadName);
         }
-        match self.table.is_taken(name) || self.distributed.named(name).is_some() {
+        match self.table.is_taken(name) || distributed.named(name).is_some() {
             true => Err(VolumeError::NameTaken { name: name.clone() }),
             false => Ok(()),
         }
     }
 
-    fn check_event(&self, name: &VolumeName, event: VolumeEvent) -> Result<(), VolumeError> {
-        let missing = self
-            .distributed
+    fn check_event(
+        &self,
+        name: &VolumeName,
+        event: VolumeEvent,
+        distributed: &DistributedVolumes,
+    ) -> Result<(), VolumeError> {
+        let missing = distributed
             .named(name)
             .map_or(VolumeError::NoVolume, |_| VolumeError::NotLocal);
         let live = self.live_named(name).ok_or(missing)?;
@@ -293,54 +331,57 @@ impl Volumes {
         let mut slots = 0..self.live.len();
         slots.find(is_free).ok_or(VolumeError::TooManyVolumes)
     }
+}
 
+impl ChangeQueue {
     /// Applies as many waiting changes as fit into the record.
-    pub(crate) fn apply_changes(&mut self, generation: u64) {
-        for index in 0..self.changes.pending.len() {
-            let pending = &self.changes.pending[index];
-            if pending.progress != ChangeProgress::Waiting || !self.commit.record.can_fit_change() {
+    pub(crate) fn apply(
+        &mut self,
+        pool: &mut BlockPool,
+        objects: &Objects,
+        distributed: &DistributedVolumes,
+    ) {
+        for pending in self.pending.iter_mut() {
+            let change = &pending.change;
+            if pending.progress != ChangeProgress::Waiting
+                || !pool.commit.record.can_fit_change()
+                || !change.can_apply(pool, objects)
+            {
                 continue;
             }
-            let change = pending.change.clone();
-            if !self.can_apply(&change) {
-                continue;
-            }
-            let progress = match self.apply_change(&change) {
-                Ok(()) => ChangeProgress::Sealed(generation),
+            let checked = change.recheck(pool, distributed);
+            pending.progress = match checked.and_then(|()| pool.apply_change(change)) {
+                Ok(()) => ChangeProgress::Sealed(pool.open.generation),
                 Err(error) => {
-                    self.on_change_done(&change);
+                    pool.on_change_done(change);
                     ChangeProgress::Done(Err(error))
                 }
             };
-            self.changes.pending[index].progress = progress;
         }
-        self.changes.sweep();
+        self.sweep();
     }
 
     /// Completes the changes of a transaction that has become durable.
-    pub(crate) fn on_durable_changes(&mut self, generation: u64) {
-        let mut has_deleted = false;
-        for index in 0..self.changes.pending.len() {
-            let pending = &mut self.changes.pending[index];
-            if pending.progress != ChangeProgress::Sealed(generation) {
+    pub(crate) fn on_durable(&mut self, pool: &mut BlockPool) {
+        for pending in self.pending.iter_mut() {
+            if pending.progress != ChangeProgress::Sealed(pool.commit.durable) {
                 continue;
             }
             pending.progress = ChangeProgress::Done(Ok(()));
-            let change = pending.change.clone();
-            has_deleted |= matches!(change, VolumeChange::Delete { .. });
-            self.on_change_done(&change);
+            let is_delete = matches!(pending.change, VolumeChange::Delete { .. });
+            pool.needs_recount |= is_delete && pool.lost_pages > 0;
+            pool.on_change_done(&pending.change);
         }
-        for live in self.live.iter_mut().flatten() {
+        for live in pool.live.iter_mut().flatten() {
             if live.transition(VolumeEvent::Durable) {
                 live.transition(VolumeEvent::Counted);
             }
         }
-        self.changes.sweep();
-        if has_deleted && self.lost_pages > 0 {
-            self.needs_recount = true;
-        }
+        self.sweep();
     }
+}
 
+impl BlockPool {
     /// Ends the snapshotting state, whether or not the snapshot succeeded.
     fn on_change_done(&mut self, change: &VolumeChange) {
         if let VolumeChange::Snapshot { volume, .. } = change {

@@ -94,6 +94,7 @@ pub(crate) struct VolumeCommands {
     count: u64,
 }
 
+#[derive(Default)]
 struct Slot {
     buffer: Option<Buffer>,
     state: SlotState,
@@ -113,7 +114,9 @@ impl Slot {
     }
 }
 
+#[derive(Default)]
 enum SlotState {
+    #[default]
     Free,
     /// Waiting for the pool or for another command.
     Starting,
@@ -136,17 +139,8 @@ pub struct CompletedVolumeCommand {
 
 impl VolumeCommands {
     pub(crate) fn new() -> Self {
-        let mut slots = Vec::with_capacity(VOLUME_ERRANDS_MAX);
-        slots.resize_with(VOLUME_ERRANDS_MAX, || Slot {
-            buffer: None,
-            state: SlotState::Free,
-            reply: None,
-            command: None,
-            number: 0,
-            listing: KeyListing::default(),
-        });
         Self {
-            slots,
+            slots: (0..VOLUME_ERRANDS_MAX).map(|_| Slot::default()).collect(),
             high_water: 0,
             refused: 0,
             directory_owner: None,
@@ -181,6 +175,49 @@ impl VolumeCommands {
     fn used(&self) -> usize {
         let is_used = |slot: &&Slot| !matches!(slot.state, SlotState::Free);
         self.slots.iter().filter(is_used).count()
+    }
+
+    /// When to reply that a scrub is still running.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let deadlines = self.slots.iter().map(|slot| match slot.state {
+            SlotState::Scrubbing(until) => Some(until),
+            _ => None,
+        });
+        deadlines.flatten().min()
+    }
+
+    fn finish(&mut self, index: usize, result: Result<KeyOutcome, VolumeError>) {
+        let slot = &mut self.slots[index];
+        slot.state = SlotState::Free;
+        let listing = core::mem::take(&mut slot.listing);
+        if let (Some(reply), Some(command)) = (slot.reply.take(), slot.command.take()) {
+            let bytes = match (&*command, &slot.buffer) {
+                (
+                    VolumeCommand::Read { .. }
+                    | VolumeCommand::Get { .. }
+                    | VolumeCommand::Object { .. },
+                    Some(buffer),
+                ) => buffer.bytes().into(),
+                _ => Box::default(),
+            };
+            reply.send(CompletedVolumeCommand {
+                command,
+                result,
+                listing,
+                bytes,
+            });
+        }
+    }
+
+    /// Whether a `Write` command is in progress on the block at `offset`.
+    fn is_writing_block(&self, volume: &VolumeName, offset: u64) -> bool {
+        let block = |offset: u64| offset / BLOCK_BYTES as u64;
+        let is_match = |slot: &Slot| {
+            matches!(slot.state, SlotState::Reading | SlotState::Writing)
+                && matches!(slot.command.as_deref(), Some(VolumeCommand::Write { volume: other, offset: at, .. })
+                    if other == volume && block(*at) == block(offset))
+        };
+        self.slots.iter().any(is_match)
     }
 
     pub(crate) fn usage(&self) -> Usage {
@@ -260,7 +297,7 @@ impl Volumes {
             slot.buffer = running.data;
             // The next operation starts with an empty listing.
             slot.listing = core::mem::take(&mut self.objects.listing);
-            self.finish_command(index, result);
+            self.commands.finish(index, result);
         }
         for index in 0..self.commands.slots.len() {
             match self.commands.slots[index].state {
@@ -268,13 +305,14 @@ impl Volumes {
                 SlotState::Changing(id) => {
                     if let Some(result) = self.poll_change(id) {
                         has_progressed = true;
-                        self.finish_command(index, result.map(|()| KeyOutcome::default()));
+                        self.commands
+                            .finish(index, result.map(|()| KeyOutcome::default()));
                     }
                 }
-                SlotState::Scrubbing(until) if self.now >= until || self.is_scrub_over() => {
+                SlotState::Scrubbing(until) if self.pool.now >= until || self.scrub.is_over() => {
                     has_progressed = true;
-                    let result = self.check_ready().map(|()| KeyOutcome::default());
-                    self.finish_command(index, result);
+                    let result = self.pool.check_ready().map(|()| KeyOutcome::default());
+                    self.commands.finish(index, result);
                 }
                 _ => {}
             }
@@ -282,41 +320,9 @@ impl Volumes {
         has_progressed
     }
 
-    /// When to reply that a scrub is still running.
-    pub(crate) fn command_deadline(&self) -> Option<Instant> {
-        let deadlines = self.commands.slots.iter().map(|slot| match slot.state {
-            SlotState::Scrubbing(until) => Some(until),
-            _ => None,
-        });
-        deadlines.flatten().min()
-    }
-
-    fn finish_command(&mut self, index: usize, result: Result<KeyOutcome, VolumeError>) {
-        let slot = &mut self.commands.slots[index];
-        slot.state = SlotState::Free;
-        let listing = core::mem::take(&mut slot.listing);
-        if let (Some(reply), Some(command)) = (slot.reply.take(), slot.command.take()) {
-            let bytes = match (&*command, &slot.buffer) {
-                (
-                    VolumeCommand::Read { .. }
-                    | VolumeCommand::Get { .. }
-                    | VolumeCommand::Object { .. },
-                    Some(buffer),
-                ) => buffer.bytes().into(),
-                _ => Box::default(),
-            };
-            reply.send(CompletedVolumeCommand {
-                command,
-                result,
-                listing,
-                bytes,
-            });
-        }
-    }
-
     /// Starts a command, unless it must wait for the pool or the directory.
     fn begin_command(&mut self, index: usize) -> bool {
-        if matches!(self.check_ready(), Err(VolumeError::Mounting)) {
+        if matches!(self.pool.check_ready(), Err(VolumeError::Mounting)) {
             return false;
         }
         let Some(command) = self.commands.slots[index].command.take() else {
@@ -327,7 +333,7 @@ impl Volumes {
         match result {
             Ok(state) => self.commands.slots[index].state = state,
             Err(VolumeError::Busy) => return false,
-            Err(error) => self.finish_command(index, Err(error)),
+            Err(error) => self.commands.finish(index, Err(error)),
         }
         true
     }
@@ -344,7 +350,7 @@ impl Volumes {
             }
             // This is a read-modify-write, so writes to one block are serialised.
             VolumeCommand::Write { volume, offset, .. } => {
-                if self.is_writing_block(volume, *offset) {
+                if self.commands.is_writing_block(volume, *offset) {
                     return Err(VolumeError::Busy);
                 }
                 self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
@@ -388,24 +394,13 @@ impl Volumes {
             }
             VolumeCommand::Scrub => {
                 // If a scrub is already running, wait for that one.
-                match self.start_scrub() {
+                match self.scrub.start(&self.pool) {
                     Ok(()) | Err(VolumeError::Scrubbing) => {}
                     Err(error) => return Err(error),
                 }
-                Ok(SlotState::Scrubbing(self.now + SCRUB_TIMEOUT))
+                Ok(SlotState::Scrubbing(self.pool.now + SCRUB_TIMEOUT))
             }
         }
-    }
-
-    /// Whether a `Write` command is in progress on the block at `offset`.
-    fn is_writing_block(&self, volume: &VolumeName, offset: u64) -> bool {
-        let block = |offset: u64| offset / BLOCK_BYTES as u64;
-        let is_match = |slot: &Slot| {
-            matches!(slot.state, SlotState::Reading | SlotState::Writing)
-                && matches!(slot.command.as_deref(), Some(VolumeCommand::Write { volume: other, offset: at, .. })
-                    if other == volume && block(*at) == block(offset))
-        };
-        self.commands.slots.iter().any(is_match)
     }
 
     fn submit_command_object(
@@ -496,7 +491,8 @@ impl Volumes {
         };
         self.commands.slots[index].command = Some(command);
         if let Some(result) = result {
-            self.finish_command(index, result.map(|()| KeyOutcome::default()));
+            self.commands
+                .finish(index, result.map(|()| KeyOutcome::default()));
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::page::LEVELS_MAX;
 use crate::row::{JournalRecord, JournalRow};
 use crate::transfers::TransferPurpose;
 use crate::tree::{DeferredFrees, seal};
-use crate::{COMMIT_AFTER, Volumes};
+use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
@@ -148,24 +148,15 @@ impl CommittingTransaction {
     }
 }
 
-impl Volumes {
-    /// Seals the open transaction if a commit is due.
-    pub(crate) fn maybe_seal(&mut self) -> bool {
-        if !self.commit.is_idle() {
-            return false;
-        }
+impl BlockPool {
+    pub(crate) fn is_commit_due(&self) -> bool {
         let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
         let is_large = self.open.released.blocks.len() > VOLUME_FREED_MAX / 2;
-        let has_work =
-            self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large);
-        if !has_work && !self.has_ready_changes() {
-            return false;
-        }
-        self.seal();
-        true
+        self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large)
     }
 
-    fn seal(&mut self) {
+    /// Starts committing the open transaction. `apply_changes` may add rows to its record.
+    pub(crate) fn seal(&mut self, apply_changes: impl FnOnce(&mut Self)) {
         let generation = self.open.generation;
         self.table.begin(generation);
         self.commit.record.begin(generation);
@@ -179,7 +170,7 @@ impl Volumes {
         for slot in 0..self.live.len() {
             self.seal_volume(slot, &mut damaged_left);
         }
-        self.apply_changes(generation);
+        apply_changes(self);
         core::mem::swap(&mut self.commit.released, &mut self.open.released);
         self.open.generation = generation + 1;
         self.open.since = None;
@@ -188,7 +179,6 @@ impl Volumes {
         self.commit.generation = generation;
         self.commit.started_at = self.now;
         self.commit.stage = Stage::Pages;
-        self.maybe_pin_root();
     }
 
     fn seal_pages(&mut self) {
@@ -320,7 +310,6 @@ impl Volumes {
         );
         self.commit.latency_max = self.commit.latency_max.max(took);
         self.commit.stage = Stage::Releasing;
-        self.on_durable_changes(self.commit.durable);
     }
 
     fn release_blocks(&mut self) {

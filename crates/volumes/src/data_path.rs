@@ -1,11 +1,11 @@
 //! Transfers the data of requests, at once or in one-block segments.
 
-use crate::Volumes;
+use crate::BlockPool;
 use crate::error::{DamageKind, VolumeDamage, VolumeError};
 use crate::objects::VALUES_AT;
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
 use crate::request::VolumeCaller;
-use crate::requests::{RequestStage, SuspectBlock};
+use crate::requests::{RequestStage, RunningRequest, SuspectBlock};
 use crate::serve::RequestStep;
 use crate::state::VolumeEvent;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
@@ -20,301 +20,229 @@ use rayos_block::{IoError, IoPriority, SubmitIo};
 const RESERVE_DIVISOR: u32 = 64;
 const RESERVE_BLOCKS: u32 = 16;
 
-impl Volumes {
+impl RunningRequest {
     /// Whether a write fits without using the reserve for map pages.
-    pub(crate) fn has_blocks(&self, slot: usize) -> bool {
-        let Some(running) = &self.requests.slots[slot] else {
-            return false;
-        };
-        let request = &running.request;
+    pub(crate) fn has_blocks(&self, pool: &BlockPool) -> bool {
+        let request = &self.request;
         // Deleting a key from a full pool still needs a directory write.
         let is_directory = request.caller == VolumeCaller::Objects && request.block < VALUES_AT;
         let reserve = match is_directory {
             true => PAGES_PER_CHANGE as u32,
-            false => self.reserve(),
+            false => RESERVE_BLOCKS + pool.counts.blocks() / RESERVE_DIVISOR,
         };
-        u64::from(self.counts.free()) >= request.blocks + u64::from(reserve)
-    }
-
-    pub(crate) fn reserve(&self) -> u32 {
-        RESERVE_BLOCKS + self.counts.blocks() / RESERVE_DIVISOR
+        u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve)
     }
 
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.
-    pub(crate) fn wait_for_blocks(&mut self, slot: usize) -> RequestStep {
+    pub(crate) fn wait_for_blocks(&mut self, pool: &mut BlockPool) -> RequestStep {
         let may_free_blocks =
-            self.has_deferred_frees() || !self.reaper.is_idle() || !self.commit.is_idle();
+            pool.has_deferred_frees() || !pool.reaper.is_idle() || !pool.commit.is_idle();
         if may_free_blocks {
-            self.open.is_commit_requested |= self.open.has_changes();
+            pool.open.is_commit_requested |= pool.open.has_changes();
             return RequestStep::Blocked;
         }
-        self.free_request_blocks(slot);
-        self.finish(slot, Err(VolumeError::NoSpace))
+        self.abort(pool, VolumeError::NoSpace)
     }
 
-    fn transfer_spec(
-        &self,
-        slot: usize,
-        segment: Option<usize>,
-        operation: DiskOperation,
-    ) -> Option<TransferSpec> {
-        let running = self.requests.slots[slot].as_ref()?;
-        let request = &running.request;
-        let blocks = match segment {
-            Some(_) => 1,
-            None => request.blocks as u32,
+    /// Starts the transfer of the next block, or of all blocks unless the request is split. Returns `false` if it must
+    /// wait for a transfer slot or a buffer.
+    fn start_transfer(&mut self, pool: &mut BlockPool, operation: DiskOperation) -> bool {
+        if pool.transfers.space() == 0 {
+            return false;
+        }
+        let (request, first) = (&mut self.request, self.next_segment);
+        let (buffer, blocks) = if self.is_split {
+            let Some(mut bounce) = pool.bounce_buffers.pop() else {
+                return false;
+            };
+            if let (DiskOperation::Write, Some(data)) = (operation, &request.data) {
+                block_mut(&mut bounce, 0).copy_from_slice(block_of(data, first));
+            }
+            (Some(bounce), 1)
+        } else {
+            (request.data.take(), request.blocks as u32)
         };
-        Some(TransferSpec {
+        let (slot, segment) = (self.slot, self.is_split.then_some(first));
+        let spec = TransferSpec {
             purpose: TransferPurpose::Request { slot, segment },
             operation,
-            block: running.pointers[segment.unwrap_or(0)].block,
+            block: self.pointers[first].block,
             blocks,
             priority: request.priority,
             tenant: match request.caller {
                 VolumeCaller::Tenant(tenant) => tenant,
                 _ => Tenant::KERNEL,
             },
-        })
+        };
+        self.next_segment += blocks as usize;
+        self.in_flight += 1;
+        pool.transfers.start(spec, buffer, &pool.members);
+        true
     }
 
-    /// Whether every member can transfer `blocks` blocks at once.
-    fn fits_one_transfer(&self, blocks: usize, io: &dyn SubmitIo) -> bool {
-        let mut members = self.members.iter();
+    /// Whether every member can transfer the whole request at once.
+    fn fits_one_transfer(&self, pool: &BlockPool, io: &dyn SubmitIo) -> bool {
+        let blocks = self.request.blocks as usize;
+        let mut members = pool.members.iter();
         members.all(|(_, member)| {
             let facts = member.region.and_then(|region| io.facts(region.disk));
             facts.is_none_or(|facts| blocks * BLOCK_BYTES <= facts.transfer_bytes_max)
         })
     }
 
-    pub(crate) fn begin_read(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let blocks = running.request.blocks as usize;
-        let is_contiguous = is_run(&running.pointers[..blocks]) && !running.is_split;
-        running.next_segment = 0;
-        if is_contiguous && self.fits_one_transfer(blocks, io) {
-            return self.transfer_whole(slot, DiskOperation::Read, RequestStage::Reading);
-        }
-        if let Some(running) = &mut self.requests.slots[slot] {
-            running.is_split = true;
-        }
-        self.set_stage(slot, RequestStage::Reading)
-    }
-
-    fn transfer_whole(
+    pub(crate) fn begin_read(
         &mut self,
-        slot: usize,
-        operation: DiskOperation,
-        next: RequestStage,
+        pool: &mut BlockPool,
+        io: &mut dyn SubmitIo,
     ) -> RequestStep {
-        let spec = self.transfer_spec(slot, None, operation);
-        let (Some(spec), Some(running)) = (spec, &mut self.requests.slots[slot]) else {
-            return RequestStep::Blocked;
-        };
-        if self.transfers.space() == 0 {
+        let blocks = self.request.blocks as usize;
+        self.is_split |= !is_run(&self.pointers[..blocks]) || !self.fits_one_transfer(pool, io);
+        self.next_segment = 0;
+        if !self.is_split && !self.start_transfer(pool, DiskOperation::Read) {
             return RequestStep::Blocked;
         }
-        running.in_flight = 1;
-        running.next_segment = running.request.blocks as usize;
-        running.stage = next;
-        let buffer = running.request.data.take();
-        self.transfers.start(spec, buffer, &self.members);
-        RequestStep::Progressed
+        self.set_stage(RequestStage::Reading)
     }
 
-    pub(crate) fn read_segments(&mut self, slot: usize) -> RequestStep {
-        while let Some(running) = &mut self.requests.slots[slot] {
-            let (segment, blocks) = (running.next_segment, running.request.blocks as usize);
-            if segment == blocks || running.suspect.is_some() || running.error.is_some() {
+    pub(crate) fn read_segments(&mut self, pool: &mut BlockPool) -> RequestStep {
+        loop {
+            let (segment, blocks) = (self.next_segment, self.request.blocks as usize);
+            if segment == blocks || self.suspect.is_some() || self.error.is_some() {
                 break;
             }
-            if running.pointers[segment].is_none() {
-                if let Some(data) = &mut running.request.data {
+            if self.pointers[segment].is_none() {
+                if let Some(data) = &mut self.request.data {
                     block_mut(data, segment).fill(0);
                 }
-                running.next_segment += 1;
+                self.next_segment += 1;
                 continue;
             }
-            let spec = self.transfer_spec(slot, Some(segment), DiskOperation::Read);
-            let Some(spec) = spec.filter(|_| self.transfers.space() > 0) else {
+            if !self.start_transfer(pool, DiskOperation::Read) {
                 return RequestStep::Blocked;
-            };
-            let Some(bounce) = self.bounce_buffers.pop() else {
-                return RequestStep::Blocked;
-            };
-            if let Some(running) = &mut self.requests.slots[slot] {
-                running.next_segment += 1;
-                running.in_flight += 1;
             }
-            self.transfers.start(spec, Some(bounce), &self.members);
         }
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        if running.in_flight > 0 {
+        if self.in_flight > 0 {
             return RequestStep::Blocked;
         }
-        if let Some(error) = running.error.take() {
-            return self.finish(slot, Err(error));
+        if let Some(error) = self.error.take() {
+            return RequestStep::Done(Err(error));
         }
-        match running.suspect.take() {
-            Some(suspect) => self.set_stage(slot, RequestStage::Rechecking(suspect)),
-            None => self.finish(slot, Ok(())),
+        match self.suspect.take() {
+            Some(suspect) => self.set_stage(RequestStage::Rechecking(suspect)),
+            None => RequestStep::Done(Ok(())),
         }
     }
 
     /// Allocates blocks for a write and starts it.
-    pub(crate) fn begin_write(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
-        let blocks = self.requests.slots[slot]
-            .as_ref()
-            .map_or(0, |it| it.request.blocks);
-        let is_split = !self.fits_one_transfer(blocks as usize, io);
-        let run = self.counts.allocate_run(blocks as u32);
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
+    pub(crate) fn begin_write(
+        &mut self,
+        pool: &mut BlockPool,
+        io: &mut dyn SubmitIo,
+    ) -> RequestStep {
+        let blocks = self.request.blocks;
+        let is_split = !self.fits_one_transfer(pool, io);
+        let run = pool.counts.allocate_run(blocks as u32);
         for segment in 0..blocks as usize {
             let block = match run {
                 Some(first) => Some(first + segment as u32),
-                None => self.counts.allocate_run(1),
+                None => pool.counts.allocate_run(1),
             };
-            let data = running.request.data.as_ref();
-            running.pointers[segment] = BlockPointer {
+            let data = self.request.data.as_ref();
+            self.pointers[segment] = BlockPointer {
                 // `has_blocks` has checked that there are enough.
                 block: block.unwrap_or(0),
                 crc: data.map_or(0, |data| crc32c(block_of(data, segment))),
                 birth: 0,
             };
         }
-        running.is_split = is_split || run.is_none();
-        self.set_stage(slot, RequestStage::Writing)
+        self.is_split = is_split || run.is_none();
+        self.set_stage(RequestStage::Writing)
     }
 
-    pub(crate) fn write_segments(&mut self, slot: usize) -> RequestStep {
-        let is_whole = self.requests.slots[slot]
-            .as_ref()
-            .is_some_and(|running| !running.is_split && running.next_segment == 0);
-        if is_whole {
-            return self.transfer_whole(slot, DiskOperation::Write, RequestStage::Writing);
-        }
-        while let Some(running) = &self.requests.slots[slot]
-            && running.next_segment < running.request.blocks as usize
-            && running.error.is_none()
-        {
-            let segment = running.next_segment;
-            let spec = self.transfer_spec(slot, Some(segment), DiskOperation::Write);
-            let Some(spec) = spec.filter(|_| self.transfers.space() > 0) else {
+    pub(crate) fn write_segments(&mut self, pool: &mut BlockPool) -> RequestStep {
+        while self.next_segment < self.request.blocks as usize && self.error.is_none() {
+            if !self.start_transfer(pool, DiskOperation::Write) {
                 return RequestStep::Blocked;
-            };
-            let Some(mut bounce) = self.bounce_buffers.pop() else {
-                return RequestStep::Blocked;
-            };
-            if let Some(running) = &mut self.requests.slots[slot] {
-                running.next_segment += 1;
-                running.in_flight += 1;
-                if let Some(data) = &running.request.data {
-                    bounce.bytes_mut()[..BLOCK_BYTES].copy_from_slice(block_of(data, segment));
-                }
             }
-            self.transfers.start(spec, Some(bounce), &self.members);
         }
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        if running.in_flight > 0 {
+        if self.in_flight > 0 {
             return RequestStep::Blocked;
         }
-        match running.error.take() {
-            Some(error) => {
-                self.free_request_blocks(slot);
-                self.finish(slot, Err(error))
-            }
-            None => self.set_stage(slot, RequestStage::Mapping),
+        match self.error.take() {
+            Some(error) => self.abort(pool, error),
+            None => self.set_stage(RequestStage::Mapping),
         }
     }
 
     /// Handles a completed transfer of a request.
-    pub(crate) fn on_request_io(
+    pub(crate) fn on_io(
         &mut self,
-        slot: usize,
+        pool: &mut BlockPool,
         segment: Option<usize>,
         completed: CompletedTransfer,
     ) {
         let is_read = completed.spec.operation == DiskOperation::Read;
         match (segment, is_read) {
-            (None, true) => self.on_whole_read(slot, completed),
-            (Some(segment), true) => self.on_segment_read(slot, segment, completed),
+            (None, true) => self.on_whole_read(completed),
+            (Some(segment), true) => self.on_segment_read(pool, segment, completed),
             (_, false) => {
-                let Some(running) = &mut self.requests.slots[slot] else {
-                    return;
-                };
-                running.in_flight -= 1;
+                self.in_flight -= 1;
                 if let Err(error) = completed.result {
-                    running.error = Some(VolumeError::Io(error));
+                    self.error = Some(VolumeError::Io(error));
                 }
                 match segment {
-                    None => running.request.data = completed.buffer,
-                    Some(_) => self.bounce_buffers.extend(completed.buffer),
+                    None => self.request.data = completed.buffer,
+                    Some(_) => pool.bounce_buffers.extend(completed.buffer),
                 }
             }
         }
     }
 
-    fn on_whole_read(&mut self, slot: usize, completed: CompletedTransfer) {
-        let Some(running) = &mut self.requests.slots[slot] else {
+    fn on_whole_read(&mut self, completed: CompletedTransfer) {
+        self.in_flight = 0;
+        self.request.data = completed.buffer;
+        let Some(data) = &self.request.data else {
             return;
         };
-        running.in_flight = 0;
-        running.request.data = completed.buffer;
-        let Some(data) = &running.request.data else {
-            return;
-        };
-        let mut segments = 0..running.request.blocks as usize;
+        let mut segments = 0..self.request.blocks as usize;
         let is_good =
-            |segment: usize| crc32c(block_of(data, segment)) == running.pointers[segment].crc;
+            |segment: usize| crc32c(block_of(data, segment)) == self.pointers[segment].crc;
         if completed.result.is_err() || !segments.all(is_good) {
             // Retry block by block, to find the bad block and try other members.
-            running.is_split = true;
-            running.stage = RequestStage::Resolving;
+            self.is_split = true;
+            self.stage = RequestStage::Resolving;
         }
     }
 
-    fn on_segment_read(&mut self, slot: usize, segment: usize, completed: CompletedTransfer) {
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return;
-        };
-        let pointer = running.pointers[segment];
-        let kind = match (&completed.result, &completed.buffer) {
-            (Ok(()), Some(buffer)) => {
-                let bytes = &buffer.bytes()[..BLOCK_BYTES];
-                if crc32c(bytes) == pointer.crc {
-                    if let Some(data) = &mut running.request.data {
-                        block_mut(data, segment).copy_from_slice(bytes);
-                    }
-                    running.in_flight -= 1;
-                    return self.maybe_repair(slot, segment, completed);
+    fn on_segment_read(
+        &mut self,
+        pool: &mut BlockPool,
+        segment: usize,
+        completed: CompletedTransfer,
+    ) {
+        let pointer = self.pointers[segment];
+        let kind = match completed.verify(pointer.crc) {
+            Ok(bytes) => {
+                if let Some(data) = &mut self.request.data {
+                    block_mut(data, segment).copy_from_slice(bytes);
                 }
-                DamageKind::Data
+                self.in_flight -= 1;
+                return self.maybe_repair(pool, segment, completed);
             }
-            (Ok(()), None) => DamageKind::Data,
-            (Err(error), _) => DamageKind::Unreadable(*error),
+            Err(kind) => kind,
         };
         let member = completed.member;
-        let Err(completed) = self.transfers.fail_over(completed, &self.members) else {
+        let Err(completed) = pool.transfers.fail_over(completed, &pool.members) else {
             return;
         };
-        self.bounce_buffers.extend(completed.buffer);
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return;
-        };
-        running.in_flight -= 1;
+        pool.bounce_buffers.extend(completed.buffer);
+        self.in_flight -= 1;
         match kind {
             DamageKind::Unreadable(error) if !is_medium_error(&error) => {
-                running.error = Some(VolumeError::Io(error));
+                self.error = Some(VolumeError::Io(error));
             }
             _ => {
-                running.suspect = Some(SuspectBlock {
+                self.suspect = Some(SuspectBlock {
                     segment,
                     pointer,
                     member,
@@ -325,42 +253,37 @@ impl Volumes {
     }
 
     /// Read repair: rewrites a block on the first member that failed to supply it, if the map still points to it.
-    fn maybe_repair(&mut self, slot: usize, segment: usize, completed: CompletedTransfer) {
+    fn maybe_repair(&mut self, pool: &mut BlockPool, segment: usize, completed: CompletedTransfer) {
         let first = completed
             .failed_members()
-            .find(|member| self.members.healthy().any(|healthy| healthy == *member));
+            .find(|member| pool.members.healthy().any(|healthy| healthy == *member));
         let Some(buffer) = completed.buffer else {
             return;
         };
         let Some(member) = first else {
-            self.bounce_buffers.push(buffer);
+            pool.bounce_buffers.push(buffer);
             return;
         };
-        let Some(running) = &self.requests.slots[slot] else {
-            self.bounce_buffers.push(buffer);
-            return;
-        };
-        let (pointer, request) = (running.pointers[segment], &running.request);
+        let (pointer, request) = (self.pointers[segment], &self.request);
         let block = request.block + segment as u64;
-        let live = self.live[request.volume.slot].as_mut();
-        let found = live.and_then(|live| {
-            live.counters.damaged += 1;
-            let (root, levels) = (live.tree.root, live.levels);
-            crate::tree::look_up(&mut self.cache, root, levels, block).ok()
-        });
-        if found != Some(pointer) || self.transfers.space() == 0 {
-            self.bounce_buffers.push(buffer);
+        let volume = request.volume.slot;
+        pool.live_mut(volume).counters.damaged += 1;
+        if pool.look_up(volume, block) != Ok(pointer) || pool.transfers.space() == 0 {
+            pool.bounce_buffers.push(buffer);
             return;
         }
-        self.repair(pointer, member, buffer);
-        if let Some(live) = self.requests.slots[slot]
-            .as_ref()
-            .and_then(|running| self.live[running.request.volume.slot].as_mut())
-        {
-            live.counters.repaired += 1;
-        }
+        pool.repair(pointer, member, buffer);
+        pool.live_mut(volume).counters.repaired += 1;
     }
 
+    /// Records data loss and fails the request.
+    pub(crate) fn on_damage(&mut self, pool: &mut BlockPool, damage: VolumeDamage) -> RequestStep {
+        pool.record_damage(self.request.volume.slot, damage);
+        self.abort(pool, VolumeError::Damaged { damage })
+    }
+}
+
+impl BlockPool {
     /// Rewrites a corrupt block on `member`. An extra reference prevents reallocation until the write completes.
     pub(crate) fn repair(&mut self, pointer: BlockPointer, member: usize, buffer: Buffer) {
         self.counts.increment(pointer.block);
@@ -372,14 +295,6 @@ impl Volumes {
     pub(crate) fn on_repaired(&mut self, completed: CompletedTransfer) {
         self.counts.decrement(completed.spec.block);
         self.bounce_buffers.extend(completed.buffer);
-    }
-
-    /// Records data loss and fails the request.
-    pub(crate) fn on_damage(&mut self, slot: usize, damage: VolumeDamage) -> RequestStep {
-        if let Some(running) = &self.requests.slots[slot] {
-            self.record_damage(running.request.volume.slot, damage);
-        }
-        self.finish(slot, Err(VolumeError::Damaged { damage }))
     }
 
     pub(crate) fn record_damage(&mut self, volume: usize, damage: VolumeDamage) {

@@ -91,7 +91,7 @@ impl Volumes {
     pub fn distributed_named(&self, name: &str) -> Option<&DistributedVolume> {
         self.distributed
             .named(name)
-            .filter(|it| !self.table.is_taken(&it.name))
+            .filter(|it| !self.pool.table.is_taken(&it.name))
     }
 
     /// Handles a request completed by the cluster.
@@ -104,6 +104,6 @@ impl Volumes {
 
     /// The pool's random id. Together with a volume's id, it distinguishes that volume from any other of the same name.
     pub fn pool_id(&self) -> Option<u64> {
-        self.table.pool().map(|pool| pool.id)
+        self.pool.table.pool().map(|pool| pool.id)
     }
 }

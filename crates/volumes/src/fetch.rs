@@ -1,6 +1,5 @@
 //! Reads map pages, and handles completed transfers.
 
-use crate::Volumes;
 use crate::cache::BadPage;
 use crate::error::{DamageKind, PoolFailure, VolumeDamage};
 use crate::page::{self, PagePosition};
@@ -8,6 +7,7 @@ use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
 use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::tree::TreeMiss;
 use crate::walk::TreeWalk;
+use crate::{BlockPool, Volumes};
 use rayos_base::disk::DiskOperation::Read;
 use rayos_block::IoPriority;
 
@@ -16,7 +16,7 @@ const SPARE_TRANSFERS: usize = 32;
 /// Maximum read-ahead of a walk, in pages.
 const READ_AHEAD_MAX: usize = 8;
 
-impl Volumes {
+impl BlockPool {
     /// Starts a page read if a transfer slot and a frame are free.
     pub(crate) fn fetch(
         &mut self,
@@ -60,11 +60,13 @@ impl Volumes {
             TreeMiss::InFlight | TreeMiss::Full | TreeMiss::NoSpace => Ok(()),
         }
     }
+}
 
+impl Volumes {
     /// Handles all completed transfers. Returns whether there were any.
     pub(crate) fn poll_transfers(&mut self) -> bool {
         let mut has_progressed = false;
-        while let Some(completed) = self.transfers.next_completed() {
+        while let Some(completed) = self.pool.transfers.next_completed() {
             has_progressed = true;
             self.on_transfer_done(completed);
         }
@@ -72,29 +74,32 @@ impl Volumes {
     }
 
     fn on_transfer_done(&mut self, completed: CompletedTransfer) {
+        let pool = &mut self.pool;
         match completed.spec.purpose {
-            TransferPurpose::Header(member) => self.on_header(member, completed),
-            TransferPurpose::PageIn(frame) => self.on_page_read(frame, completed),
+            TransferPurpose::Header(member) => self.mount.on_header(pool, member, completed),
+            TransferPurpose::PageIn(frame) => pool.on_page_read(frame, completed),
             TransferPurpose::PageOut(frame) => {
-                self.cache.end_writing(frame, completed.buffer);
-                self.on_page_written();
+                pool.cache.end_writing(frame, completed.buffer);
+                pool.on_page_written();
                 if let Err(error) = completed.result {
-                    self.fail(PoolFailure::Disk(error));
+                    pool.fail(PoolFailure::Disk(error));
                 }
             }
             TransferPurpose::Flush => match completed.result {
-                Ok(()) => self.on_flushed(),
-                Err(error) => self.fail(PoolFailure::Disk(error)),
+                Ok(()) => pool.on_flushed(),
+                Err(error) => pool.fail(PoolFailure::Disk(error)),
             },
             TransferPurpose::Request { slot, segment } => {
-                self.on_request_io(slot, segment, completed)
+                self.requests.get_mut(slot).on_io(pool, segment, completed);
             }
-            TransferPurpose::Scrub(job) => self.on_scrubbed(job, completed),
-            TransferPurpose::Repair => self.on_repaired(completed),
+            TransferPurpose::Scrub(job) => self.scrub.on_io(pool, job, completed),
+            TransferPurpose::Repair => pool.on_repaired(completed),
         }
-        self.update_stale_members();
+        pool.update_stale_members();
     }
+}
 
+impl BlockPool {
     fn on_page_read(&mut self, frame: usize, completed: CompletedTransfer) {
         let (pointer, position) = self.cache.expected(frame);
         let bytes = completed

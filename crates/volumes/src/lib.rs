@@ -106,13 +106,14 @@ use members::PoolMembers;
 use mount::MountProgress;
 use objects::Objects;
 use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Ring;
 use rayos_base::limits::VOLUMES_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, SubmitIo};
 use reaper::Reaper;
 use ref_counts::RefCounts;
 use requests::VolumeRequests;
-use scrub::Scrub;
+use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
 
 /// Longest delay before a commit if no caller requests one.
@@ -120,8 +121,24 @@ pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
 
+/// A pool and the state machines that work on it.
 pub struct Volumes {
     pub distributed: DistributedVolumes,
+    pool: BlockPool,
+    mount: MountProgress,
+    changes: ChangeQueue,
+    requests: VolumeRequests,
+    scrub: Scrub,
+    objects: Objects,
+    commands: VolumeCommands,
+    /// Whether the lost pages have been reported in the kernel log.
+    is_loss_logged: bool,
+    /// Whether work remains that needs another step immediately.
+    has_more_work: bool,
+}
+
+/// The transactional store: blocks, maps and the table. It knows nothing of the state machines in [`Volumes`].
+struct BlockPool {
     phase: Phase,
     table: VolumeTable,
     members: PoolMembers,
@@ -132,27 +149,20 @@ pub struct Volumes {
     open: OpenTransaction,
     commit: CommittingTransaction,
     reaper: Reaper,
-    changes: ChangeQueue,
-    requests: VolumeRequests,
-    scrub: Scrub,
-    objects: Objects,
-    commands: VolumeCommands,
     bounce_buffers: Vec<Buffer>,
     /// Number of trees with a lost page. The pool is read-only while this is non-zero.
     lost_pages: u64,
-    /// Whether the lost pages have been reported in the kernel log.
-    is_loss_logged: bool,
+    lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
     is_unmounting: bool,
     now: Instant,
-    /// Whether work remains that needs another step immediately.
-    has_more_work: bool,
 }
 
+#[derive(PartialEq)]
 enum Phase {
     Unmounted,
-    Mounting(Box<MountProgress>),
+    Mounting,
     Ready,
     Failed(PoolFailure),
 }
@@ -167,8 +177,7 @@ impl Volumes {
     /// Creates an instance with no pool mounted.
     #[inline(never)]
     pub(crate) fn new() -> Self {
-        Self {
-            distributed: DistributedVolumes::default(),
+        let pool = BlockPool {
             phase: Phase::Unmounted,
             table: VolumeTable::new(),
             members: PoolMembers::new(),
@@ -179,40 +188,51 @@ impl Volumes {
             open: OpenTransaction::new(),
             commit: CommittingTransaction::new(),
             reaper: Reaper::default(),
+            bounce_buffers: Vec::new(),
+            lost_pages: 0,
+            lost_blocks: Ring::new(),
+            needs_recount: false,
+            is_unmounting: false,
+            now: Instant::ZERO,
+        };
+        Self {
+            distributed: DistributedVolumes::default(),
+            pool,
+            mount: MountProgress::default(),
             changes: ChangeQueue::default(),
             requests: VolumeRequests::new(),
             scrub: Scrub::new(),
             objects: Objects::default(),
             commands: VolumeCommands::new(),
-            bounce_buffers: Vec::new(),
-            lost_pages: 0,
             is_loss_logged: false,
-            needs_recount: false,
-            is_unmounting: false,
-            now: Instant::ZERO,
             has_more_work: false,
         }
     }
 
     /// Handles a completed disk request.
     pub fn on_done(&mut self, done: IoDone) {
-        self.transfers.on_done(done, &mut self.members);
+        self.pool.transfers.on_done(done, &mut self.pool.members);
     }
 
     /// Advances all state machines as far as possible.
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo, journal: &mut dyn Journal) {
-        self.now = now;
+        self.pool.now = now;
         self.has_more_work = false;
         for _ in 0..PASSES_MAX {
             let mut has_progressed = self.poll_transfers() | self.poll_internal_requests();
-            has_progressed |= match &self.phase {
+            has_progressed |= match &self.pool.phase {
                 Phase::Unmounted => false,
-                Phase::Mounting(_) => self.advance_mount(),
+                Phase::Mounting => self.mount.advance(&mut self.pool, &mut self.scrub),
                 Phase::Ready => self.work(io, journal),
-                Phase::Failed(_) => self.fail_pending() | self.maybe_drop_failed_pool(),
+                Phase::Failed(failure) => {
+                    let error = VolumeError::PoolFailed(*failure);
+                    self.changes.fail_all(&error)
+                        | self.requests.fail_next(&mut self.pool, error)
+                        | self.maybe_drop_failed_pool()
+                }
             };
             has_progressed |= self.advance_commands();
-            has_progressed |= self.transfers.pump(now, &mut self.members, io);
+            has_progressed |= self.pool.transfers.pump(now, &mut self.pool.members, io);
             if !has_progressed {
                 return;
             }
@@ -221,13 +241,26 @@ impl Volumes {
     }
 
     fn work(&mut self, io: &mut dyn SubmitIo, journal: &mut dyn Journal) -> bool {
-        let mut has_progressed = self.advance_commit(journal);
-        has_progressed |= self.maybe_seal();
-        has_progressed |= self.serve(io);
-        has_progressed |= self.reap();
-        has_progressed |= self.advance_scrub();
-        self.purge_deleted();
+        let (pool, changes, objects) = (&mut self.pool, &mut self.changes, &self.objects);
+        let durable = pool.commit.durable;
+        let mut has_progressed = pool.advance_commit(journal);
+        if pool.commit.durable != durable {
+            changes.on_durable(pool);
+        }
+        if pool.commit.is_idle() && (pool.is_commit_due() || changes.has_ready(pool, objects)) {
+            pool.seal(|pool| changes.apply(pool, objects, &self.distributed));
+            self.scrub.maybe_pin_root(pool);
+            has_progressed = true;
+        }
+        has_progressed |= self.requests.serve(pool, io);
+        has_progressed |= pool.reap();
+        has_progressed |= self.scrub.advance(pool, !self.requests.is_empty());
+        pool.purge_deleted();
         has_progressed | self.maybe_recount() | self.maybe_finish_unmount()
+    }
+
+    fn has_ready_changes(&self) -> bool {
+        self.changes.has_ready(&self.pool, &self.objects)
     }
 
     /// Handles completed internal requests. Returns whether there were any.
@@ -246,41 +279,38 @@ impl Volumes {
 
     /// Whether everything is durable and no I/O is in flight.
     fn is_quiescent(&self) -> bool {
-        let is_idle = self.commit.is_idle()
-            && self.reaper.is_idle()
-            && self.scrub.is_idle()
-            && self.transfers.is_idle();
-        is_idle && !self.open.has_changes() && !self.has_ready_changes()
+        let is_idle = self.pool.is_idle() && self.scrub.is_idle() && self.pool.transfers.is_idle();
+        is_idle && !self.has_ready_changes()
     }
 
     /// Requests a commit of the open transaction.
     pub fn flush(&mut self) {
-        self.open.is_commit_requested = true;
+        self.pool.open.is_commit_requested = true;
     }
 
     /// Whether all writes so far are durable.
     pub fn is_durable(&self) -> bool {
-        let is_committed = self.commit.is_idle() && !self.open.has_changes();
+        let is_committed = self.pool.commit.is_idle() && !self.pool.open.has_changes();
         !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
     }
 
     fn maybe_recount(&mut self) -> bool {
-        let is_due = self.needs_recount && self.is_quiescent();
+        let is_due = self.pool.needs_recount && self.is_quiescent();
         if is_due {
-            self.needs_recount = false;
-            self.recount();
+            self.pool.needs_recount = false;
+            self.mount.recount(&mut self.pool);
         }
         is_due
     }
 
     /// Stops accepting requests, commits, then drops the pool's state.
     pub fn unmount(&mut self) {
-        self.is_unmounting = true;
-        self.open.is_commit_requested = true;
+        self.pool.is_unmounting = true;
+        self.pool.open.is_commit_requested = true;
     }
 
     fn maybe_finish_unmount(&mut self) -> bool {
-        let is_due = self.is_unmounting && self.is_quiescent() && self.requests.is_empty();
+        let is_due = self.pool.is_unmounting && self.is_quiescent() && self.requests.is_empty();
         if is_due {
             self.drop_pool();
         }
@@ -290,8 +320,8 @@ impl Volumes {
     /// Fails all waiting requests and drops the pool, after its disk was removed or reformatted.
     pub fn force_unmount(&mut self) {
         if self.is_mounted() {
-            self.is_unmounting = true;
-            self.phase = Phase::Failed(PoolFailure::NoMember);
+            self.pool.is_unmounting = true;
+            self.pool.phase = Phase::Failed(PoolFailure::NoMember);
         } else {
             // The table may already have been replayed from a journal.
             self.drop_pool();
@@ -299,7 +329,8 @@ impl Volumes {
     }
 
     fn maybe_drop_failed_pool(&mut self) -> bool {
-        let is_due = self.is_unmounting && self.transfers.is_idle() && self.requests.is_empty();
+        let is_due =
+            self.pool.is_unmounting && self.pool.transfers.is_idle() && self.requests.is_empty();
         if is_due {
             self.drop_pool();
         }
@@ -307,6 +338,67 @@ impl Volumes {
     }
 
     fn drop_pool(&mut self) {
+        self.pool.reset();
+        self.scrub = Scrub::new();
+    }
+
+    pub const fn is_mounted(&self) -> bool {
+        !matches!(self.pool.phase, Phase::Unmounted)
+    }
+
+    pub const fn is_mounting(&self) -> bool {
+        matches!(self.pool.phase, Phase::Mounting)
+    }
+
+    pub const fn is_ready(&self) -> bool {
+        matches!(self.pool.phase, Phase::Ready)
+    }
+
+    /// Time of the next step if no event occurs.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        if self.has_more_work {
+            return Some(self.pool.now);
+        }
+        let is_ready = self.is_ready();
+        let can_seal = is_ready && self.pool.commit.is_idle();
+        let deadlines = [
+            self.pool.transfers.next_deadline(),
+            self.pool.open.next_deadline().filter(|_| can_seal),
+            self.requests.ready_at.filter(|_| is_ready),
+            self.scrub
+                .next_deadline(&self.pool, !self.requests.is_empty()),
+            self.commands.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// The size of a volume in blocks.
+    pub fn blocks_of(&self, volume: VolumeId) -> Option<u64> {
+        let local = self.pool.live_of(volume).map(|live| live.blocks);
+        local.or_else(|| Some(self.distributed.get(volume)?.blocks))
+    }
+
+    pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
+        self.pool.check_ready()?;
+        let (slot, id) = match (
+            self.pool.table.volume_named(name),
+            self.distributed_named(name),
+        ) {
+            (Ok((slot, row)), _) => (slot, row.id),
+            (_, Some(volume)) => (distributed::SLOT, volume.id),
+            (Err(error), None) => return Err(error),
+        };
+        Ok(VolumeId { slot, id })
+    }
+}
+
+impl BlockPool {
+    /// Whether there is nothing to commit or to reap.
+    fn is_idle(&self) -> bool {
+        self.commit.is_idle() && self.reaper.is_idle() && !self.open.has_changes()
+    }
+
+    fn reset(&mut self) {
         self.is_unmounting = false;
         self.needs_recount = false;
         self.phase = Phase::Unmounted;
@@ -314,37 +406,8 @@ impl Volumes {
         self.cache.clear();
         self.open.reset();
         self.commit.reset(0);
-        self.scrub.reset();
+        self.lost_blocks = Ring::new();
         self.live.iter_mut().for_each(|live| *live = None);
-    }
-
-    pub const fn is_mounted(&self) -> bool {
-        !matches!(self.phase, Phase::Unmounted)
-    }
-
-    pub const fn is_mounting(&self) -> bool {
-        matches!(self.phase, Phase::Mounting(_))
-    }
-
-    pub const fn is_ready(&self) -> bool {
-        matches!(self.phase, Phase::Ready)
-    }
-
-    /// Time of the next step if no event occurs.
-    pub fn next_deadline(&self) -> Option<Instant> {
-        if self.has_more_work {
-            return Some(self.now);
-        }
-        let is_ready = self.is_ready();
-        let can_seal = is_ready && self.commit.is_idle();
-        let deadlines = [
-            self.transfers.next_deadline(),
-            self.open.next_deadline().filter(|_| can_seal),
-            self.requests.next_deadline().filter(|_| is_ready),
-            self.scrub_deadline().filter(|_| self.is_foreground_idle()),
-            self.command_deadline(),
-        ];
-        deadlines.into_iter().flatten().min()
     }
 
     /// Returns an error unless the pool accepts requests.
@@ -352,7 +415,7 @@ impl Volumes {
         match &self.phase {
             Phase::Ready if self.is_unmounting => Err(VolumeError::NotMounted),
             Phase::Unmounted => Err(VolumeError::NotMounted),
-            Phase::Mounting(_) => Err(VolumeError::Mounting),
+            Phase::Mounting => Err(VolumeError::Mounting),
             Phase::Ready => Ok(()),
             Phase::Failed(failure) => Err(VolumeError::PoolFailed(*failure)),
         }
@@ -363,32 +426,16 @@ impl Volumes {
             self.phase = Phase::Failed(failure);
         }
     }
-
-    /// The size of a volume in blocks.
-    pub fn blocks_of(&self, volume: VolumeId) -> Option<u64> {
-        let local = self.live_of(volume).map(|live| live.blocks);
-        local.or_else(|| Some(self.distributed.get(volume)?.blocks))
-    }
-
-    pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
-        self.check_ready()?;
-        let (slot, id) = match (self.table.volume_named(name), self.distributed_named(name)) {
-            (Ok((slot, row)), _) => (slot, row.id),
-            (_, Some(volume)) => (distributed::SLOT, volume.id),
-            (Err(error), None) => return Err(error),
-        };
-        Ok(VolumeId { slot, id })
-    }
 }
 
 #[cfg(test)]
 impl Volumes {
     /// Returns all buffers, for reuse by the next instance.
     fn into_buffers(mut self) -> Vec<Buffer> {
-        let mut buffers = core::mem::take(&mut self.bounce_buffers);
-        buffers.extend(self.cache.into_buffers());
-        buffers.extend(self.counts.into_buffers());
-        buffers.extend(self.transfers.into_buffers());
+        let mut buffers = core::mem::take(&mut self.pool.bounce_buffers);
+        buffers.extend(self.pool.cache.into_buffers());
+        buffers.extend(self.pool.counts.into_buffers());
+        buffers.extend(self.pool.transfers.into_buffers());
         let requests = self.requests.slots.iter_mut().flatten();
         buffers.extend(requests.filter_map(|running| running.request.data.take()));
         while let Some(done) = self

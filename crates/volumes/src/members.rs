@@ -95,6 +95,10 @@ impl PoolMembers {
         self.in_state(&[MemberState::Healthy, MemberState::Resyncing])
     }
 
+    pub(crate) fn first_stale(&self) -> Option<usize> {
+        self.in_state(&[MemberState::Stale]).next()
+    }
+
     /// Maps a member's block to a disk and sector.
     pub(crate) fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member).region?;

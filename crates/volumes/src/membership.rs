@@ -9,50 +9,53 @@ use crate::pointer::BLOCK_SECTORS;
 use crate::row::{PoolRow, RowError};
 use crate::state::VolumeEvent;
 use crate::table::VolumeTable;
-use crate::{Phase, Volumes};
+use crate::{BlockPool, Phase, Volumes};
 use rayos_base::limits::VOLUME_REPLICAS_MAX;
 
 impl Volumes {
     /// Swaps in a table that the caller replayed from the journal. Call before `mount`.
     pub fn take_table(&mut self, table: &mut VolumeTable) {
-        core::mem::swap(&mut self.table, table);
+        core::mem::swap(&mut self.pool.table, table);
     }
 
     /// Fails the pool because its journal cannot be parsed.
     pub fn fail_replay(&mut self, error: RowError) {
-        self.fail(PoolFailure::Row(error));
+        self.pool.fail(PoolFailure::Row(error));
     }
 
     /// The pool's row in the table.
     pub const fn pool(&self) -> Option<&PoolRow> {
-        self.table.pool()
+        self.pool.table.pool()
     }
 
     /// Assigns a disk a member index: its previous one, that of a missing member, or a new one. The resync starts once
     /// no other walk is running.
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
-        self.check_ready()?;
-        let pool = self.table.pool().ok_or(VolumeError::NotMounted)?;
+        self.pool.check_ready()?;
+        let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;
         if location.region.sectors / BLOCK_SECTORS < u64::from(pool.blocks) {
             return Err(VolumeError::DiskTooSmall);
         }
         let own = pool.disks.iter().position(|disk| *disk == location.journal);
-        let is_free = |member: &usize| self.members.get(*member).region.is_none();
+        let is_free = |member: &usize| self.pool.members.get(*member).region.is_none();
         let mut free = (0..VOLUME_REPLICAS_MAX).filter(is_free);
         let member = match own {
             Some(own) => free.find(|member| *member == own),
             None => free.next(),
         };
         let member = member.ok_or(VolumeError::TooManyDisks)?;
-        self.table.add_member(member, location.journal);
-        self.members
+        self.pool.table.add_member(member, location.journal);
+        self.pool
+            .members
             .set(member, location.region, MemberState::Stale);
-        self.open.touch_pool(self.now);
-        self.become_degraded();
-        self.request_resync();
+        self.pool.open.touch_pool(self.pool.now);
+        self.pool.become_degraded();
+        self.scrub.request_resync(&self.pool);
         Ok(member)
     }
+}
 
+impl BlockPool {
     /// Removes the members in the bitmask `lost`, whose journal copies are gone.
     pub(crate) fn drop_members(&mut self, lost: u8) {
         for member in (0..VOLUME_REPLICAS_MAX).filter(|member| lost >> member & 1 != 0) {

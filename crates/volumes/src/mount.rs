@@ -8,13 +8,13 @@ use crate::objects::DIRECTORY_READ_BLOCKS;
 use crate::pointer::BLOCK_BYTES;
 use crate::pointer::BLOCK_SECTORS;
 use crate::ref_counts::CHUNK_BYTES;
-use crate::row::{PoolRow, RowError};
+use crate::row::PoolRow;
+use crate::scrub::Scrub;
 use crate::state::{VolumeEvent, VolumeState};
 use crate::table::{TreeRoot, VolumeTable};
 use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};
-use crate::{Phase, Volumes};
-use alloc::boxed::Box;
+use crate::{BlockPool, Phase, Volumes};
 use rayos_base::disk::DiskOperation;
 use rayos_base::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use rayos_base::time::Instant;
@@ -37,6 +37,7 @@ pub struct MemberLocation {
 /// The available members, by member index.
 pub type MemberLocations = [Option<MemberLocation>; VOLUME_REPLICAS_MAX];
 
+#[derive(Default)]
 pub(crate) struct MountProgress {
     stage: Stage,
     headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX],
@@ -46,23 +47,15 @@ pub(crate) struct MountProgress {
     walk: TreeWalk,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Stage {
+    #[default]
     Reading,
     Writing,
     Counting,
 }
 
 impl Volumes {
-    /// Replays a journal record. Call in log order, before `mount`.
-    pub fn replay(&mut self, record: &[u8]) -> Result<(), RowError> {
-        let result = self.table.replay(record);
-        if let Err(error) = result {
-            self.fail(PoolFailure::Row(error));
-        }
-        result
-    }
-
     /// Starts mounting the replayed pool. If there is none, creates one with id `new_id`.
     pub fn mount(
         &mut self,
@@ -71,15 +64,15 @@ impl Volumes {
         new_id: u64,
         memory: &mut dyn IoMemory,
     ) -> Result<(), VolumeError> {
-        match &self.phase {
+        match &self.pool.phase {
             Phase::Unmounted => {}
             Phase::Failed(failure) => return Err(VolumeError::PoolFailed(*failure)),
-            Phase::Mounting(_) | Phase::Ready => return Err(VolumeError::Mounting),
+            Phase::Mounting | Phase::Ready => return Err(VolumeError::Mounting),
         }
-        self.now = now;
+        self.pool.now = now;
         let result = self.begin_mount(locations, new_id, memory);
         if let Err(failure) = result {
-            self.fail(failure);
+            self.pool.fail(failure);
             return Err(VolumeError::PoolFailed(failure));
         }
         Ok(())
@@ -100,44 +93,59 @@ impl Volumes {
             .filter(|blocks| *blocks >= BLOCKS_MIN)
             .ok_or(PoolFailure::NoMember)?;
         self.allocate_buffers(memory)?;
+        let pool = &mut self.pool;
         let usable = found.min(VOLUME_POOL_BLOCKS_MAX as u64) as u32;
-        let wanted = self.table.pool().map_or(usable, |pool| pool.blocks);
+        let wanted = pool.table.pool().map_or(usable, |row| row.blocks);
         if u64::from(wanted) > found {
             return Err(PoolFailure::WrongPool);
         }
-        let counted = self
+        let counted = pool
             .counts
             .init(wanted, &mut || memory.take_buffer(CHUNK_BYTES));
-        match self.table.pool() {
-            Some(pool) if counted < pool.blocks => return Err(PoolFailure::Memory),
+        match pool.table.pool() {
+            Some(row) if counted < row.blocks => return Err(PoolFailure::Memory),
             None if u64::from(counted) < BLOCKS_MIN => return Err(PoolFailure::Memory),
             _ => {}
         }
-        self.members = PoolMembers::new();
+        pool.members = PoolMembers::new();
         for (member, location) in locations.iter().enumerate() {
             if let Some(location) = location {
-                self.members
+                pool.members
                     .set(member, location.region, MemberState::Healthy);
             }
         }
-        if self.table.pool().is_none() {
-            self.create_pool(new_id, locations)?;
+        if pool.table.pool().is_none() {
+            pool.create_pool(new_id, locations)?;
         }
-        self.phase = Phase::Mounting(Box::new(MountProgress {
-            stage: Stage::Reading,
-            headers: [None; VOLUME_REPLICAS_MAX],
-            waiting: 0,
-            root: 0,
-            walk: TreeWalk::default(),
-        }));
+        pool.phase = Phase::Mounting;
+        self.mount = MountProgress::default();
         for (member, location) in locations.iter().enumerate() {
             if location.is_some() {
-                self.begin_header(member, DiskOperation::Read);
+                self.mount.waiting += usize::from(pool.begin_header(member, DiskOperation::Read));
             }
         }
         Ok(())
     }
 
+    fn allocate_buffers(&mut self, memory: &mut dyn IoMemory) -> Result<(), PoolFailure> {
+        let mut take = |bytes| memory.take_buffer(bytes).ok_or(PoolFailure::Memory);
+        while !self.pool.cache.is_complete() {
+            self.pool.cache.add(take(BLOCK_BYTES)?);
+        }
+        if self.objects.needs_memory() {
+            self.objects.buffer = Some(take(DIRECTORY_READ_BLOCKS * BLOCK_BYTES)?);
+        }
+        while self.commands.needs_memory() {
+            self.commands.add_buffer(take(BLOCK_BYTES)?);
+        }
+        while self.pool.bounce_buffers.len() < VOLUME_BOUNCES {
+            self.pool.bounce_buffers.push(take(BLOCK_BYTES)?);
+        }
+        Ok(())
+    }
+}
+
+impl BlockPool {
     fn create_pool(&mut self, id: u64, locations: &MemberLocations) -> Result<(), PoolFailure> {
         let members = locations.iter().flatten().count();
         let pool = PoolRow {
@@ -155,29 +163,10 @@ impl Volumes {
         Ok(())
     }
 
-    fn allocate_buffers(&mut self, memory: &mut dyn IoMemory) -> Result<(), PoolFailure> {
-        while !self.cache.is_complete() {
-            self.cache
-                .add(memory.take_buffer(BLOCK_BYTES).ok_or(PoolFailure::Memory)?);
-        }
-        if self.objects.needs_memory() {
-            let buffer = memory.take_buffer(DIRECTORY_READ_BLOCKS * BLOCK_BYTES);
-            self.objects.set_buffer(buffer.ok_or(PoolFailure::Memory)?);
-        }
-        while self.commands.needs_memory() {
-            let buffer = memory.take_buffer(BLOCK_BYTES);
-            self.commands.add_buffer(buffer.ok_or(PoolFailure::Memory)?);
-        }
-        while self.bounce_buffers.len() < VOLUME_BOUNCES {
-            self.bounce_buffers
-                .push(memory.take_buffer(BLOCK_BYTES).ok_or(PoolFailure::Memory)?);
-        }
-        Ok(())
-    }
-
-    pub(crate) fn begin_header(&mut self, member: usize, operation: DiskOperation) {
+    /// Reads or writes a member's header. Returns `false` if there is no buffer.
+    pub(crate) fn begin_header(&mut self, member: usize, operation: DiskOperation) -> bool {
         let Some(mut buffer) = self.bounce_buffers.pop() else {
-            return;
+            return false;
         };
         if let (DiskOperation::Write, Some(pool)) = (operation, self.table.pool()) {
             let header = MemberHeader {
@@ -188,69 +177,67 @@ impl Volumes {
             };
             header.emit(buffer.bytes_mut());
         }
-        if let Phase::Mounting(mounting) = &mut self.phase {
-            mounting.waiting += 1;
-        }
         let spec = TransferPurpose::Header(member).spec(operation, 0, IoPriority::URGENT);
         self.transfers.start_on(spec, Some(buffer), member);
+        true
     }
+}
 
-    pub(crate) fn on_header(&mut self, member: usize, completed: CompletedTransfer) {
-        if let Phase::Mounting(mounting) = &mut self.phase {
-            mounting.waiting -= 1;
+impl MountProgress {
+    pub(crate) fn on_header(
+        &mut self,
+        pool: &mut BlockPool,
+        member: usize,
+        completed: CompletedTransfer,
+    ) {
+        if pool.phase == Phase::Mounting {
+            self.waiting -= 1;
             let bytes = completed.buffer.as_ref().map(|buffer| buffer.bytes());
-            match (completed.result, mounting.stage) {
+            match (completed.result, self.stage) {
                 (Ok(()), Stage::Reading) => {
-                    mounting.headers[member] = bytes.and_then(MemberHeader::parse);
+                    self.headers[member] = bytes.and_then(MemberHeader::parse);
                 }
                 (Ok(()), _) => {}
-                (Err(_), _) => self.members.set_state(member, MemberState::Stale),
+                (Err(_), _) => pool.members.set_state(member, MemberState::Stale),
             }
         }
-        self.bounce_buffers.extend(completed.buffer);
+        pool.bounce_buffers.extend(completed.buffer);
     }
 
-    pub(crate) fn advance_mount(&mut self) -> bool {
-        let Phase::Mounting(mounting) = &mut self.phase else {
-            return false;
-        };
-        match mounting.stage {
-            Stage::Reading | Stage::Writing if mounting.waiting > 0 => false,
+    pub(crate) fn advance(&mut self, pool: &mut BlockPool, scrub: &mut Scrub) -> bool {
+        match self.stage {
+            Stage::Reading | Stage::Writing if self.waiting > 0 => false,
             Stage::Reading => {
-                let headers = mounting.headers;
-                mounting.stage = Stage::Writing;
-                match self.validate_members(headers) {
-                    Ok(()) => self.write_headers(headers),
-                    Err(failure) => self.fail(failure),
+                self.stage = Stage::Writing;
+                match self.validate_members(pool) {
+                    Ok(()) if pool.members.healthy().count() == 0 => {
+                        pool.fail(PoolFailure::NoMember)
+                    }
+                    Ok(()) => self.write_headers(pool),
+                    Err(failure) => pool.fail(failure),
                 }
                 true
             }
             Stage::Writing => {
-                mounting.stage = Stage::Counting;
-                self.begin_counting();
+                self.stage = Stage::Counting;
+                pool.begin_counting();
+                *scrub = Scrub::new();
                 true
             }
-            Stage::Counting => self.advance_counting(),
+            Stage::Counting => self.advance_counting(pool, scrub),
         }
     }
 
     /// Checks the headers, and marks members that cannot be trusted as stale.
-    fn validate_members(
-        &mut self,
-        headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX],
-    ) -> Result<(), PoolFailure> {
-        let pool = self.table.pool().cloned().ok_or(PoolFailure::NoMember)?;
-        if self.table.generation() == 0 {
+    fn validate_members(&mut self, pool: &mut BlockPool) -> Result<(), PoolFailure> {
+        let headers = &self.headers;
+        let row = pool.table.pool().cloned().ok_or(PoolFailure::NoMember)?;
+        if pool.table.generation() == 0 {
             // Nothing has been committed yet, so any headers belong to an earlier pool.
-            return self
-                .members
-                .healthy()
-                .next()
-                .map(drop)
-                .ok_or(PoolFailure::NoMember);
+            return Ok(());
         }
         let is_ours = |header: &MemberHeader| {
-            header.pool == pool.id && header.blocks == pool.blocks && header.member < pool.members
+            header.pool == row.id && header.blocks == row.blocks && header.member < row.members
         };
         if headers.iter().flatten().count() > 0 && !headers.iter().flatten().any(is_ours) {
             return Err(PoolFailure::WrongPool);
@@ -260,39 +247,103 @@ impl Volumes {
                 .as_ref()
                 .is_some_and(|header| is_ours(header) && usize::from(header.member) == index);
             // A sole disk is trusted even with a damaged header: its maps are verified anyway.
-            let is_trusted = is_expected || pool.members == 1;
-            let is_stale = pool.stale >> index & 1 != 0;
-            if self.members.state(index) == MemberState::Healthy && (is_stale || !is_trusted) {
-                self.members.set_state(index, MemberState::Stale);
+            let is_trusted = is_expected || row.members == 1;
+            let is_stale = row.stale >> index & 1 != 0;
+            if pool.members.state(index) == MemberState::Healthy && (is_stale || !is_trusted) {
+                pool.members.set_state(index, MemberState::Stale);
             }
         }
-        self.members
-            .healthy()
-            .next()
-            .map(drop)
-            .ok_or(PoolFailure::NoMember)
+        Ok(())
     }
 
     /// Rewrites missing or damaged headers.
-    fn write_headers(&mut self, headers: [Option<MemberHeader>; VOLUME_REPLICAS_MAX]) {
-        let pool = self.table.pool().map(|pool| pool.id);
+    fn write_headers(&mut self, pool: &mut BlockPool) {
+        let (headers, id) = (self.headers, pool.table.pool().map(|row| row.id));
         for member in 0..VOLUME_REPLICAS_MAX {
             let is_written = headers
                 .iter()
                 .flatten()
-                .any(|header| usize::from(header.member) == member && Some(header.pool) == pool);
-            if !is_written && self.members.healthy().any(|healthy| healthy == member) {
-                self.begin_header(member, DiskOperation::Write);
+                .any(|header| usize::from(header.member) == member && Some(header.pool) == id);
+            if !is_written && pool.members.healthy().any(|healthy| healthy == member) {
+                self.waiting += usize::from(pool.begin_header(member, DiskOperation::Write));
             }
         }
     }
 
+    /// Runs one step of reference counting. Returns whether more can be done immediately.
+    fn advance_counting(&mut self, pool: &mut BlockPool, scrub: &mut Scrub) -> bool {
+        for _ in 0..ENTRIES_PER_STEP {
+            if self.walk.is_done() {
+                let Some(root) = TreeRoot::at(self.root) else {
+                    pool.end_mount();
+                    scrub.request_resync(pool);
+                    return true;
+                };
+                self.root += 1;
+                enter_root(&mut self.walk, &pool.table, root, &mut pool.counts);
+                continue;
+            }
+            match self.walk.next(&mut pool.cache) {
+                Ok(TreeItem::Data(pointer, _)) => drop(pool.counts.increment(pointer.block)),
+                Ok(TreeItem::Page(pointer, position)) => {
+                    if pool.counts.increment(pointer.block) == 1 {
+                        self.walk.enter(pointer, position);
+                    }
+                }
+                Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
+                Err(miss) => match pool.fetch_for(&self.walk, miss, IoPriority::DEFAULT) {
+                    Ok(()) => return false,
+                    Err((position, bad)) => match bad.transient_error() {
+                        Some(error) => {
+                            pool.fail(PoolFailure::Disk(error));
+                            return false;
+                        }
+                        None => self.on_lost_page(pool, position, bad),
+                    },
+                },
+            }
+        }
+        true
+    }
+
+    fn on_lost_page(
+        &mut self,
+        pool: &mut BlockPool,
+        position: crate::page::PagePosition,
+        bad: crate::cache::BadPage,
+    ) {
+        pool.lost_pages += 1;
+        let root = TreeRoot::at(self.root - 1);
+        let at = self.walk.leave().map_or(0, |(pointer, _)| pointer.block);
+        let damage = pool.damage(position.first, at, bad.member, bad.kind);
+        if let Some(TreeRoot::Volume(slot)) = root
+            && let Some(live) = &mut pool.live[slot]
+        {
+            live.transition(VolumeEvent::Damage);
+            live.is_damaged = true;
+            live.last_damage = Some(damage);
+        }
+    }
+
+    /// Rebuilds the reference counts after a deletion that may have removed the lost map pages.
+    pub(crate) fn recount(&mut self, pool: &mut BlockPool) {
+        let blocks = pool.counts.blocks();
+        pool.counts.init(blocks, &mut || None);
+        pool.phase = Phase::Mounting;
+        *self = Self {
+            stage: Stage::Writing,
+            ..Self::default()
+        };
+    }
+}
+
+impl BlockPool {
     fn begin_counting(&mut self) {
         let generation = self.table.generation();
         self.open.generation = generation + 1;
         self.commit.reset(generation);
         self.reaper.reset();
-        self.scrub.reset();
+        self.lost_blocks = Default::default();
         self.cache.clear_errors();
         self.lost_pages = 0;
         for slot in 0..self.live.len() {
@@ -301,64 +352,6 @@ impl Volumes {
             if !self.live[slot].as_ref().is_some_and(is_known) {
                 self.live[slot] = row.map(|row| LiveVolume::new(row, VolumeState::Initializing));
             }
-        }
-    }
-
-    /// Runs one step of reference counting. Returns whether more can be done immediately.
-    fn advance_counting(&mut self) -> bool {
-        for _ in 0..ENTRIES_PER_STEP {
-            let Phase::Mounting(mounting) = &mut self.phase else {
-                return false;
-            };
-            if mounting.walk.is_done() {
-                let Some(root) = TreeRoot::at(mounting.root) else {
-                    self.end_mount();
-                    return true;
-                };
-                mounting.root += 1;
-                enter_root(&mut mounting.walk, &self.table, root, &mut self.counts);
-                continue;
-            }
-            match mounting.walk.next(&mut self.cache) {
-                Ok(TreeItem::Data(pointer, _)) => drop(self.counts.increment(pointer.block)),
-                Ok(TreeItem::Page(pointer, position)) => {
-                    if self.counts.increment(pointer.block) == 1 {
-                        mounting.walk.enter(pointer, position);
-                    }
-                }
-                Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
-                Err(miss) => {
-                    let walk = mounting.walk.clone();
-                    match self.fetch_for(&walk, miss, IoPriority::DEFAULT) {
-                        Ok(()) => return false,
-                        Err((position, bad)) => match bad.transient_error() {
-                            Some(error) => self.fail(PoolFailure::Disk(error)),
-                            None => self.on_lost_page(position, bad),
-                        },
-                    }
-                }
-            }
-        }
-        true
-    }
-
-    fn on_lost_page(&mut self, position: crate::page::PagePosition, bad: crate::cache::BadPage) {
-        self.lost_pages += 1;
-        let Phase::Mounting(mounting) = &mut self.phase else {
-            return;
-        };
-        let root = TreeRoot::at(mounting.root - 1);
-        let at = mounting
-            .walk
-            .leave()
-            .map_or(0, |(pointer, _)| pointer.block);
-        let damage = self.damage(position.first, at, bad.member, bad.kind);
-        if let Some(TreeRoot::Volume(slot)) = root
-            && let Some(live) = &mut self.live[slot]
-        {
-            live.transition(VolumeEvent::Damage);
-            live.is_damaged = true;
-            live.last_damage = Some(damage);
         }
     }
 
@@ -372,20 +365,6 @@ impl Volumes {
             live.transition(event);
         }
         self.phase = Phase::Ready;
-        self.request_resync();
-    }
-
-    /// Rebuilds the reference counts after a deletion that may have removed the lost map pages.
-    pub(crate) fn recount(&mut self) {
-        let blocks = self.counts.blocks();
-        self.counts.init(blocks, &mut || None);
-        self.phase = Phase::Mounting(Box::new(MountProgress {
-            stage: Stage::Writing,
-            headers: [None; VOLUME_REPLICAS_MAX],
-            waiting: 0,
-            root: 0,
-            walk: TreeWalk::default(),
-        }));
     }
 
     /// Bitmask of failed members that the table does not yet record as stale.

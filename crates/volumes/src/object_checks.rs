@@ -17,9 +17,9 @@ impl Volumes {
         operation: &KeyOperation,
         data: Option<&Buffer>,
     ) -> Result<(), VolumeError> {
-        let live = self.live_of(volume).ok_or(VolumeError::NoVolume)?;
+        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
         // A directory block read before the restore would overwrite the restored one.
-        if self.is_restore_waiting(&live.name) {
+        if self.changes.is_restore_waiting(&live.name) {
             return Err(VolumeError::Busy);
         }
         if !live.kind.has_keys() {

@@ -4,7 +4,6 @@
 //! Invariant: a directory entry is written after its value is mapped, and the old value is discarded after that, so a
 //! power cut leaves either the old value or the new one.
 
-use crate::Volumes;
 use crate::directory::{
     self, BUCKETS, BUCKETS_PER_KEY, BucketSlot, KeyEntry, KeyState, VALUE_BLOCKS,
 };
@@ -12,6 +11,7 @@ use crate::error::VolumeError;
 use crate::pointer::BLOCK_BYTES;
 use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
 use crate::row::VolumeName;
+use crate::{BlockPool, Volumes};
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_block::IoPriority;
@@ -60,7 +60,7 @@ pub struct KeyListing {
 #[derive(Default)]
 pub(crate) struct Objects {
     /// Buffer for directory blocks.
-    buffer: Option<Buffer>,
+    pub buffer: Option<Buffer>,
     running: Option<RunningKeyOperation>,
     completed: Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)>,
     pub listing: KeyListing,
@@ -99,12 +99,15 @@ impl Objects {
         self.buffer.is_none() && self.running.is_none()
     }
 
-    pub(crate) fn set_buffer(&mut self, buffer: Buffer) {
-        self.buffer = Some(buffer);
-    }
-
     pub(crate) const fn is_idle(&self) -> bool {
         self.running.is_none() && self.completed.is_none()
+    }
+
+    /// Whether an operation is running on `volume`.
+    pub(crate) fn is_running_on(&self, pool: &BlockPool, volume: &VolumeName) -> bool {
+        let running = self.running.as_ref();
+        let live = running.and_then(|running| pool.live_of(running.volume));
+        live.is_some_and(|live| live.name == *volume)
     }
 
     #[cfg(test)]
@@ -250,13 +253,6 @@ impl Volumes {
         running.stage = Stage::Undoing;
         let at = slot.value_at(running.is_second());
         self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
-    }
-
-    /// Whether an operation is running on `volume`.
-    pub(crate) fn has_operation_on(&self, volume: &VolumeName) -> bool {
-        let running = self.objects.running.as_ref();
-        let live = running.and_then(|running| self.live_of(running.volume));
-        live.is_some_and(|live| live.name == *volume)
     }
 
     fn advance_object(&mut self) -> Result<(), VolumeError> {

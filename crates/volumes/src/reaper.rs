@@ -3,7 +3,7 @@
 //! Invariant: a page keeps its last reference until all its children are released, so it is not reused while it may
 //! still be read.
 
-use crate::Volumes;
+use crate::BlockPool;
 use crate::ref_counts::RefCounts;
 use crate::tree::{DroppedTree, TreeMiss};
 use crate::walk::{TreeItem, TreeWalk};
@@ -49,7 +49,7 @@ impl Reaper {
     }
 }
 
-impl Volumes {
+impl BlockPool {
     /// Runs one step. Returns whether more can be done immediately.
     pub(crate) fn reap(&mut self) -> bool {
         for _ in 0..ENTRIES_PER_STEP {

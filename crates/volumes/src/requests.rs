@@ -41,6 +41,7 @@ pub(crate) struct SuspectBlock {
 }
 
 pub(crate) struct RunningRequest {
+    pub slot: usize,
     pub request: VolumeRequest,
     pub stage: RequestStage,
     pub started_at: Instant,
@@ -104,6 +105,7 @@ impl VolumeRequests {
             return Err(request);
         };
         self.slots[slot] = Some(RunningRequest {
+            slot,
             request,
             stage: RequestStage::Waiting,
             started_at: now,
@@ -122,18 +124,17 @@ impl VolumeRequests {
     }
 
     /// Removes a completed request.
-    pub(crate) fn remove(&mut self, slot: usize) -> Option<RunningRequest> {
-        let at = self.order.iter().position(|other| *other == slot)?;
-        self.order.remove(at);
-        self.slots[slot].take()
+    pub(crate) fn remove(&mut self, slot: usize) -> RunningRequest {
+        self.order.retain(|other| *other != slot);
+        self.slots[slot].take().expect("the request is running")
+    }
+
+    pub(crate) fn get_mut(&mut self, slot: usize) -> &mut RunningRequest {
+        self.slots[slot].as_mut().expect("the request is running")
     }
 
     pub(crate) fn space(&self) -> usize {
         VOLUME_REQUESTS_MAX - self.used()
-    }
-
-    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
-        self.ready_at
     }
 
     pub(crate) fn usage(&self) -> Usage {

@@ -11,13 +11,12 @@ use crate::pointer::BlockPointer;
 use crate::scrub_jobs::{ScrubJob, ScrubJobStage};
 use crate::state::VolumeEvent;
 use crate::table::TreeRoot;
+use crate::transfers::CompletedTransfer;
 use crate::tree::DroppedTree;
 use crate::walk::{TreeItem, TreeWalk};
-use crate::{VolumeName, Volumes};
+use crate::{BlockPool, Phase, VolumeName};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
-use rayos_base::fixed::Ring;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
@@ -27,7 +26,7 @@ const ENTRIES_PER_STEP: usize = 512;
 /// Bounce buffers and transfers reserved for requests.
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
-const DAMAGES_SHOWN: usize = 16;
+pub(crate) const DAMAGES_SHOWN: usize = 16;
 /// Minimum interval between counting walks.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -72,21 +71,24 @@ pub(crate) struct ScrubRun {
     exclusive_blocks: u64,
     /// No block of this tree was lost, or skipped as shared with an earlier tree.
     is_root_intact: bool,
+    is_pin_requested: bool,
+    pub jobs: [Option<ScrubJob>; JOBS],
+    /// Taken from [`Scrub`] for the duration of the walk.
+    exclusive_by_root: Box<[Option<u64>]>,
 }
 
-pub(crate) struct PinnedTree {
+#[derive(Clone, Copy)]
+struct PinnedTree {
     tree: DroppedTree,
     /// The tree is on disk once this generation is durable.
     since: u64,
 }
 
+#[derive(Default)]
 pub(crate) struct Scrub {
-    pub run: Option<ScrubRun>,
+    run: Option<ScrubRun>,
     requested: Option<ScrubMode>,
-    is_pin_requested: bool,
-    pub jobs: [Option<ScrubJob>; JOBS],
     pub last: Option<ScrubProgress>,
-    pub lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     exclusive_blocks: Box<[Option<u64>]>,
     map_pages: u64,
     /// Generation for which the counts are valid.
@@ -96,24 +98,10 @@ pub(crate) struct Scrub {
 
 impl Scrub {
     pub(crate) fn new() -> Self {
-        let mut exclusive_blocks = Vec::with_capacity(TreeRoot::COUNT);
-        exclusive_blocks.resize(TreeRoot::COUNT, None);
         Self {
-            run: None,
-            requested: None,
-            is_pin_requested: false,
-            jobs: [None; JOBS],
-            last: None,
-            lost_blocks: Ring::new(),
-            exclusive_blocks: exclusive_blocks.into_boxed_slice(),
-            map_pages: 0,
-            counted: None,
-            counted_at: Instant::ZERO,
+            exclusive_blocks: alloc::vec![None; TreeRoot::COUNT].into(),
+            ..Self::default()
         }
-    }
-
-    pub(crate) fn reset(&mut self) {
-        *self = Self::new();
     }
 
     pub(crate) const fn is_idle(&self) -> bool {
@@ -127,340 +115,309 @@ impl Scrub {
 
     /// Blocks exclusive to a root, if the count is still current.
     pub(crate) fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
-        self.exclusive_blocks[root].filter(|_| self.counted == Some(generation))
+        (self.counted == Some(generation)).then(|| self.exclusive_blocks[root])?
     }
 
     pub(crate) fn map_pages(&self, generation: u64) -> Option<u64> {
         (self.counted == Some(generation)).then_some(self.map_pages)
     }
-}
 
-impl Volumes {
     /// Starts verifying all blocks, or a resync if a member is stale.
-    pub(crate) fn start_scrub(&mut self) -> Result<(), crate::VolumeError> {
-        self.check_ready()?;
-        if !self.is_scrub_over() {
+    pub(crate) fn start(&mut self, pool: &BlockPool) -> Result<(), crate::VolumeError> {
+        pool.check_ready()?;
+        if !self.is_over() {
             return Err(crate::VolumeError::Scrubbing);
         }
-        self.scrub.requested = Some(
-            self.first_stale_member()
-                .map_or(ScrubMode::Check, ScrubMode::Resync),
-        );
+        self.request_resync(pool);
+        self.requested.get_or_insert(ScrubMode::Check);
         Ok(())
     }
 
     /// Whether no scrub is requested or running. Counting walks are ignored.
-    pub(crate) fn is_scrub_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count;
-        self.scrub.requested.is_none() && !self.scrub.run.as_ref().is_some_and(is_scrub)
+        self.requested.is_none() && !self.run.as_ref().is_some_and(is_scrub)
     }
 
-    fn first_stale_member(&self) -> Option<usize> {
-        let mut members = self.members.iter();
-        let stale = members.find(|(_, member)| member.state == MemberState::Stale);
-        stale.map(|(index, _)| index)
+    pub(crate) fn request_resync(&mut self, pool: &BlockPool) {
+        self.requested = pool.members.first_stale().map(ScrubMode::Resync);
     }
 
-    pub(crate) fn request_resync(&mut self) {
-        self.scrub.requested = self.first_stale_member().map(ScrubMode::Resync);
+    /// When to count again. Counting waits until there are no requests, commits or trees to reap.
+    pub(crate) fn next_deadline(&self, pool: &BlockPool, has_requests: bool) -> Option<Instant> {
+        let is_old = self.counted != Some(pool.table.generation());
+        let waits = is_old && self.is_idle() && pool.phase == Phase::Ready && pool.lost_pages == 0;
+        (waits && pool.is_idle() && !has_requests).then(|| self.counted_at + COUNT_INTERVAL)
     }
 
-    pub(crate) fn scrub_deadline(&self) -> Option<Instant> {
-        let is_old = self.scrub.counted != Some(self.table.generation());
-        let waits = is_old && self.scrub.is_idle() && self.is_ready() && self.lost_pages == 0;
-        waits.then(|| self.scrub.counted_at + COUNT_INTERVAL)
-    }
-
-    pub(crate) fn advance_scrub(&mut self) -> bool {
-        if self.scrub.run.is_none() {
-            return self.maybe_begin_scrub();
-        }
-        (0..JOBS).for_each(|at| self.submit_job(at));
-        let Some(run) = &self.scrub.run else {
-            return false;
+    pub(crate) fn advance(&mut self, pool: &mut BlockPool, has_requests: bool) -> bool {
+        let Some(run) = &mut self.run else {
+            return self.maybe_begin(pool, has_requests);
         };
-        match &run.pinned {
-            None => self.pin_next_root(),
-            Some(pinned) if self.commit.durable < pinned.since => false,
-            Some(_) => self.advance_walk(),
+        (0..JOBS).for_each(|at| run.submit_job(pool, at));
+        match (run.pinned, TreeRoot::at(run.root)) {
+            (Some(pin), _) => pool.commit.durable >= pin.since && run.advance_walk(pool, pin.tree),
+            (None, Some(root)) => run.pin_next_root(pool, root),
+            (None, None) => {
+                self.end(pool);
+                true
+            }
         }
     }
 
-    /// Whether there are no requests, commits or trees to reap.
-    pub(crate) fn is_foreground_idle(&self) -> bool {
-        let is_idle = self.commit.is_idle() && self.reaper.is_idle();
-        is_idle && self.requests.is_empty() && !self.open.has_changes()
+    pub(crate) fn on_io(&mut self, pool: &mut BlockPool, job: usize, completed: CompletedTransfer) {
+        let run = self.run.as_mut().expect("a walk outlives its jobs");
+        run.on_scrubbed(pool, job, completed);
     }
 
-    fn maybe_begin_scrub(&mut self) -> bool {
-        let is_due = self.scrub_deadline().is_some_and(|at| at <= self.now);
-        let has_capacity = self.bounce_buffers.len() > SPARE_BOUNCES && self.transfers.space() > 0;
-        let mode = match self.scrub.requested.take_if(|_| has_capacity) {
+    /// Pins the next tree if requested. Called after a seal, when the table is up to date.
+    pub(crate) fn maybe_pin_root(&mut self, pool: &mut BlockPool) {
+        if let Some(run) = &mut self.run
+            && core::mem::take(&mut run.is_pin_requested)
+        {
+            run.pin_root(pool);
+        }
+    }
+
+    fn maybe_begin(&mut self, pool: &mut BlockPool, has_requests: bool) -> bool {
+        let deadline = self.next_deadline(pool, has_requests);
+        let has_capacity = pool.bounce_buffers.len() > SPARE_BOUNCES && pool.transfers.space() > 0;
+        let mode = match self.requested.take_if(|_| has_capacity) {
             Some(mode) => mode,
             None if !has_capacity => return false,
-            None if is_due && self.is_foreground_idle() => ScrubMode::Count,
+            None if deadline.is_some_and(|at| at <= pool.now) => ScrubMode::Count,
             None => return false,
         };
-        self.counts.clear_visited();
-        self.cache.clear_errors();
+        pool.counts.clear_visited();
+        pool.cache.clear_errors();
         if let ScrubMode::Resync(member) = mode {
-            self.members.set_state(member, MemberState::Resyncing);
-            self.begin_header(member, DiskOperation::Write);
+            pool.members.set_state(member, MemberState::Resyncing);
+            pool.begin_header(member, DiskOperation::Write);
         }
-        self.scrub.counted = None;
-        self.scrub.run = Some(ScrubRun {
+        self.counted = None;
+        self.run = Some(ScrubRun {
             progress: ScrubProgress {
                 mode,
-                started_at: self.now,
+                started_at: pool.now,
                 ended_at: None,
                 checked: 0,
                 lost: 0,
                 repaired: 0,
             },
-            generation: self.table.generation(),
+            generation: pool.table.generation(),
             root: 0,
             pinned: None,
             walk: TreeWalk::default(),
             map_pages: 0,
             exclusive_blocks: 0,
             is_root_intact: false,
+            is_pin_requested: false,
+            jobs: [None; JOBS],
+            exclusive_by_root: core::mem::take(&mut self.exclusive_blocks),
         });
         true
     }
+}
 
-    fn pin_next_root(&mut self) -> bool {
-        let Some(run) = &self.scrub.run else {
-            return false;
-        };
-        let Some(root) = TreeRoot::at(run.root) else {
-            self.end_scrub();
-            return true;
-        };
+impl ScrubRun {
+    fn pin_next_root(&mut self, pool: &mut BlockPool, root: TreeRoot) -> bool {
         let is_volume = matches!(root, TreeRoot::Volume(_));
-        if is_volume && self.open.has_changes() {
-            let is_new = !core::mem::replace(&mut self.scrub.is_pin_requested, true);
-            self.open.is_commit_requested = true;
+        if is_volume && pool.open.has_changes() {
+            let is_new = !core::mem::replace(&mut self.is_pin_requested, true);
+            pool.open.is_commit_requested = true;
             return is_new;
         }
-        self.pin_root();
+        self.pin_root(pool);
         true
     }
 
-    /// Pins the next tree if requested. Called after a seal, when the table is up to date.
-    pub(crate) fn maybe_pin_root(&mut self) {
-        if core::mem::take(&mut self.scrub.is_pin_requested) {
-            self.pin_root();
-        }
-    }
-
-    fn pin_root(&mut self) {
-        let Some(run) = &mut self.scrub.run else {
-            return;
-        };
-        let found = TreeRoot::at(run.root).and_then(|root| self.table.tree(root));
+    fn pin_root(&mut self, pool: &mut BlockPool) {
+        let found = TreeRoot::at(self.root).and_then(|root| pool.table.tree(root));
         let Some((tree, levels)) = found.filter(|(tree, _)| !tree.root.is_none()) else {
-            if TreeRoot::at(run.root).is_some_and(|root| self.table.tree(root).is_some()) {
-                self.scrub.exclusive_blocks[run.root] = Some(0);
+            if found.is_some() {
+                self.exclusive_by_root[self.root] = Some(0);
             }
-            run.root += 1;
+            self.root += 1;
             return;
         };
         let pointer = tree.root;
-        self.counts.increment(pointer.block);
+        pool.counts.increment(pointer.block);
         let position = PagePosition::root(levels);
-        run.pinned = Some(PinnedTree {
+        self.pinned = Some(PinnedTree {
             tree: DroppedTree { pointer, position },
-            since: self.table.generation(),
+            since: pool.table.generation(),
         });
-        run.exclusive_blocks = 0;
-        run.is_root_intact = false;
+        self.exclusive_blocks = 0;
+        self.is_root_intact = false;
     }
 
-    fn advance_walk(&mut self) -> bool {
+    fn advance_walk(&mut self, pool: &mut BlockPool, tree: DroppedTree) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
-            let Some(run) = &mut self.scrub.run else {
-                return true;
-            };
-            let Some(pinned) = &run.pinned else {
-                return true;
-            };
-            let is_checked = run.progress.mode != ScrubMode::Count;
-            let has_capacity = self.scrub.jobs.iter().any(Option::is_none)
-                && self.bounce_buffers.len() > SPARE_BOUNCES
-                && self.transfers.space() > SPARE_TRANSFERS;
+            let is_checked = self.progress.mode != ScrubMode::Count;
+            let has_capacity = self.jobs.iter().any(Option::is_none)
+                && pool.bounce_buffers.len() > SPARE_BOUNCES
+                && pool.transfers.space() > SPARE_TRANSFERS;
             if is_checked && !has_capacity {
                 return false;
             }
-            if run.walk.is_done() {
-                let tree = pinned.tree;
-                if self.counts.visit(tree.pointer.block) {
-                    run.is_root_intact = true;
-                    run.walk.enter(tree.pointer, tree.position);
-                    self.on_block(tree.pointer, 0, true);
+            if self.walk.is_done() {
+                if pool.counts.visit(tree.pointer.block) {
+                    self.is_root_intact = true;
+                    self.walk.enter(tree.pointer, tree.position);
+                    self.on_block(pool, tree.pointer, 0, true);
                     continue;
                 }
-                return self.maybe_leave_root();
+                return self.maybe_leave_root(pool, tree);
             }
-            match run.walk.next(&mut self.cache) {
+            match self.walk.next(&mut pool.cache) {
+                Ok(TreeItem::Page(pointer, _) | TreeItem::Data(pointer, _))
+                    if !pool.counts.visit(pointer.block) =>
+                {
+                    self.is_root_intact = false
+                }
                 Ok(TreeItem::Page(pointer, position)) => {
-                    if self.counts.visit(pointer.block) {
-                        run.walk.enter(pointer, position);
-                        self.on_block(pointer, position.first, true);
-                    } else {
-                        run.is_root_intact = false;
-                    }
+                    self.walk.enter(pointer, position);
+                    self.on_block(pool, pointer, position.first, true);
                 }
-                Ok(TreeItem::Data(pointer, block)) => {
-                    if self.counts.visit(pointer.block) {
-                        self.on_block(pointer, block, false);
-                    } else {
-                        run.is_root_intact = false;
-                    }
-                }
+                Ok(TreeItem::Data(pointer, block)) => self.on_block(pool, pointer, block, false),
                 Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
-                Err(miss) => {
-                    let walk = run.walk.clone();
-                    match self.fetch_for(&walk, miss, IoPriority::IDLE) {
-                        Ok(()) => return false,
-                        Err((position, bad)) => {
-                            let run = self.scrub.run.as_mut();
-                            let left = run.and_then(|run| run.walk.leave());
-                            let at = left.map_or(0, |(pointer, _)| pointer.block);
-                            self.on_lost(position.first, at, bad.member, bad.kind);
-                        }
+                Err(miss) => match pool.fetch_for(&self.walk, miss, IoPriority::IDLE) {
+                    Ok(()) => return false,
+                    Err((position, bad)) => {
+                        let at = self.walk.leave().map_or(0, |(pointer, _)| pointer.block);
+                        self.on_lost(pool, position.first, at, bad.member, bad.kind);
                     }
-                }
+                },
             }
         }
         true
     }
 
     /// Handles the first visit to a block.
-    fn on_block(&mut self, pointer: BlockPointer, block: u64, is_page: bool) {
-        let Some(mut run) = self.scrub.run.take() else {
-            return;
-        };
-        let root = run.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
-        let counts = &self.counts;
+    fn on_block(&mut self, pool: &mut BlockPool, pointer: BlockPointer, block: u64, is_page: bool) {
+        let root = self.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
+        let counts = &pool.counts;
         // The pin accounts for one reference to the root.
         let has_one = |block: u32| match Some(block) == root {
             true => counts.count(block) == 2,
             false => counts.count(block) == 1,
         };
         let is_exclusive =
-            has_one(pointer.block) && run.walk.pages().all(|page| has_one(page.block));
-        run.exclusive_blocks += u64::from(is_exclusive);
-        run.map_pages += u64::from(is_page);
-        run.progress.checked += 1;
-        let mode = run.progress.mode;
-        self.scrub.run = Some(run);
-        let first = self.members.healthy().next().unwrap_or(0);
-        match mode {
+            has_one(pointer.block) && self.walk.pages().all(|page| has_one(page.block));
+        self.exclusive_blocks += u64::from(is_exclusive);
+        self.map_pages += u64::from(is_page);
+        self.progress.checked += 1;
+        let first = pool.members.healthy().next().unwrap_or(0);
+        match self.progress.mode {
             ScrubMode::Count => {}
-            ScrubMode::Check => self.begin_job(pointer, block, ScrubJobStage::Checking(first)),
-            ScrubMode::Resync(_) => self.begin_job(pointer, block, ScrubJobStage::Reading),
+            ScrubMode::Check => {
+                self.begin_job(pool, pointer, block, ScrubJobStage::Checking(first))
+            }
+            ScrubMode::Resync(to) => {
+                self.begin_job(pool, pointer, block, ScrubJobStage::Reading(to))
+            }
         }
     }
 
     /// Records a block with no intact copy.
-    pub(crate) fn on_lost(&mut self, block: u64, at: u32, member: usize, kind: DamageKind) {
-        let damage = self.damage(block, at, member, kind);
-        let Some(run) = &mut self.scrub.run else {
-            return;
-        };
-        run.progress.lost += 1;
-        run.is_root_intact = false;
-        let root = TreeRoot::at(run.root);
+    pub(crate) fn on_lost(
+        &mut self,
+        pool: &mut BlockPool,
+        block: u64,
+        at: u32,
+        member: usize,
+        kind: DamageKind,
+    ) {
+        let damage = pool.damage(block, at, member, kind);
+        self.progress.lost += 1;
+        self.is_root_intact = false;
+        let root = TreeRoot::at(self.root);
         let name = match root {
-            Some(TreeRoot::Volume(slot)) => self.table.volume(slot).map(|row| &row.name),
-            Some(TreeRoot::Snapshot(slot)) => self.table.snapshot(slot).map(|row| &row.name),
+            Some(TreeRoot::Volume(slot)) => pool.table.volume(slot).map(|row| &row.name),
+            Some(TreeRoot::Snapshot(slot)) => pool.table.snapshot(slot).map(|row| &row.name),
             None => None,
         };
         let name = name.cloned().unwrap_or_default();
-        self.scrub.lost_blocks.push(LostBlock { name, damage });
+        pool.lost_blocks.push(LostBlock { name, damage });
         if let Some(TreeRoot::Volume(slot)) = root {
-            self.record_damage(slot, damage);
+            pool.record_damage(slot, damage);
         }
     }
 
     /// Unpins a fully walked tree once its jobs are done.
-    fn maybe_leave_root(&mut self) -> bool {
-        if self.scrub.jobs.iter().any(Option::is_some) {
+    fn maybe_leave_root(&mut self, pool: &mut BlockPool, tree: DroppedTree) -> bool {
+        if self.jobs.iter().any(Option::is_some) {
             return false;
         }
-        let Some(run) = &mut self.scrub.run else {
-            return false;
-        };
-        if let Some(pinned) = &run.pinned
-            && !self.reaper.release(pinned.tree, &mut self.counts)
-        {
+        if !pool.reaper.release(tree, &mut pool.counts) {
             return false;
         }
-        run.pinned = None;
-        self.scrub.exclusive_blocks[run.root] = Some(run.exclusive_blocks);
-        let (root, mode) = (run.root, run.progress.mode);
-        run.root += 1;
-        if mode == ScrubMode::Check && (run.is_root_intact || run.progress.lost == 0) {
-            self.on_root_verified(root);
+        self.pinned = None;
+        self.exclusive_by_root[self.root] = Some(self.exclusive_blocks);
+        let is_clean = self.is_root_intact || self.progress.lost == 0;
+        if self.progress.mode == ScrubMode::Check && is_clean {
+            self.on_root_verified(pool);
         }
+        self.root += 1;
         true
     }
 
     /// Clears a volume's damage after a clean scrub.
-    fn on_root_verified(&mut self, root: usize) {
-        let is_degraded = self.is_degraded() || self.lost_pages > 0;
-        if let Some(TreeRoot::Volume(slot)) = TreeRoot::at(root)
-            && let Some(live) = &mut self.live[slot]
+    fn on_root_verified(&self, pool: &mut BlockPool) {
+        let is_degraded = pool.is_degraded() || pool.lost_pages > 0;
+        if let Some(TreeRoot::Volume(slot)) = TreeRoot::at(self.root)
+            && let Some(live) = &mut pool.live[slot]
             && live.is_damaged
             && !is_degraded
         {
             live.is_damaged = false;
             live.last_damage = None;
             live.transition(VolumeEvent::Repaired);
-            self.open.touch(self.now);
+            pool.open.touch(pool.now);
         }
     }
+}
 
-    fn end_scrub(&mut self) {
-        let Some(mut run) = self.scrub.run.take() else {
-            return;
-        };
-        run.progress.ended_at = Some(self.now);
-        self.scrub.map_pages = run.map_pages;
+impl Scrub {
+    fn end(&mut self, pool: &mut BlockPool) {
+        let mut run = self.run.take().expect("a walk is running");
+        self.exclusive_blocks = run.exclusive_by_root;
+        run.progress.ended_at = Some(pool.now);
+        self.map_pages = run.map_pages;
         // Changes during the walk make the counts invalid.
-        let generation = self.table.generation();
-        let is_same = run.generation == generation && !self.open.has_changes();
-        self.scrub.counted = is_same.then_some(generation);
-        self.scrub.counted_at = self.now;
+        let generation = pool.table.generation();
+        let is_same = run.generation == generation && !pool.open.has_changes();
+        self.counted = is_same.then_some(generation);
+        self.counted_at = pool.now;
         if run.progress.repaired > 0 {
             // Flush the repairs before anything relies on them.
-            self.open.is_commit_requested = true;
-            self.open.touch(self.now);
+            pool.open.is_commit_requested = true;
+            pool.open.touch(pool.now);
         }
         if let ScrubMode::Resync(member) = run.progress.mode {
-            self.end_resync(member, run.progress.lost);
+            self.end_resync(pool, member, run.progress.lost);
         }
         if run.progress.mode != ScrubMode::Count {
-            self.scrub.last = Some(run.progress);
+            self.last = Some(run.progress);
         }
     }
 
-    fn end_resync(&mut self, member: usize, lost: u64) {
-        if self.members.state(member) != MemberState::Resyncing {
+    fn end_resync(&mut self, pool: &mut BlockPool, member: usize, lost: u64) {
+        if pool.members.state(member) != MemberState::Resyncing {
             return;
         }
         let next = match lost {
             0 => MemberState::Healthy,
             _ => MemberState::Stale,
         };
-        self.members.set_state(member, next);
+        pool.members.set_state(member, next);
         // Another member may be stale.
         if lost == 0 {
-            self.request_resync();
+            self.request_resync(pool);
         }
-        self.update_stale_members();
-        if !self.is_degraded() && self.lost_pages == 0 {
-            for live in self
+        pool.update_stale_members();
+        if !pool.is_degraded() && pool.lost_pages == 0 {
+            for live in pool
                 .live
                 .iter_mut()
                 .flatten()

@@ -1,11 +1,9 @@
 //! Compares, repairs and copies single blocks during a scrub.
 
-use crate::Volumes;
-use crate::error::DamageKind;
-use crate::pointer::{BLOCK_BYTES, BlockPointer};
-use crate::scrub::ScrubMode;
+use crate::BlockPool;
+use crate::pointer::BlockPointer;
+use crate::scrub::ScrubRun;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
-use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
 use rayos_block::IoPriority;
 
@@ -25,33 +23,39 @@ pub(crate) enum ScrubJobStage {
     Checking(usize),
     /// Reading from another member, because this one's copy is bad.
     Repairing(usize),
-    Reading,
+    /// Reading a block in order to write it to this member.
+    Reading(usize),
     Writing,
 }
 
-impl Volumes {
-    pub(crate) fn begin_job(&mut self, pointer: BlockPointer, block: u64, stage: ScrubJobStage) {
-        let Some(at) = self.scrub.jobs.iter().position(Option::is_none) else {
-            return;
-        };
-        self.scrub.jobs[at] = Some(ScrubJob {
+impl ScrubRun {
+    pub(crate) fn begin_job(
+        &mut self,
+        pool: &mut BlockPool,
+        pointer: BlockPointer,
+        block: u64,
+        stage: ScrubJobStage,
+    ) {
+        let free = self.jobs.iter().position(Option::is_none);
+        let at = free.expect("the walk waits for a free job");
+        self.jobs[at] = Some(ScrubJob {
             pointer,
             block,
             stage,
             is_submitted: false,
         });
-        self.submit_job(at);
+        self.submit_job(pool, at);
     }
 
     /// Starts the read for a job's current stage.
-    pub(crate) fn submit_job(&mut self, at: usize) {
-        let Some(job) = self.scrub.jobs[at].as_mut().filter(|job| !job.is_submitted) else {
+    pub(crate) fn submit_job(&mut self, pool: &mut BlockPool, at: usize) {
+        let Some(job) = self.jobs[at].as_mut().filter(|job| !job.is_submitted) else {
             return;
         };
-        if self.transfers.space() == 0 {
+        if pool.transfers.space() == 0 {
             return;
         }
-        let Some(buffer) = self.bounce_buffers.pop() else {
+        let Some(buffer) = pool.bounce_buffers.pop() else {
             return;
         };
         job.is_submitted = true;
@@ -62,105 +66,86 @@ impl Volumes {
             IoPriority::IDLE,
         );
         match job.stage {
-            ScrubJobStage::Checking(member) => self.transfers.start_on(spec, Some(buffer), member),
+            ScrubJobStage::Checking(member) => pool.transfers.start_on(spec, Some(buffer), member),
             ScrubJobStage::Repairing(bad) => {
-                self.transfers
-                    .start_excluding(spec, Some(buffer), bad, &self.members);
+                pool.transfers
+                    .start_excluding(spec, Some(buffer), bad, &pool.members);
             }
-            ScrubJobStage::Reading | ScrubJobStage::Writing => {
-                self.transfers.start(spec, Some(buffer), &self.members);
+            ScrubJobStage::Reading(_) | ScrubJobStage::Writing => {
+                pool.transfers.start(spec, Some(buffer), &pool.members);
             }
         }
     }
 
-    pub(crate) fn on_scrubbed(&mut self, at: usize, completed: CompletedTransfer) {
-        let Some(job) = self.scrub.jobs[at] else {
-            self.bounce_buffers.extend(completed.buffer);
-            return;
-        };
+    pub(crate) fn on_scrubbed(
+        &mut self,
+        pool: &mut BlockPool,
+        at: usize,
+        completed: CompletedTransfer,
+    ) {
+        let job = self.jobs[at].expect("a job outlives its transfer");
         if job.stage == ScrubJobStage::Writing {
-            if completed.result.is_ok()
-                && let Some(run) = &mut self.scrub.run
-            {
-                run.progress.repaired += 1;
-            }
-            self.bounce_buffers.extend(completed.buffer);
-            self.scrub.jobs[at] = None;
+            self.progress.repaired += u64::from(completed.result.is_ok());
+            pool.bounce_buffers.extend(completed.buffer);
+            self.jobs[at] = None;
             return;
         }
-        let damage = match (&completed.result, &completed.buffer) {
-            (Ok(()), Some(buffer)) if crc32c(&buffer.bytes()[..BLOCK_BYTES]) == job.pointer.crc => {
-                None
-            }
-            (Err(error), _) => Some(DamageKind::Unreadable(*error)),
-            _ => Some(DamageKind::Data),
-        };
+        let damage = completed.verify(job.pointer.crc).err();
         match (job.stage, damage) {
             (ScrubJobStage::Checking(member), None) => {
-                self.bounce_buffers.extend(completed.buffer);
-                self.check_next_member(at, member);
+                pool.bounce_buffers.extend(completed.buffer);
+                self.check_next_member(pool, at, member);
             }
             (ScrubJobStage::Checking(member), Some(damage)) => {
-                self.bounce_buffers.extend(completed.buffer);
-                if self.members.healthy().any(|other| other != member) {
-                    self.advance_job(at, ScrubJobStage::Repairing(member));
+                pool.bounce_buffers.extend(completed.buffer);
+                if pool.members.healthy().any(|other| other != member) {
+                    self.advance_job(pool, at, ScrubJobStage::Repairing(member));
                 } else {
-                    self.scrub.jobs[at] = None;
-                    self.on_lost(job.block, job.pointer.block, member, damage);
+                    self.jobs[at] = None;
+                    self.on_lost(pool, job.block, job.pointer.block, member, damage);
                 }
             }
             (ScrubJobStage::Repairing(member), None) => {
                 if let Some(buffer) = completed.buffer {
-                    self.repair(job.pointer, member, buffer);
+                    pool.repair(job.pointer, member, buffer);
                 }
-                if let Some(run) = &mut self.scrub.run {
-                    run.progress.repaired += 1;
-                }
-                self.check_next_member(at, member);
+                self.progress.repaired += 1;
+                self.check_next_member(pool, at, member);
             }
-            (ScrubJobStage::Reading, None) => self.resync_block(at, completed),
+            (ScrubJobStage::Reading(member), None) => {
+                let stage = ScrubJobStage::Writing;
+                self.jobs[at] = Some(ScrubJob { stage, ..job });
+                let spec = TransferSpec {
+                    operation: DiskOperation::Write,
+                    ..completed.spec
+                };
+                pool.transfers.start_on(spec, completed.buffer, member);
+            }
             (_, Some(damage)) => {
                 let member = completed.member;
-                if let Err(completed) = self.transfers.fail_over(completed, &self.members) {
-                    self.bounce_buffers.extend(completed.buffer);
-                    self.scrub.jobs[at] = None;
-                    self.on_lost(job.block, job.pointer.block, member, damage);
+                if let Err(completed) = pool.transfers.fail_over(completed, &pool.members) {
+                    pool.bounce_buffers.extend(completed.buffer);
+                    self.jobs[at] = None;
+                    self.on_lost(pool, job.block, job.pointer.block, member, damage);
                 }
             }
             (ScrubJobStage::Writing, None) => {}
         }
     }
 
-    fn advance_job(&mut self, at: usize, stage: ScrubJobStage) {
-        if let Some(job) = &mut self.scrub.jobs[at] {
+    fn advance_job(&mut self, pool: &mut BlockPool, at: usize, stage: ScrubJobStage) {
+        if let Some(job) = &mut self.jobs[at] {
             job.stage = stage;
             job.is_submitted = false;
         }
-        self.submit_job(at);
+        self.submit_job(pool, at);
     }
 
-    fn check_next_member(&mut self, at: usize, member: usize) {
-        let next = self.members.healthy().find(|next| *next > member);
+    fn check_next_member(&mut self, pool: &mut BlockPool, at: usize, member: usize) {
+        let next = pool.members.healthy().find(|next| *next > member);
         match next {
-            Some(next) => self.advance_job(at, ScrubJobStage::Checking(next)),
-            None => self.scrub.jobs[at] = None,
+            Some(next) => self.advance_job(pool, at, ScrubJobStage::Checking(next)),
+            None => self.jobs[at] = None,
         }
-    }
-
-    fn resync_block(&mut self, at: usize, completed: CompletedTransfer) {
-        let mode = self.scrub.run.as_ref().map(|run| run.progress.mode);
-        let Some(ScrubMode::Resync(member)) = mode else {
-            self.bounce_buffers.extend(completed.buffer);
-            self.scrub.jobs[at] = None;
-            return;
-        };
-        if let Some(job) = &mut self.scrub.jobs[at] {
-            job.stage = ScrubJobStage::Writing;
-        }
-        let spec = TransferSpec {
-            operation: DiskOperation::Write,
-            ..completed.spec
-        };
-        self.transfers.start_on(spec, completed.buffer, member);
     }
 }

@@ -3,35 +3,39 @@
 //! Invariants: the map points to a block only once its data has reached the disk, or at least the disk's cache; data is
 //! verified before it is returned.
 
-use crate::Volumes;
 use crate::error::VolumeError;
 use crate::live::LiveVolume;
 use crate::objects::{KEYED_BLOCKS, VALUES_AT};
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
 use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
-use crate::requests::RequestStage;
+use crate::requests::{RequestStage, RunningRequest, SuspectBlock, VolumeRequests};
 use crate::row::VolumeKind;
 use crate::state::VolumeState;
 use crate::tree::{TreeMiss, TreeWriter, look_up, look_up_run};
+use crate::{BlockPool, Volumes};
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_block::SubmitIo;
 
 /// Outcome of advancing a request once.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestStep {
     /// The request made progress, and may make more.
     Progressed,
     Blocked,
-    /// The volume's rate limits delay this request and later ones.
-    Throttled,
+    /// The volume's rate limits delay this request and later ones until this time.
+    Throttled(Instant),
+    Done(Result<(), VolumeError>),
 }
 
 impl Volumes {
     #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
     /// Queues a request, whose result comes from `next_done`. A rejected request is returned.
     pub fn submit(&mut self, request: VolumeRequest) -> Result<(), (VolumeError, VolumeRequest)> {
-        if let Err(error) = self.check_request(&request) {
+        let checked = match request.volume.slot {
+            crate::distributed::SLOT => self.distributed.check(&request),
+            _ => self.pool.check_request(&request),
+        };
+        if let Err(error) = checked {
             return Err((error, request));
         }
         let slot = request.volume.slot;
@@ -39,12 +43,10 @@ impl Volumes {
             self.distributed.requests.push(request);
             return Ok(());
         }
-        if let Err(request) = self.requests.add(self.now, request) {
+        if let Err(request) = self.requests.add(self.pool.now, request) {
             return Err((VolumeError::Busy, request));
         }
-        if let Some(live) = &mut self.live[slot] {
-            live.pending += 1;
-        }
+        self.pool.live_mut(slot).pending += 1;
         Ok(())
     }
 
@@ -58,16 +60,33 @@ impl Volumes {
         let local = self.requests.done.pop();
         local.or_else(|| self.distributed.done.pop_front())
     }
+}
 
+impl BlockPool {
     pub(crate) fn live_of(&self, volume: VolumeId) -> Option<&LiveVolume> {
         let live = self.live.get(volume.slot)?.as_ref()?;
         (live.id == volume.id && live.state != VolumeState::Deleted).then_some(live)
     }
 
-    fn check_request(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
-        if request.volume.slot == crate::distributed::SLOT {
-            return self.distributed.check(request);
+    fn tree_writer(&mut self, volume: usize) -> TreeWriter<'_> {
+        let live = self.live[volume].as_mut().expect("the slot is in use");
+        TreeWriter {
+            cache: &mut self.cache,
+            counts: &mut self.counts,
+            released: &mut self.open.released,
+            tree: &mut live.tree,
+            levels: live.levels,
+            volume,
+            generation: self.open.generation,
         }
+    }
+
+    pub(crate) fn look_up(&mut self, volume: usize, block: u64) -> Result<BlockPointer, TreeMiss> {
+        let LiveVolume { tree, levels, .. } = *self.live_mut(volume);
+        look_up(&mut self.cache, tree.root, levels, block)
+    }
+
+    fn check_request(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
         self.check_ready()?;
         let live = self.live_of(request.volume).ok_or(VolumeError::NoVolume)?;
         let name = || live.name.clone();
@@ -129,78 +148,56 @@ impl Volumes {
         }
         Ok(())
     }
+}
 
+impl VolumeRequests {
     /// Advances all requests. Returns whether any made progress.
-    pub(crate) fn serve(&mut self, io: &mut dyn SubmitIo) -> bool {
-        self.requests.ready_at = None;
+    pub(crate) fn serve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> bool {
+        self.ready_at = None;
         let mut has_progressed = false;
         let mut throttled = 0_u32;
         let mut at = 0;
-        while let Some(slot) = self.requests.order.get(at).copied() {
-            let volume = self.requests.slots[slot]
-                .as_ref()
-                .map_or(0, |it| it.request.volume.slot);
-            let is_held = throttled & 1 << volume != 0 && self.is_waiting(slot);
-            while !is_held && self.requests.slots[slot].is_some() {
-                match self.advance_request(slot, io) {
-                    RequestStep::Progressed => has_progressed = true,
-                    RequestStep::Blocked => break,
-                    RequestStep::Throttled => {
-                        throttled |= 1 << volume;
-                        break;
-                    }
+        while let Some(slot) = self.order.get(at).copied() {
+            let running = self.get_mut(slot);
+            let volume = running.request.volume.slot;
+            let is_held = throttled & 1 << volume != 0 && running.stage == RequestStage::Waiting;
+            let step = match is_held {
+                true => RequestStep::Blocked,
+                false => running.advance(pool, io),
+            };
+            match step {
+                RequestStep::Progressed => has_progressed = true,
+                RequestStep::Blocked => at += 1,
+                RequestStep::Throttled(until) => {
+                    self.ready_at = Some(self.ready_at.map_or(until, |other| other.min(until)));
+                    throttled |= 1 << volume;
+                    at += 1;
                 }
-            }
-            // If the request completed, the next one has moved to this index.
-            if self.requests.order.get(at) == Some(&slot) {
-                at += 1;
+                // The next request moves to this index.
+                RequestStep::Done(result) => {
+                    self.finish(pool, slot, result);
+                    has_progressed = true;
+                }
             }
         }
         has_progressed
     }
 
-    fn is_waiting(&self, slot: usize) -> bool {
-        let running = self.requests.slots[slot].as_ref();
-        running.is_some_and(|running| running.stage == RequestStage::Waiting)
-    }
-
-    fn advance_request(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
-        let Some(running) = &self.requests.slots[slot] else {
-            return RequestStep::Blocked;
+    /// Fails one request without I/O in flight. Returns whether there was one.
+    pub(crate) fn fail_next(&mut self, pool: &mut BlockPool, error: VolumeError) -> bool {
+        let mut running = self.order.iter().flat_map(|slot| &self.slots[*slot]);
+        let Some(idle) = running.find(|it| it.in_flight == 0) else {
+            return false;
         };
-        let (stage, volume) = (running.stage, running.request.volume);
-        if self.live_of(volume).is_none() && running.in_flight == 0 {
-            return self.on_volume_gone(slot);
-        }
-        match stage {
-            RequestStage::Waiting => self.admit(slot, io),
-            RequestStage::Resolving => self.resolve(slot, io),
-            RequestStage::Reading => self.read_segments(slot),
-            RequestStage::Rechecking(suspect) => self.recheck(slot, suspect),
-            RequestStage::Writing => self.write_segments(slot),
-            RequestStage::Mapping => self.map(slot),
-            RequestStage::Discarding(next) => self.discard(slot, next),
-            RequestStage::Committing(generation) if self.commit.durable >= generation => {
-                self.finish(slot, Ok(()))
-            }
-            RequestStage::Committing(_) => RequestStep::Blocked,
-        }
+        self.finish(pool, idle.slot, Err(error));
+        true
     }
 
-    pub(crate) fn set_stage(&mut self, slot: usize, stage: RequestStage) -> RequestStep {
-        if let Some(running) = &mut self.requests.slots[slot] {
-            running.stage = stage;
-        }
-        RequestStep::Progressed
-    }
-
-    pub(crate) fn finish(&mut self, slot: usize, result: Result<(), VolumeError>) -> RequestStep {
-        let Some(running) = self.requests.remove(slot) else {
-            return RequestStep::Progressed;
-        };
+    fn finish(&mut self, pool: &mut BlockPool, slot: usize, result: Result<(), VolumeError>) {
+        let running = self.remove(slot);
         let request = running.request;
-        let took = self.now.since(running.started_at);
-        if let Some(live) = &mut self.live[request.volume.slot]
+        let took = pool.now.since(running.started_at);
+        if let Some(live) = &mut pool.live[request.volume.slot]
             && live.id == request.volume.id
         {
             live.pending -= 1;
@@ -212,261 +209,186 @@ impl Volumes {
         );
         let done = VolumeDone { request, result };
         let is_queued = match is_internal {
-            true => self.requests.internal_done.push(done).is_ok(),
-            false => self.requests.done.push(done).is_ok(),
+            true => self.internal_done.push(done).is_ok(),
+            false => self.done.push(done).is_ok(),
         };
         invariant!(is_queued, "more requests ended than were taken");
+    }
+}
+
+impl RunningRequest {
+    fn advance(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
+        if pool.live_of(self.request.volume).is_none() && self.in_flight == 0 {
+            return self.abort(pool, VolumeError::Gone);
+        }
+        match self.stage {
+            RequestStage::Waiting => self.admit(pool, io),
+            RequestStage::Resolving => self.resolve(pool, io),
+            RequestStage::Reading => self.read_segments(pool),
+            RequestStage::Rechecking(suspect) => self.recheck(pool, suspect),
+            RequestStage::Writing => self.write_segments(pool),
+            RequestStage::Mapping => self.map(pool),
+            RequestStage::Discarding(next) => self.discard(pool, next),
+            RequestStage::Committing(generation) if pool.commit.durable >= generation => {
+                RequestStep::Done(Ok(()))
+            }
+            RequestStage::Committing(_) => RequestStep::Blocked,
+        }
+    }
+
+    pub(crate) fn set_stage(&mut self, stage: RequestStage) -> RequestStep {
+        self.stage = stage;
         RequestStep::Progressed
     }
 
-    fn on_volume_gone(&mut self, slot: usize) -> RequestStep {
-        if let Some(running) = &self.requests.slots[slot]
-            && matches!(running.stage, RequestStage::Writing | RequestStage::Mapping)
-        {
-            self.free_request_blocks(slot);
-        }
-        self.finish(slot, Err(VolumeError::Gone))
-    }
-
-    /// Frees the blocks allocated for an aborted write.
-    pub(crate) fn free_request_blocks(&mut self, slot: usize) {
-        if let Some(running) = &mut self.requests.slots[slot] {
-            for pointer in &mut running.pointers {
-                if !pointer.is_none() {
-                    self.counts.decrement(pointer.block);
-                    *pointer = BlockPointer::NONE;
-                }
+    /// Fails the request, and frees any blocks that it has allocated but not mapped.
+    pub(crate) fn abort(&mut self, pool: &mut BlockPool, error: VolumeError) -> RequestStep {
+        if matches!(self.stage, RequestStage::Writing | RequestStage::Mapping) {
+            for pointer in self.pointers.iter().filter(|it| !it.is_none()) {
+                pool.counts.decrement(pointer.block);
             }
         }
+        RequestStep::Done(Err(error))
     }
 
-    fn admit(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let operation = running.request.operation;
+    fn admit(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
+        let operation = self.request.operation;
         let bytes = match operation {
             VolumeOperation::Read | VolumeOperation::Write { .. } => {
-                running.request.blocks * BLOCK_BYTES as u64
+                self.request.blocks * BLOCK_BYTES as u64
             }
             _ => 0,
         };
         let is_write = matches!(operation, VolumeOperation::Write { .. });
-        let (volume, blocks) = (running.request.volume, running.request.blocks);
+        let (volume, blocks) = (self.request.volume, self.request.blocks);
         // Directory writes are exempt from the size limit, because deleting a key needs one.
-        let is_value = running.request.block >= VALUES_AT;
+        let is_value = self.request.block >= VALUES_AT;
         let is_full = |live: &LiveVolume| {
             live.kind.has_keys() && is_value && live.tree.data_blocks + blocks > live.blocks
         };
-        if is_write && self.live_of(volume).is_some_and(is_full) {
-            return self.finish(slot, Err(VolumeError::VolumeFull));
+        if is_write && pool.live_of(volume).is_some_and(is_full) {
+            return RequestStep::Done(Err(VolumeError::VolumeFull));
         }
-        if is_write && !self.has_blocks(slot) {
-            return self.wait_for_blocks(slot);
+        if is_write && !self.has_blocks(pool) {
+            return self.wait_for_blocks(pool);
         }
-        let volume = self.requests.slots[slot]
-            .as_ref()
-            .map(|it| it.request.volume);
-        let Some(live) = volume.and_then(|volume| self.live[volume.slot].as_mut()) else {
-            return RequestStep::Blocked;
-        };
-        if let Err(at) = live.admit(self.now, bytes) {
-            let ready = self.requests.ready_at.map_or(at, |other| other.min(at));
-            self.requests.ready_at = Some(ready);
-            if let Some(running) = &mut self.requests.slots[slot]
-                && !core::mem::replace(&mut running.was_throttled, true)
-            {
+        let (now, live) = (pool.now, pool.live_mut(volume.slot));
+        if let Err(at) = live.admit(now, bytes) {
+            if !core::mem::replace(&mut self.was_throttled, true) {
                 live.counters.throttled += 1;
             }
-            return RequestStep::Throttled;
+            return RequestStep::Throttled(at);
         }
         match operation {
-            VolumeOperation::Read => self.set_stage(slot, RequestStage::Resolving),
-            VolumeOperation::Write { .. } => self.begin_write(slot, io),
+            VolumeOperation::Read => self.set_stage(RequestStage::Resolving),
+            VolumeOperation::Write { .. } => self.begin_write(pool, io),
             VolumeOperation::Discard => {
-                let first = self.requests.slots[slot]
-                    .as_ref()
-                    .map_or(0, |it| it.request.block);
-                self.set_stage(slot, RequestStage::Discarding(first))
+                self.set_stage(RequestStage::Discarding(self.request.block))
             }
-            VolumeOperation::Flush => self.serve_flush(slot),
+            VolumeOperation::Flush => self.serve_flush(pool),
         }
     }
 
-    fn serve_flush(&mut self, slot: usize) -> RequestStep {
-        if self.open.has_changes() {
-            self.open.is_commit_requested = true;
-            return self.set_stage(slot, RequestStage::Committing(self.open.generation));
+    fn serve_flush(&mut self, pool: &mut BlockPool) -> RequestStep {
+        if pool.open.has_changes() {
+            pool.open.is_commit_requested = true;
+            return self.set_stage(RequestStage::Committing(pool.open.generation));
         }
-        match self.commit.generation() {
-            Some(generation) => self.set_stage(slot, RequestStage::Committing(generation)),
-            None => self.finish(slot, Ok(())),
+        match pool.commit.generation() {
+            Some(generation) => self.set_stage(RequestStage::Committing(generation)),
+            None => RequestStep::Done(Ok(())),
         }
     }
 
     /// Resolves a missing page or a lack of space, or fails the request.
-    fn on_miss(&mut self, slot: usize, miss: TreeMiss) -> RequestStep {
-        let Some(running) = &self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let priority = running.request.priority;
+    fn on_miss(&mut self, pool: &mut BlockPool, miss: TreeMiss) -> RequestStep {
+        let priority = self.request.priority;
         match miss {
             TreeMiss::NotCached(pointer, location) => {
-                self.fetch(pointer, location, priority);
+                pool.fetch(pointer, location, priority);
                 RequestStep::Blocked
             }
             TreeMiss::InFlight => RequestStep::Blocked,
             TreeMiss::Full => {
-                self.open.is_commit_requested |= self.open.has_changes();
+                pool.open.is_commit_requested |= pool.open.has_changes();
                 RequestStep::Blocked
             }
-            TreeMiss::NoSpace => self.wait_for_blocks(slot),
+            TreeMiss::NoSpace => self.wait_for_blocks(pool),
             TreeMiss::Bad(pointer, location, bad) => {
-                self.free_blocks_if_write(slot);
                 if let Some(error) = bad.transient_error() {
-                    self.cache.clear_errors();
-                    return self.finish(slot, Err(VolumeError::Io(error)));
+                    pool.cache.clear_errors();
+                    return self.abort(pool, VolumeError::Io(error));
                 }
-                let location = self.damage(location.first, pointer.block, bad.member, bad.kind);
-                self.on_damage(slot, location)
+                let location = pool.damage(location.first, pointer.block, bad.member, bad.kind);
+                self.on_damage(pool, location)
             }
         }
     }
 
-    fn free_blocks_if_write(&mut self, slot: usize) {
-        let is_write = self.requests.slots[slot].as_ref().is_some_and(|running| {
-            matches!(running.request.operation, VolumeOperation::Write { .. })
-        });
-        if is_write {
-            self.free_request_blocks(slot);
+    fn resolve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
+        let request = &self.request;
+        let found = &mut self.pointers[..request.blocks as usize];
+        let LiveVolume { tree, levels, .. } = *pool.live_mut(request.volume.slot);
+        match look_up_run(&mut pool.cache, tree.root, levels, request.block, found) {
+            Ok(()) => self.begin_read(pool, io),
+            Err(miss) => self.on_miss(pool, miss),
         }
     }
 
-    fn resolve(&mut self, slot: usize, io: &mut dyn SubmitIo) -> RequestStep {
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let request = &running.request;
-        let Some(live) = &self.live[request.volume.slot] else {
-            return RequestStep::Blocked;
-        };
-        let found = &mut running.pointers[..request.blocks as usize];
-        let root = live.tree.root;
-        match look_up_run(&mut self.cache, root, live.levels, request.block, found) {
-            Ok(()) => self.begin_read(slot, io),
-            Err(miss) => self.on_miss(slot, miss),
-        }
-    }
-
-    fn recheck(&mut self, slot: usize, suspect: crate::requests::SuspectBlock) -> RequestStep {
-        let Some(running) = &self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let request = &running.request;
-        let Some(live) = &self.live[request.volume.slot] else {
-            return RequestStep::Blocked;
-        };
+    fn recheck(&mut self, pool: &mut BlockPool, suspect: SuspectBlock) -> RequestStep {
+        let request = &self.request;
         let block = request.block + suspect.segment as u64;
-        match look_up(&mut self.cache, live.tree.root, live.levels, block) {
+        match pool.look_up(request.volume.slot, block) {
             // The block was remapped during the read, and its old location reused.
-            Ok(pointer) if pointer != suspect.pointer => {
-                self.set_stage(slot, RequestStage::Resolving)
-            }
+            Ok(pointer) if pointer != suspect.pointer => self.set_stage(RequestStage::Resolving),
             Ok(pointer) => {
-                let damage = self.damage(block, pointer.block, suspect.member, suspect.kind);
-                self.on_damage(slot, damage)
+                let damage = pool.damage(block, pointer.block, suspect.member, suspect.kind);
+                self.on_damage(pool, damage)
             }
-            Err(miss) => self.on_miss(slot, miss),
+            Err(miss) => self.on_miss(pool, miss),
         }
     }
 
     /// Points the map at the written blocks.
-    fn map(&mut self, slot: usize) -> RequestStep {
-        let Some(running) = &mut self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let request = &running.request;
+    fn map(&mut self, pool: &mut BlockPool) -> RequestStep {
+        let request = &self.request;
         let volume = request.volume.slot;
-        let Some(live) = &mut self.live[volume] else {
-            return RequestStep::Blocked;
-        };
-        let mut change = TreeWriter {
-            cache: &mut self.cache,
-            counts: &mut self.counts,
-            released: &mut self.open.released,
-            tree: &mut live.tree,
-            levels: live.levels,
-            volume,
-            generation: self.open.generation,
-        };
-        let pointers = &running.pointers[..request.blocks as usize];
+        let mut change = pool.tree_writer(volume);
+        let pointers = &self.pointers[..request.blocks as usize];
         let result = change
             .prepare(request.block, request.blocks)
             .and_then(|()| change.set(request.block, pointers));
         if let Err(miss) = result {
-            return self.on_miss(slot, miss);
+            return self.on_miss(pool, miss);
         }
-        live.is_dirty = true;
-        running.pointers.fill(BlockPointer::NONE);
+        pool.live_mut(volume).is_dirty = true;
         let is_synced = request.operation == VolumeOperation::Write { is_synced: true };
-        self.open.touch(self.now);
+        pool.open.touch(pool.now);
         if !is_synced {
-            return self.finish(slot, Ok(()));
+            return RequestStep::Done(Ok(()));
         }
-        self.open.is_commit_requested = true;
-        self.set_stage(slot, RequestStage::Committing(self.open.generation))
+        pool.open.is_commit_requested = true;
+        self.set_stage(RequestStage::Committing(pool.open.generation))
     }
 
-    fn discard(&mut self, slot: usize, next: u64) -> RequestStep {
-        let Some(running) = &self.requests.slots[slot] else {
-            return RequestStep::Blocked;
-        };
-        let request = &running.request;
+    fn discard(&mut self, pool: &mut BlockPool, next: u64) -> RequestStep {
+        let request = &self.request;
         let (volume, end) = (request.volume.slot, request.block + request.blocks);
         if next >= end {
-            return self.finish(slot, Ok(()));
+            return RequestStep::Done(Ok(()));
         }
-        let Some(live) = &mut self.live[volume] else {
-            return RequestStep::Blocked;
-        };
-        let before = live.tree;
-        let mut change = TreeWriter {
-            cache: &mut self.cache,
-            counts: &mut self.counts,
-            released: &mut self.open.released,
-            tree: &mut live.tree,
-            levels: live.levels,
-            volume,
-            generation: self.open.generation,
-        };
+        let before = pool.live_mut(volume).tree;
+        let mut change = pool.tree_writer(volume);
         let result = change
             .prepare(next, 1)
             .and_then(|()| change.discard(next, end));
-        if live.tree != before {
-            live.is_dirty = true;
-            self.open.touch(self.now);
+        if *change.tree != before {
+            pool.live_mut(volume).is_dirty = true;
+            pool.open.touch(pool.now);
         }
         match result {
-            Ok(next) => self.set_stage(slot, RequestStage::Discarding(next)),
-            Err(miss) => self.on_miss(slot, miss),
-        }
-    }
-
-    /// Fails all changes and one request without I/O in flight. Returns whether there were any.
-    pub(crate) fn fail_pending(&mut self) -> bool {
-        let Err(error) = self.check_ready() else {
-            return false;
-        };
-        let is_idle = |slot: &usize| {
-            self.requests.slots[*slot]
-                .as_ref()
-                .is_some_and(|running| running.in_flight == 0)
-        };
-        let found = self.requests.order.iter().copied().find(is_idle);
-        let has_refused = self.changes.fail_all(&error);
-        match found {
-            Some(slot) => self.finish(slot, Err(error)) == RequestStep::Progressed,
-            None => has_refused,
+            Ok(next) => self.set_stage(RequestStage::Discarding(next)),
+            Err(miss) => self.on_miss(pool, miss),
         }
     }
 }

@@ -5,10 +5,12 @@
 //! Limits: `VOLUME_TRANSFERS_MAX` at the same time.
 //! Invariants: a transfer completes exactly once; its buffer is held by a disk, held here, or returned.
 
+use crate::error::DamageKind;
 use crate::members::{MemberState, PoolMembers};
-use crate::pointer::BLOCK_SECTORS;
+use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
+use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Queue;
 use rayos_base::limits::VOLUME_TRANSFERS_MAX;
@@ -395,11 +397,18 @@ impl PoolTransfers {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water, refused: 0)
+        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water)
     }
 }
 
 impl CompletedTransfer {
+    /// The block that was read, if it matches `crc`.
+    pub(crate) fn verify(&self, crc: u32) -> Result<&[u8], DamageKind> {
+        self.result.map_err(DamageKind::Unreadable)?;
+        let block = self.buffer.as_ref().map(|it| &it.bytes()[..BLOCK_BYTES]);
+        block.filter(|it| crc32c(it) == crc).ok_or(DamageKind::Data)
+    }
+
     /// Members on which the read failed before it succeeded.
     pub(crate) fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;

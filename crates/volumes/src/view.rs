@@ -84,36 +84,37 @@ const fn bytes(blocks: u64) -> u64 {
 
 impl Volumes {
     pub fn view(&self) -> PoolView {
-        let (state, failure) = match &self.phase {
+        let pool = &self.pool;
+        let (state, failure) = match &pool.phase {
             Phase::Unmounted => ("absent", None),
-            Phase::Mounting(_) => ("mounting", None),
-            Phase::Ready if self.lost_pages > 0 => ("read-only", None),
-            Phase::Ready if self.is_degraded() => ("degraded", None),
+            Phase::Mounting => ("mounting", None),
+            Phase::Ready if pool.lost_pages > 0 => ("read-only", None),
+            Phase::Ready if pool.is_degraded() => ("degraded", None),
             Phase::Ready => ("ready", None),
             Phase::Failed(failure) => ("failed", Some(*failure)),
         };
-        let generation = self.table.generation();
+        let generation = pool.table.generation();
         let map_pages = self
             .scrub
             .map_pages(generation)
-            .filter(|_| !self.open.has_changes());
+            .filter(|_| !pool.open.has_changes());
         PoolView {
             state,
             failure,
-            size_bytes: bytes(u64::from(self.counts.blocks())),
-            used_bytes: bytes(u64::from(self.counts.used())),
-            free_bytes: bytes(u64::from(self.counts.free())),
+            size_bytes: bytes(u64::from(pool.counts.blocks())),
+            used_bytes: bytes(u64::from(pool.counts.used())),
+            free_bytes: bytes(u64::from(pool.counts.free())),
             // Plus one block for the header.
             metadata_bytes: map_pages.map(|pages| bytes(pages + 1)),
-            is_reclaiming: !self.reaper.is_idle(),
-            lost_pages: self.lost_pages,
-            transactions: self.commit.count,
-            commit_latency_total: self.commit.latency_total,
-            commit_latency_max: self.commit.latency_max,
-            checkpoints: self.commit.checkpoints,
-            page_misses: self.cache.misses,
-            stray_completions: self.transfers.stray_completions(),
-            underflows: self.counts.underflows(),
+            is_reclaiming: !pool.reaper.is_idle(),
+            lost_pages: pool.lost_pages,
+            transactions: pool.commit.count,
+            commit_latency_total: pool.commit.latency_total,
+            commit_latency_max: pool.commit.latency_max,
+            checkpoints: pool.commit.checkpoints,
+            page_misses: pool.cache.misses,
+            stray_completions: pool.transfers.stray_completions(),
+            underflows: pool.counts.underflows(),
             running: self.scrub.progress(),
             scrubbed: self.scrub.last,
         }
@@ -121,21 +122,27 @@ impl Volumes {
 
     /// Reports data loss in the pool and its volumes, for `status`.
     pub fn visit_problems(&self, visit: &mut dyn FnMut(&str, &'static str)) {
-        if self.lost_pages > 0 {
+        if self.pool.lost_pages > 0 {
             visit("pool", MAP_LOST);
         }
-        for live in self.live.iter().flatten().filter(|live| live.has_damage()) {
+        for live in self
+            .pool
+            .live
+            .iter()
+            .flatten()
+            .filter(|live| live.has_damage())
+        {
             visit(&live.name, DATA_LOST);
         }
     }
 
     /// Writes each data loss to the kernel log once.
     pub fn log_events(&mut self, log: &mut LogFn<'_>) {
-        if self.lost_pages > 0 && !self.is_loss_logged {
+        if self.pool.lost_pages > 0 && !self.is_loss_logged {
             log(Level::Error, format_args!("pool: {MAP_LOST}"));
         }
-        self.is_loss_logged = self.lost_pages > 0;
-        for live in self.live.iter_mut().flatten() {
+        self.is_loss_logged = self.pool.lost_pages > 0;
+        for live in self.pool.live.iter_mut().flatten() {
             if live.has_damage() && !live.is_damage_logged {
                 log(Level::Error, format_args!("{}: {DATA_LOST}", live.name));
             }
@@ -144,10 +151,11 @@ impl Volumes {
     }
 
     pub fn visit_volumes(&self, visit: &mut dyn FnMut(&VolumeView<'_>)) {
-        let generation = self.table.generation();
-        for (slot, live) in self.live.iter().enumerate() {
+        let pool = &self.pool;
+        let generation = pool.table.generation();
+        for (slot, live) in pool.live.iter().enumerate() {
             let Some(live) = live else { continue };
-            let row = self.table.volume(slot).filter(|row| row.id == live.id);
+            let row = pool.table.volume(slot).filter(|row| row.id == live.id);
             let exclusive = self
                 .scrub
                 .exclusive_blocks(slot, generation)
@@ -163,20 +171,21 @@ impl Volumes {
                 limits: row.map(|row| row.limits).unwrap_or_default(),
                 counters: live.counters,
                 latest_snapshot: row
-                    .and_then(|row| self.table.name_of_snapshot(row.latest_snapshot)),
+                    .and_then(|row| pool.table.name_of_snapshot(row.latest_snapshot)),
                 damage: live.last_damage,
             });
         }
     }
 
     pub fn visit_snapshots(&self, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
-        let generation = self.table.generation();
-        for (slot, row) in self.table.snapshots() {
+        let pool = &self.pool;
+        let generation = pool.table.generation();
+        for (slot, row) in pool.table.snapshots() {
             visit(&SnapshotView {
                 name: &row.name,
                 kind: row.kind,
-                volume: self.table.name_of_volume(row.volume),
-                parent: self.table.name_of_snapshot(row.parent),
+                volume: pool.table.name_of_volume(row.volume),
+                parent: pool.table.name_of_snapshot(row.parent),
                 size_bytes: bytes(row.blocks),
                 referenced_bytes: bytes(row.tree.data_blocks.saturating_add(row.tree.map_pages)),
                 exclusive_bytes: self
@@ -189,10 +198,11 @@ impl Volumes {
 
     pub fn visit_members(&self, visit: &mut dyn FnMut(&MemberView)) {
         let count = self
+            .pool
             .table
             .pool()
             .map_or(0, |pool| usize::from(pool.members));
-        for member in (0..count).map(|member| self.members.get(member)) {
+        for member in (0..count).map(|member| self.pool.members.get(member)) {
             visit(&MemberView {
                 disk: member.region.map(|region| region.disk),
                 state: member.state,
@@ -203,19 +213,19 @@ impl Volumes {
 
     /// Visits the lost blocks found by recent walks, oldest first.
     pub fn visit_damages(&self, visit: &mut dyn FnMut(&LostBlock)) {
-        self.scrub.lost_blocks.iter().for_each(visit);
+        self.pool.lost_blocks.iter().for_each(visit);
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let volumes = self.table.volumes().count() as u64;
-        let snapshots = self.table.snapshots().count() as u64;
+        let volumes = self.pool.table.volumes().count() as u64;
+        let snapshots = self.pool.table.snapshots().count() as u64;
         visit(&usage!(VOLUMES_MAX, used: volumes));
         visit(&usage!(VOLUME_SNAPSHOTS_MAX, used: snapshots));
         visit(&self.requests.usage());
-        visit(&self.transfers.usage());
+        visit(&self.pool.transfers.usage());
         visit(&self.changes.usage());
-        visit(&self.reaper.usage());
+        visit(&self.pool.reaper.usage());
         visit(&self.commands.usage());
-        self.cache.usages().iter().for_each(visit);
+        self.pool.cache.usages().iter().for_each(visit);
     }
 }

@@ -90,14 +90,14 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
     );
     let mut reader = Reader {
         bytes: &rig.disks.images[disk].bytes,
-        blocks: volumes.counts.blocks(),
-        counts: std::vec![0; volumes.counts.blocks() as usize],
+        blocks: volumes.pool.counts.blocks(),
+        counts: std::vec![0; volumes.pool.counts.blocks() as usize],
         pages: 0,
     };
     reader.counts[0] = 1;
     let mut pool = PoolContents::default();
     for root in (0..TreeRoot::COUNT).filter_map(TreeRoot::at) {
-        let Some((tree, levels)) = volumes.table.tree(root) else {
+        let Some((tree, levels)) = volumes.pool.table.tree(root) else {
             continue;
         };
         let mut contents = Contents::new();
@@ -112,28 +112,28 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
         contents.retain(|_, tag| *tag != 0);
         match root {
             TreeRoot::Volume(slot) => {
-                let row = volumes.table.volume(slot).expect("it has a tree");
+                let row = volumes.pool.table.volume(slot).expect("it has a tree");
                 assert_eq!(
-                    volumes.live[slot].as_ref().map(|live| live.tree),
+                    volumes.pool.live[slot].as_ref().map(|live| live.tree),
                     Some(tree)
                 );
                 pool.volumes.insert(row.name.to_string(), contents);
             }
             TreeRoot::Snapshot(slot) => {
-                let row = volumes.table.snapshot(slot).expect("it has a tree");
+                let row = volumes.pool.table.snapshot(slot).expect("it has a tree");
                 pool.snapshots.insert(row.name.to_string(), contents);
             }
         }
     }
     for (block, count) in reader.counts.iter().enumerate() {
-        let own = u16::from(volumes.counts.count(block as u32));
+        let own = u16::from(volumes.pool.counts.count(block as u32));
         assert_eq!(own, *count, "the count of block {block}");
     }
     let used = reader.counts.iter().filter(|count| **count > 0).count();
-    assert_eq!(volumes.counts.used() as usize, used);
-    if let Some(pages) = volumes.scrub.map_pages(volumes.table.generation()) {
+    assert_eq!(volumes.pool.counts.used() as usize, used);
+    if let Some(pages) = volumes.scrub.map_pages(volumes.pool.table.generation()) {
         assert_eq!(pages, reader.pages, "pages of maps");
     }
-    assert_eq!(volumes.counts.underflows(), 0);
+    assert_eq!(volumes.pool.counts.underflows(), 0);
     pool
 }

@@ -108,7 +108,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
             check(&done, &values);
         }
         audit(&rig, 0);
-        let live = rig.volumes.live[0].as_ref().expect("it is there");
+        let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
         assert_eq!(live.state, VolumeState::Available);
     }
 }

@@ -167,7 +167,7 @@ fn try_everything(rig: &mut Rig) {
 #[test]
 fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
     let rig = populated();
-    let table = &rig.volumes.table;
+    let table = &rig.volumes.pool.table;
     let (images, generation) = (rig.disks.images.clone(), table.generation());
     let rows: Vec<JournalRow> = table.rows().collect();
     let mut spare = Vec::new();
@@ -209,6 +209,7 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
     let rig = populated();
     let (tree, levels) = rig
         .volumes
+        .pool
         .table
         .tree(TreeRoot::Volume(0))
         .expect("it is there");

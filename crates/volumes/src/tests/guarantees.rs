@@ -84,7 +84,7 @@ fn deleting_in_any_order_frees_every_block() {
     for order in orders {
         let mut rig = Rig::new(4, 1024, 1);
         rig.run_until_idle();
-        let before = rig.volumes.counts.used();
+        let before = rig.volumes.pool.counts.used();
         assert_eq!(rig.create("db", 70_000), Ok(()));
         for round in 0..3 {
             let tags: Vec<u64> = (1..20).map(|tag| tag + round * 100).collect();
@@ -106,7 +106,7 @@ fn deleting_in_any_order_frees_every_block() {
             rig.run_until_idle();
             audit(&rig, 0);
         }
-        assert_eq!(rig.volumes.counts.used(), before);
+        assert_eq!(rig.volumes.pool.counts.used(), before);
     }
 }
 
@@ -114,7 +114,7 @@ fn deleting_in_any_order_frees_every_block() {
 fn discarded_blocks_are_zero_and_free() {
     let mut rig = Rig::new(5, 1024, 1);
     rig.run_until_idle();
-    let before = rig.volumes.counts.used();
+    let before = rig.volumes.pool.counts.used();
     assert_eq!(rig.create("db", 70_000), Ok(()));
     for block in [0, 240, 64_000] {
         let tags: Vec<u64> = (1..30).collect();
@@ -128,7 +128,7 @@ fn discarded_blocks_are_zero_and_free() {
     assert_eq!(rig.flush("db"), Ok(()));
     rig.run_until_idle();
     audit(&rig, 0);
-    assert_eq!(rig.volumes.counts.used(), before);
+    assert_eq!(rig.volumes.pool.counts.used(), before);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_full_pool_rejects_writes_until_space_is_freed() {
     audit(&rig, 0);
     assert_eq!(delete(&mut rig, "db"), Ok(()));
     rig.run_until_idle();
-    assert_eq!(rig.volumes.counts.used(), 1);
+    assert_eq!(rig.volumes.pool.counts.used(), 1);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn discard_and_delete_work_in_a_completely_full_pool() {
         assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
         assert_eq!(delete(&mut rig, "db"), Ok(()));
         rig.run_until_idle();
-        assert_eq!(rig.volumes.counts.used(), 1);
+        assert_eq!(rig.volumes.pool.counts.used(), 1);
     }
 }
 
@@ -191,13 +191,13 @@ fn a_flush_waits_for_the_committing_transaction() {
     assert_eq!(rig.create("db", 600), Ok(()));
     assert_eq!(rig.write("db", 5, &[7], false), Ok(()));
     let generation = loop {
-        if let Some(generation) = rig.volumes.commit.generation() {
+        if let Some(generation) = rig.volumes.pool.commit.generation() {
             break generation;
         }
         assert!(rig.run_event(), "it is committed after a second");
     };
     assert_eq!(rig.flush("db"), Ok(()));
-    assert!(rig.volumes.commit.durable >= generation);
+    assert!(rig.volumes.pool.commit.durable >= generation);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn a_partial_replay_is_discarded_when_the_disk_is_removed() {
     assert!(!rig.volumes.is_mounted());
     // The disk returns, then disappears again during the replay.
     for (_, record) in &rig.journal.records[..2] {
-        assert_eq!(rig.volumes.replay(record), Ok(()));
+        assert_eq!(rig.volumes.pool.table.replay(record), Ok(()));
     }
     rig.volumes.force_unmount();
     rig.mount();

@@ -82,7 +82,7 @@ fn rig(blocks: u64) -> Rig {
 fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     let mut rig = rig(600);
     rig.run_until_idle();
-    let before = rig.volumes.counts.used();
+    let before = rig.volumes.pool.counts.used();
     assert_eq!(rig.get("a"), Err(VolumeError::NoObject));
     assert_eq!(rig.put("a/b", b"hello"), Ok(()));
     assert_eq!(rig.put("empty", b""), Ok(()));
@@ -104,7 +104,7 @@ fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     assert!(rig.keys().is_empty());
     rig.run_until_idle();
     // Only directory blocks (at most one per key) and their map pages remain allocated.
-    assert!(rig.volumes.counts.used() - before < 12);
+    assert!(rig.volumes.pool.counts.used() - before < 12);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         known = found;
     }
     rig.run_until_idle();
-    assert!(rig.volumes.counts.underflows() == 0);
+    assert!(rig.volumes.pool.counts.underflows() == 0);
 }
 
 /// Puts one-block values until a put fails.

@@ -44,7 +44,10 @@ fn a_rate_limit_applies_only_to_its_volume() {
     limit(&mut rig, None, Some(1 << 20));
     let took = seconds_for(&mut rig, "db", 32 + 256);
     assert!((0.99..1.05).contains(&took), "{took}");
-    let counters = rig.volumes.live[0].as_ref().expect("it is there").counters;
+    let counters = rig.volumes.pool.live[0]
+        .as_ref()
+        .expect("it is there")
+        .counters;
     assert!(counters.throttled > 300, "{counters:?}");
     // The limits survive a power cut.
     let mut rig = rig.cut();

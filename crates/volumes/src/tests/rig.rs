@@ -164,7 +164,7 @@ impl Rig {
 
     pub(crate) fn mount(&mut self) {
         for (_, record) in &self.journal.records {
-            assert_eq!(self.volumes.replay(record), Ok(()));
+            assert_eq!(self.volumes.pool.table.replay(record), Ok(()));
         }
         let locations = self.locations();
         let result = self

@@ -29,10 +29,10 @@ fn populated(members: usize) -> Rig {
 
 /// The pool block that holds a volume block.
 fn pool_block_of(rig: &mut Rig, block: u64) -> u32 {
-    let live = rig.volumes.live[0].as_ref().expect("it is there");
+    let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
     let (root, levels) = (live.tree.root, live.levels);
     rig.read("db", block, 1).expect("it is whole");
-    let found = tree::look_up(&mut rig.volumes.cache, root, levels, block);
+    let found = tree::look_up(&mut rig.volumes.pool.cache, root, levels, block);
     found.expect("its page is in memory").block
 }
 
@@ -42,13 +42,16 @@ fn corrupt(rig: &mut Rig, disk: usize, block: u32) {
 }
 
 fn scrub(rig: &mut Rig) -> ScrubProgress {
-    assert_eq!(rig.volumes.start_scrub(), Ok(()));
+    assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
     rig.run_until_idle();
     rig.volumes.view().scrubbed.expect("it has ended")
 }
 
 fn state(rig: &Rig) -> VolumeState {
-    rig.volumes.live[0].as_ref().expect("it is there").state
+    rig.volumes.pool.live[0]
+        .as_ref()
+        .expect("it is there")
+        .state
 }
 
 #[test]
@@ -57,7 +60,10 @@ fn a_scrub_of_an_intact_pool_checks_every_block() {
     let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 0));
     // All but the header.
-    assert_eq!(progress.checked, u64::from(rig.volumes.counts.used()) - 1);
+    assert_eq!(
+        progress.checked,
+        u64::from(rig.volumes.pool.counts.used()) - 1
+    );
     audit(&rig, 0);
 }
 
@@ -106,6 +112,7 @@ fn a_lost_map_page_blocks_writes_until_its_owner_is_deleted() {
     let mut rig = populated(1);
     let root = rig
         .volumes
+        .pool
         .table
         .snapshot(0)
         .expect("it is there")
@@ -165,7 +172,7 @@ fn a_failed_member_is_excluded_and_resynced_when_it_returns() {
     rig.disks.images[1].is_gone = true;
     assert_eq!(rig.write("db", 500, &[1, 2, 3], true), Ok(()));
     rig.run_until_idle();
-    let member = |rig: &Rig| rig.volumes.members.state(1);
+    let member = |rig: &Rig| rig.volumes.pool.members.state(1);
     assert_eq!(member(&rig), MemberState::Stale);
     assert_eq!(rig.volumes.view().state, "degraded");
     assert_eq!(rig.write("db", 600, &[4], true), Ok(()));
@@ -188,10 +195,10 @@ fn a_member_is_resynced_under_load() {
         for _ in 0..40 {
             model.run_operation(&mut rig);
         }
-        rig.volumes.members.set_state(0, MemberState::Stale);
+        rig.volumes.pool.members.set_state(0, MemberState::Stale);
         let at = (FIRST + BLOCK_SECTORS) as usize * 512;
         rig.disks.images[0].bytes[at..].fill(0xbb);
-        assert_eq!(rig.volumes.start_scrub(), Ok(()));
+        assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
         for _ in 0..60 {
             model.run_operation(&mut rig);
         }
@@ -208,20 +215,20 @@ fn deletion_frees_exactly_the_exclusive_blocks() {
         let mut rig = populated(1);
         rig.run_until_idle();
         let slot = if target == "db" { 0 } else { 32 };
-        let generation = rig.volumes.table.generation();
+        let generation = rig.volumes.pool.table.generation();
         let own = rig
             .volumes
             .scrub
             .exclusive_blocks(slot, generation)
             .expect("it was counted");
-        let before = rig.volumes.counts.used();
+        let before = rig.volumes.pool.counts.used();
         assert_eq!(
             rig.change(VolumeChange::Delete { name: name(target) }),
             Ok(())
         );
         rig.run_until_idle();
         assert_eq!(
-            u64::from(before - rig.volumes.counts.used()),
+            u64::from(before - rig.volumes.pool.counts.used()),
             own,
             "{target}"
         );
@@ -247,9 +254,9 @@ fn a_damaged_volume_stays_degraded_after_detach() {
     let tenant = Tenant::new(1).expect("one");
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
-    let live = rig.volumes.live[0].as_ref().expect("it is there");
+    let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
     let (root, levels) = (live.tree.root, live.levels);
-    let found = tree::look_up(&mut rig.volumes.cache, root, levels, 242);
+    let found = tree::look_up(&mut rig.volumes.pool.cache, root, levels, 242);
     let block = found.expect("its page is in memory").block;
     corrupt(&mut rig, 0, block);
     assert_eq!(scrub(&mut rig).lost, 1);
@@ -273,7 +280,7 @@ fn a_scrub_is_accepted_during_a_counting_walk() {
 fn a_write_that_reaches_only_a_resyncing_member_fails() {
     for (healthy, resyncing) in [(0, 1), (1, 0)] {
         let mut rig = populated(2);
-        let members = &mut rig.volumes.members;
+        let members = &mut rig.volumes.pool.members;
         members.set_state(resyncing, MemberState::Resyncing);
         rig.disks.images[healthy].is_gone = true;
         assert!(rig.write("db", 240, &[7], false).is_err());
@@ -294,6 +301,6 @@ fn a_scrub_keeps_a_clone_degraded_while_a_shared_block_is_lost() {
     corrupt(&mut rig, 0, block);
     assert!(rig.read("copy", 247, 1).is_err());
     assert_eq!(scrub(&mut rig).lost, 1);
-    let copy = rig.volumes.live[1].as_ref().expect("the clone");
+    let copy = rig.volumes.pool.live[1].as_ref().expect("the clone");
     assert_eq!(copy.state, VolumeState::Degraded);
 }
