@@ -287,16 +287,14 @@ impl Volumes {
     pub(crate) fn advance_commands(&mut self) -> bool {
         self.drop_abandoned();
         let mut has_progressed = false;
-        // Operations started by other components are collected by them.
         if let Some(index) = self.commands.directory_owner
-            && let Some((running, result)) = self.next_object()
+            && let Some((task, result)) = self.objects.completed.take()
         {
             has_progressed = true;
             self.commands.directory_owner = None;
             let slot = &mut self.commands.slots[index];
-            slot.buffer = running.data;
-            // The next operation starts with an empty listing.
-            slot.listing = core::mem::take(&mut self.objects.listing);
+            slot.buffer = task.data;
+            slot.listing = task.listing;
             self.commands.finish(index, result);
         }
         for index in 0..self.commands.slots.len() {

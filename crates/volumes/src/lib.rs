@@ -446,7 +446,7 @@ impl Volumes {
         {
             buffers.extend(done.request.data);
         }
-        buffers.extend(self.objects.into_buffers());
+        buffers.extend(self.objects.buffer);
         buffers.extend(self.commands.into_buffers());
         buffers
     }

@@ -397,7 +397,7 @@ impl PoolTransfers {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water)
+        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water, refused: 0_u64)
     }
 }
 

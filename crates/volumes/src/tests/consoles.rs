@@ -60,17 +60,8 @@ impl Consoles {
     }
 
     fn answer(&mut self, pending: PendingCommand) -> String {
-        self.rig.step();
-        for _ in 0..100_000 {
-            if let Some(answer) = self.poll(&pending) {
-                return answer;
-            }
-            assert!(
-                self.rig.run_event(),
-                "nothing happens and there is no answer"
-            );
-        }
-        panic!("there is no answer");
+        self.rig.run_until(|_| pending.is_ready().then_some(()));
+        self.poll(&pending).expect("it has arrived")
     }
 
     fn write(&mut self, offset: u64, text: &str) -> PendingCommand {

@@ -10,34 +10,27 @@ use std::string::String;
 use std::vec::Vec;
 
 impl Rig {
+    fn start(&mut self, key: &str, operation: KeyOperation, bytes: &[u8]) {
+        let volume = self.volumes.volume_named("bag").expect("it is there");
+        let mut data = self.buffer();
+        data.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        let (key, data) = (VolumeKey::truncated(key), Some(data));
+        let started = self.volumes.start_object(volume, key, operation, data);
+        assert!(started.is_ok());
+    }
+
     fn object(
         &mut self,
         key: &str,
         operation: KeyOperation,
         bytes: &[u8],
     ) -> Result<(KeyOutcome, Vec<u8>), VolumeError> {
-        let volume = self.volumes.volume_named("bag")?;
-        let mut data = self.buffer();
-        data.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
-        let key = VolumeKey::truncated(key);
-        if let Err((error, data)) = self
-            .volumes
-            .start_object(volume, key, operation, Some(data))
-        {
-            self.data.extend(data);
-            return Err(error);
-        }
-        self.step();
-        for _ in 0..100_000 {
-            if let Some((running, result)) = self.volumes.next_object() {
-                let data = running.data.expect("it comes back");
-                let value = result.map(|value| (value, data.bytes()[..value.transferred].to_vec()));
-                self.data.push(data);
-                return value;
-            }
-            assert!(self.run_event(), "nothing happens and there is no answer");
-        }
-        panic!("there is no answer");
+        self.start(key, operation, bytes);
+        let (task, result) = self.run_until(|it| it.objects.completed.take());
+        let data = task.data.expect("it comes back");
+        let value = result.map(|value| (value, data.bytes()[..value.transferred].to_vec()));
+        self.data.push(data);
+        value
     }
 
     fn put(&mut self, key: &str, bytes: &[u8]) -> Result<(), VolumeError> {
@@ -56,14 +49,12 @@ impl Rig {
     }
 
     fn keys(&mut self) -> Vec<String> {
-        self.object("", KeyOperation::List, &[])
-            .expect("it can be listed");
-        let listing = self.volumes.listing();
-        listing
-            .keys
-            .iter()
-            .map(|(key, _)| String::from(key.as_str()))
-            .collect()
+        self.start("", KeyOperation::List, &[]);
+        let (task, result) = self.run_until(|it| it.objects.completed.take());
+        result.expect("it can be listed");
+        self.data.extend(task.data);
+        let keys = task.listing.keys.iter();
+        keys.map(|(key, _)| key.as_str().into()).collect()
     }
 }
 
@@ -150,9 +141,6 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         let key = format!("key{}", prng.below(6));
         let value = std::vec![round as u8 + 1; 1 + prng.below(9_000) as usize];
         let is_removal = prng.one_in(4) && known.contains_key(&key);
-        let volume = rig.volumes.volume_named("bag").expect("it is there");
-        let mut data = rig.buffer();
-        data.bytes_mut()[..value.len()].copy_from_slice(&value);
         let operation = match is_removal {
             true => KeyOperation::Remove,
             false => KeyOperation::Put {
@@ -161,16 +149,13 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
                 is_last: true,
             },
         };
-        let started =
-            rig.volumes
-                .start_object(volume, VolumeKey::truncated(&key), operation, Some(data));
-        assert!(started.is_ok());
+        rig.start(&key, operation, &value);
         rig.step();
         // Cut the power during or after the operation.
         let events = prng.below(60);
         let mut has_ended = false;
         for _ in 0..events {
-            if let Some((running, result)) = rig.volumes.next_object() {
+            if let Some((running, result)) = rig.volumes.objects.completed.take() {
                 assert!(result.is_ok());
                 rig.data.extend(running.data);
                 has_ended = true;
@@ -273,17 +258,12 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
         let other = near.next().expect("there are many keys");
         assert_eq!(rig.put(&other, b"old"), Ok(()));
-        let volume = rig.volumes.volume_named("bag").expect("it is there");
-        let mut data = rig.buffer();
-        data.bytes_mut()[..3].copy_from_slice(b"new");
         let operation = KeyOperation::Put {
             offset: 0,
             bytes: 3,
             is_last: true,
         };
-        let key = VolumeKey::truncated("a");
-        let started = rig.volumes.start_object(volume, key, operation, Some(data));
-        assert!(started.is_ok());
+        rig.start("a", operation, b"new");
         for _ in 0..events {
             rig.run_event();
         }
@@ -293,7 +273,7 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         };
         assert_eq!(rig.change(change), Ok(()));
         rig.run_until_idle();
-        assert!(rig.volumes.next_object().is_some());
+        assert!(rig.volumes.objects.completed.take().is_some());
         assert!(rig.keys().is_empty(), "after {events}");
     }
 }

@@ -260,9 +260,13 @@ impl Rig {
 
     /// Runs until a request completes.
     pub(crate) fn wait(&mut self) -> VolumeDone {
+        self.run_until(Volumes::next_done)
+    }
+
+    pub(crate) fn run_until<T>(&mut self, mut poll: impl FnMut(&mut Volumes) -> Option<T>) -> T {
         self.step();
         for _ in 0..100_000 {
-            if let Some(done) = self.volumes.next_done() {
+            if let Some(done) = poll(&mut self.volumes) {
                 return done;
             }
             assert!(self.run_event(), "nothing happens and there is no answer");
@@ -332,17 +336,7 @@ impl Rig {
 
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
         let id = self.volumes.change(change)?;
-        self.step();
-        for _ in 0..100_000 {
-            if let Some(result) = self.volumes.poll_change(id) {
-                return result;
-            }
-            assert!(
-                self.run_event(),
-                "nothing happens and the change is not made"
-            );
-        }
-        panic!("the change is never made");
+        self.run_until(|volumes| volumes.poll_change(id))
     }
 
     pub(crate) fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {
