@@ -5,6 +5,7 @@
 
 use crate::error::VolumeError;
 use crate::pointer::BLOCK_BYTES;
+use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
 use rayos_base::fixed::Text;
 use rayos_base::limits::VOLUME_KEY_MAX;
@@ -76,11 +77,9 @@ pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<KeyEntry>
         2 => KeyState::Complete,
         _ => return Err(damaged),
     };
-    let length = bytes
-        .get(8..)
-        .and_then(|rest| rest.first_chunk())
-        .map(|it| u64::from_le_bytes(*it));
-    let key = bytes.get(16..16 + usize::from(bytes[2]));
+    let mut reader = WireReader::over(&bytes[8..]);
+    let length = reader.u64().ok();
+    let key = reader.bytes(usize::from(bytes[2])).ok();
     let key = key.and_then(|key| core::str::from_utf8(key).ok());
     let max = VALUE_BLOCKS * BLOCK_BYTES as u64;
     match (length.filter(|length| *length <= max), key) {

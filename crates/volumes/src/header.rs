@@ -1,6 +1,7 @@
 //! Block 0 of a member: identifies the pool and the member.
 
 use crate::pointer::BLOCK_BYTES;
+use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
 
 const MAGIC: &[u8; 8] = b"RAYPOOL1";
@@ -18,19 +19,14 @@ pub(crate) struct MemberHeader {
 impl MemberHeader {
     /// Returns `None` if the header is missing or damaged.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let fields = bytes.get(..FIELDS_BYTES)?;
-        let crc = bytes.get(FIELDS_BYTES..)?.first_chunk()?;
-        if !fields.starts_with(MAGIC) || crc32c(fields) != u32::from_le_bytes(*crc) {
-            return None;
-        }
-        let pool = fields.get(8..)?.first_chunk()?;
-        let blocks = fields.get(16..)?.first_chunk()?;
-        Some(Self {
-            pool: u64::from_le_bytes(*pool),
-            blocks: u32::from_le_bytes(*blocks),
-            member: *fields.get(20)?,
-            members: *fields.get(21)?,
-        })
+        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
+        let header = Self {
+            pool: reader.u64().ok()?,
+            blocks: reader.u32().ok()?,
+            member: reader.u8().ok()?,
+            members: reader.u8().ok()?,
+        };
+        (reader.u32().ok()? == crc32c(&bytes[..FIELDS_BYTES])).then_some(header)
     }
 
     pub(crate) fn emit(&self, bytes: &mut [u8]) {

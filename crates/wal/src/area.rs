@@ -1,7 +1,8 @@
 //! Log layout: maps monotonic positions onto two circular copies.
 
-use crate::bytes::{Emitter, u32_at, u64_at};
+use crate::bytes::Emitter;
 use crate::{LogError, LogId};
+use rayos_base::codec::WireReader;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use rayos_block::region::DiskRegion;
@@ -159,12 +160,12 @@ impl LogCursor {
         link: 0,
     };
 
-    pub fn parse(bytes: &[u8], at: usize) -> Option<Self> {
+    pub(crate) fn parse(reader: &mut WireReader<'_>) -> Option<Self> {
         let cursor = Self {
-            number: u64_at(bytes, at)?,
-            position: u64_at(bytes, at + 8)?,
-            lsn: u64_at(bytes, at + 16)?,
-            link: u32_at(bytes, at + 24)?,
+            number: reader.u64().ok()?,
+            position: reader.u64().ok()?,
+            lsn: reader.u64().ok()?,
+            link: reader.u32().ok()?,
         };
         let is_sane = |number: u64| number < NUMBER_MAX;
         let numbers = [cursor.number, cursor.position, cursor.lsn];

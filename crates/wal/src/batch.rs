@@ -1,9 +1,10 @@
 //! The batch that is being filled.
 
 use crate::area::LogCursor;
-use crate::bytes::{Emitter, u32_at};
+use crate::bytes::Emitter;
 use crate::header::{BatchHeader, FRAME_BYTES, HEADER_BYTES, record_checksum};
 use rayos_base::buffer::Buffer;
+use rayos_base::codec::WireReader;
 use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -63,7 +64,8 @@ impl LogBatch {
     }
 
     fn length_at(&self, at: usize) -> usize {
-        u32_at(self.buffer.bytes(), at).map_or(0, |length| length as usize)
+        let length = WireReader::over(&self.buffer.bytes()[at..]).u32();
+        length.map_or(0, |length| length as usize)
     }
 
     /// Fills in the header and checksums, for writing at `at`.

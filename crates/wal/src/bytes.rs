@@ -1,15 +1,5 @@
 //! Little-endian numbers in sectors.
 
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    let field = bytes.get(at..)?.first_chunk::<8>()?;
-    Some(u64::from_le_bytes(*field))
-}
-
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    let field = bytes.get(at..)?.first_chunk::<4>()?;
-    Some(u32::from_le_bytes(*field))
-}
-
 /// Writes consecutive fields into a slice. Panics if they do not fit.
 pub struct Emitter<'a> {
     bytes: &'a mut [u8],

@@ -1,7 +1,8 @@
 //! The on-disk format of a batch: a header and checksummed records.
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
-use crate::bytes::{Emitter, u32_at, u64_at};
+use crate::bytes::Emitter;
+use rayos_base::codec::WireReader;
 use rayos_base::crc32c::{crc32c, extend};
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -37,27 +38,21 @@ pub struct BatchHeader {
 impl BatchHeader {
     /// Returns `None` unless the header is complete and valid.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        if !bytes.starts_with(MAGIC) {
-            return None;
-        }
-        let checksum = u32_at(bytes, CHECKED_BYTES)?;
-        if crc32c(bytes.get(..CHECKED_BYTES)?) != checksum {
-            return None;
-        }
+        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
         let header = Self {
-            identity: u64_at(bytes, 8)?,
-            epoch: u64_at(bytes, 16)?,
-            number: u64_at(bytes, 24)?,
-            position: u64_at(bytes, 32)?,
-            lsn: u64_at(bytes, 40)?,
-            synced: u64_at(bytes, 48)?,
-            link: u32_at(bytes, 56)?,
-            records: u32_at(bytes, 60)?,
-            bytes: u32_at(bytes, 64)?,
-            frames: u32_at(bytes, 68)?,
-            checksum,
+            identity: reader.u64().ok()?,
+            epoch: reader.u64().ok()?,
+            number: reader.u64().ok()?,
+            position: reader.u64().ok()?,
+            lsn: reader.u64().ok()?,
+            synced: reader.u64().ok()?,
+            link: reader.u32().ok()?,
+            records: reader.u32().ok()?,
+            bytes: reader.u32().ok()?,
+            frames: reader.u32().ok()?,
+            checksum: reader.u32().ok()?,
         };
-        header.is_sane().then_some(header)
+        (header.checksum == crc32c(&bytes[..CHECKED_BYTES]) && header.is_sane()).then_some(header)
     }
 
     fn is_sane(&self) -> bool {
@@ -121,9 +116,10 @@ impl BatchHeader {
         for index in 0..u64::from(self.records) {
             let lsn = self.lsn + index;
             let bad = BadRecord { lsn, at };
-            let (length, checksum) = u32_at(batch, at).zip(u32_at(batch, at + 4)).ok_or(bad)?;
-            let end = (at + FRAME_BYTES).checked_add(length as usize).ok_or(bad)?;
-            let bytes = batch.get(at + FRAME_BYTES..end).ok_or(bad)?;
+            let mut reader = WireReader::over(batch.get(at..).ok_or(bad)?);
+            let (length, checksum) = reader.u32().ok().zip(reader.u32().ok()).ok_or(bad)?;
+            let bytes = reader.bytes(length as usize).or(Err(bad))?;
+            let end = at + FRAME_BYTES + bytes.len();
             if end > self.bytes as usize || record_checksum(self, lsn, bytes) != checksum {
                 return Err(bad);
             }

@@ -1,7 +1,8 @@
 //! The superblock: head, epoch, and what is durable.
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
-use crate::bytes::{Emitter, u32_at, u64_at};
+use crate::bytes::Emitter;
+use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -56,27 +57,27 @@ impl Superblock {
     }
 
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let checked = bytes.get(..CHECKED_BYTES)?;
-        if !checked.starts_with(MAGIC) || u32_at(bytes, CHECKED_BYTES)? != crc32c(checked) {
-            return None;
-        }
-        let copies = u64::from(u32_at(bytes, 8)?);
+        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
+        let copies = u64::from(reader.u32().ok()?);
         if !VERSIONS.contains(&copies) {
             return None;
         }
         let superblock = Self {
             copies,
-            batch_sectors: u64::from(u32_at(bytes, 12)?),
-            identity: u64_at(bytes, 16)?,
-            generation: u64_at(bytes, 24)?,
-            epoch: u64_at(bytes, 32)?,
-            sectors: u64_at(bytes, 40)?,
-            keep_from: u64_at(bytes, 48)?,
-            synced: u64_at(bytes, 56)?,
-            synced_position: u64_at(bytes, 64)?,
-            head: LogCursor::parse(bytes, CURSORS_AT)?,
-            fork: LogCursor::parse(bytes, CURSORS_AT + LogCursor::BYTES)?,
+            batch_sectors: u64::from(reader.u32().ok()?),
+            identity: reader.u64().ok()?,
+            generation: reader.u64().ok()?,
+            epoch: reader.u64().ok()?,
+            sectors: reader.u64().ok()?,
+            keep_from: reader.u64().ok()?,
+            synced: reader.u64().ok()?,
+            synced_position: reader.u64().ok()?,
+            head: LogCursor::parse(&mut reader)?,
+            fork: LogCursor::parse(&mut reader)?,
         };
+        if reader.u32().ok()? != crc32c(&bytes[..CHECKED_BYTES]) {
+            return None;
+        }
         let numbers = [
             superblock.generation,
             superblock.epoch,
