@@ -97,3 +97,10 @@ pub enum IoError {
     #[error("request too long; the disk transfers up to {bytes_max} bytes at a time")]
     TooLong { bytes_max: usize },
 }
+
+impl IoError {
+    /// Whether the error is limited to a sector, so that others may be readable.
+    pub const fn is_medium_error(&self) -> bool {
+        matches!(self, Self::Disk(DiskError::Device { .. }))
+    }
+}

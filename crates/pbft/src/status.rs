@@ -11,7 +11,6 @@ use crate::{
 };
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::digest::Digest;
 
 counters! {
@@ -30,9 +29,10 @@ counters! {
 }
 
 /// Why a member has stopped. It never resumes automatically.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SafetyViolation {
     /// A quorum has signed a different state after this batch.
+    #[error("more members lie than the ledger can bear: others have signed another batch {0}")]
     Fork(Sequence),
 }
 
@@ -172,15 +172,5 @@ impl Bft {
     /// How many entries of a member are in the ledger.
     pub fn entries_of(&self, author: Signer) -> u64 {
         self.ledger.newest().state.number(author)
-    }
-}
-
-impl fmt::Display for SafetyViolation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Fork(sequence) = self;
-        write!(
-            f,
-            "more members lie than the ledger can bear: others have signed another batch {sequence}"
-        )
     }
 }

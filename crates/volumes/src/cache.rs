@@ -4,7 +4,6 @@
 //! Invariants: a dirty page is not evicted until it is written; pages are keyed by block and birth generation, so a
 //! reused block never yields its old contents.
 
-use crate::data_path::is_medium_error;
 use crate::error::DamageKind;
 use crate::page::{self, PagePosition};
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
@@ -26,7 +25,7 @@ impl BadPage {
     /// Returns the error if it is transient, and so does not indicate damage on the disk.
     pub(crate) const fn transient_error(&self) -> Option<IoError> {
         match self.kind {
-            DamageKind::Unreadable(error) if !is_medium_error(&error) => Some(error),
+            DamageKind::Unreadable(error) if !error.is_medium_error() => Some(error),
             _ => None,
         }
     }

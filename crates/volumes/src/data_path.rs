@@ -12,9 +12,9 @@ use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use crate::tree::PAGES_PER_CHANGE;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
-use rayos_base::disk::{DiskError, DiskOperation};
+use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
-use rayos_block::{IoError, IoPriority, SubmitIo};
+use rayos_block::{IoPriority, SubmitIo};
 
 /// 1/n of the pool's blocks is reserved for map pages.
 const RESERVE_DIVISOR: u32 = 64;
@@ -238,7 +238,7 @@ impl RunningRequest {
         pool.bounce_buffers.extend(completed.buffer);
         self.in_flight -= 1;
         match kind {
-            DamageKind::Unreadable(error) if !is_medium_error(&error) => {
+            DamageKind::Unreadable(error) if !error.is_medium_error() => {
                 self.error = Some(VolumeError::Io(error));
             }
             _ => {
@@ -308,11 +308,6 @@ impl BlockPool {
             }
         }
     }
-}
-
-/// Whether the medium is unreadable. All other errors are treated as transient.
-pub(crate) const fn is_medium_error(error: &IoError) -> bool {
-    matches!(error, IoError::Disk(DiskError::Device { .. }))
 }
 
 fn is_run(pointers: &[BlockPointer]) -> bool {

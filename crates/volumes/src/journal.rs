@@ -1,10 +1,8 @@
 //! The journal trait used by volumes, and its implementation for `Log`.
 
-use rayos_wal::{Log, LogError, LogStateView};
+use rayos_wal::{Log, LogError};
 
-/// Log sequence number: a record's position in the journal.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Lsn(pub u64);
+pub use rayos_wal::Lsn;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JournalError {
@@ -49,21 +47,18 @@ const RECORDS_MIN: u64 = 64;
 impl Journal for Log {
     fn append(&mut self, record: &[u8]) -> Result<Lsn, JournalError> {
         match Log::append(self, record) {
-            Ok(lsn) => Ok(Lsn(lsn.0)),
+            Ok(lsn) => Ok(lsn),
             Err(LogError::Full | LogError::Busy | LogError::Recovering) => Err(JournalError::Full),
             Err(_) => Err(JournalError::Failed),
         }
     }
 
     fn is_durable(&self, lsn: Lsn) -> bool {
-        self.durable().covers(rayos_wal::Lsn(lsn.0))
+        self.durable().covers(lsn)
     }
 
     fn has_failed(&self) -> bool {
-        matches!(
-            self.view().state,
-            LogStateView::Failed(_) | LogStateView::Damaged(_)
-        )
+        Log::has_failed(self) || self.damage().is_some()
     }
 
     fn wants_checkpoint(&self) -> bool {
@@ -75,6 +70,6 @@ impl Journal for Log {
 
     fn checkpoint(&mut self, lsn: Lsn) {
         // A rejected checkpoint is retried, because the log stays too full.
-        let _ = Log::checkpoint(self, rayos_wal::Lsn(lsn.0));
+        let _ = Log::checkpoint(self, lsn);
     }
 }

@@ -68,14 +68,14 @@ impl Log {
 
     /// Reclaims all buffers that are not in flight.
     fn reclaim_buffers(&mut self) {
-        if let Some(walk) = self.recovery.take().and_then(LogRecovery::into_walk) {
+        if let Some(walk) = self.recovery.take().and_then(|it| it.walk) {
             self.release_walk(walk);
         }
         if let Some(walk) = self.truncation.take().and_then(Truncation::into_walk) {
             self.release_walk(walk);
         }
         if let Some(reader) = self.reader.take() {
-            self.release_walk(reader.into_walk());
+            self.release_walk(reader.walk);
         }
         if let Some(walk) = self.survey.take() {
             self.release_walk(walk);

@@ -1,7 +1,6 @@
 //! Hands completed disk requests to the part of the log that sent them.
 
 use crate::LogError;
-use crate::fetch::is_medium_error;
 use crate::in_flight::NextCopy;
 use crate::machine::Log;
 use crate::recovery::LogRecovery;
@@ -33,7 +32,7 @@ impl Log {
                 }
             }
             LogIoPurpose::Salvage(index) => {
-                let walk = self.recovery.as_mut().and_then(LogRecovery::walk_mut);
+                let walk = self.walk_of(Walker::Recovery);
                 let is_read = walk.is_some_and(|walk| {
                     walk.fetch_mut(index)
                         .on_sector_read(buffer.as_ref(), result)
@@ -70,7 +69,7 @@ impl Log {
         failed: Option<IoError>,
     ) {
         let mut is_tolerable = |error: &IoError| {
-            self.area.copies > 1 && is_medium_error(error) && self.in_flight.lose_copy(number)
+            self.area.copies > 1 && error.is_medium_error() && self.in_flight.lose_copy(number)
         };
         if let Some(error) = failed.filter(|error| !is_tolerable(error)) {
             self.maybe_release_buffer(buffer);
@@ -95,9 +94,9 @@ impl Log {
 
     fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
         match walker {
-            Walker::Recovery => self.recovery.as_mut()?.walk_mut(),
+            Walker::Recovery => self.recovery.as_mut()?.walk.as_mut(),
             Walker::Truncation => self.truncation.as_mut()?.walk_mut(),
-            Walker::Reader => Some(self.reader.as_mut()?.walk_mut()),
+            Walker::Reader => Some(&mut self.reader.as_mut()?.walk),
             Walker::Survey => self.survey.as_mut(),
         }
     }

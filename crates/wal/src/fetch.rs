@@ -4,7 +4,8 @@ use crate::area::LogGeometry;
 use crate::requests::{LogIo, LogIoPurpose, LogRequests, Walker};
 use crate::rules::ChainRules;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::DiskOperation::{Read, Write};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
@@ -15,6 +16,12 @@ pub(crate) struct SectorFetch {
     state: State,
     /// Whether a failed read falls back to the other copy.
     may_fail_over: bool,
+}
+
+/// One of the two fetches of a walk.
+pub(crate) struct FetchId {
+    pub walker: Walker,
+    pub index: usize,
 }
 
 /// A range of sectors in one copy.
@@ -123,7 +130,7 @@ impl SectorFetch {
         &mut self,
         now: Instant,
         area: &LogGeometry,
-        owner: (Walker, usize),
+        owner: FetchId,
         requests: &mut LogRequests,
         block: &mut Option<Buffer>,
         io: &mut dyn SubmitIo,
@@ -133,29 +140,12 @@ impl SectorFetch {
             position,
             sectors,
         } = self.run;
-        let whole = LogIoPurpose::Chunk(owner.0, owner.1);
+        let whole = LogIoPurpose::Chunk(owner.walker, owner.index);
+        let salvage = LogIoPurpose::Salvage(owner.index);
         let (purpose, operation, sector, sectors) = match self.state {
-            State::Queued => (
-                whole,
-                DiskOperation::Read,
-                area.sector(copy, position),
-                sectors,
-            ),
-            State::Copying => (
-                whole,
-                DiskOperation::Write,
-                area.sector(1 - copy, position),
-                sectors,
-            ),
-            State::Salvaging(index) => {
-                let sector = area.sector(copy, position + index);
-                (
-                    LogIoPurpose::Salvage(owner.1),
-                    DiskOperation::Read,
-                    sector,
-                    1,
-                )
-            }
+            State::Queued => (whole, Read, area.sector(copy, position), sectors),
+            State::Copying => (whole, Write, area.sector(1 - copy, position), sectors),
+            State::Salvaging(index) => (salvage, Read, area.sector(copy, position + index), 1),
             _ => return,
         };
         let is_salvage = matches!(self.state, State::Salvaging(_));
@@ -200,13 +190,13 @@ impl SectorFetch {
             Ok(()) if is_written => State::Idle,
             Ok(()) => State::Ready,
             // This range has only one copy until the sector is writable again.
-            Err(error) if is_written && is_medium_error(&error) => State::Idle,
-            Err(error) if self.may_fail_over && is_medium_error(&error) => {
+            Err(error) if is_written && error.is_medium_error() => State::Idle,
+            Err(error) if self.may_fail_over && error.is_medium_error() => {
                 self.run.copy = 1 - self.run.copy;
                 self.may_fail_over = false;
                 State::Queued
             }
-            Err(error) if may_salvage && is_medium_error(&error) => State::Salvaging(0),
+            Err(error) if may_salvage && error.is_medium_error() => State::Salvaging(0),
             Err(error) => State::Failed(error),
         };
     }
@@ -230,15 +220,10 @@ impl SectorFetch {
             }
         }
         self.state = match result {
-            Err(error) if !is_medium_error(&error) => State::Failed(error),
+            Err(error) if !error.is_medium_error() => State::Failed(error),
             _ if index + 1 == self.run.sectors => State::Ready,
             _ => State::Salvaging(index + 1),
         };
         result.is_ok()
     }
-}
-
-/// Whether the error is limited to a sector, so that others may be readable.
-pub(crate) fn is_medium_error(error: &IoError) -> bool {
-    matches!(error, IoError::Disk(DiskError::Device { .. }))
 }

@@ -1,6 +1,6 @@
 //! Formats a new log: two superblocks.
 
-use crate::area::{LogGeometry, SUPERBLOCK_SECTORS};
+use crate::area::SUPERBLOCK_SECTORS;
 use crate::superblock::Superblock;
 use crate::{Log, LogError, LogSetup};
 use rayos_base::disk::SECTOR_BYTES;
@@ -14,14 +14,11 @@ pub struct LogImage {
 impl LogImage {
     /// `identity` is random, to distinguish this log from the remains of others.
     pub fn new(setup: &LogSetup, identity: u64) -> Result<Self, LogError> {
-        Ok(Self::of(&setup.area()?, identity))
-    }
-
-    const fn of(area: &LogGeometry, identity: u64) -> Self {
-        Self {
-            superblock: Superblock::fresh(identity, area),
+        let superblock = Superblock::fresh(identity, &setup.area()?);
+        Ok(Self {
+            superblock,
             slot: 0,
-        }
+        })
     }
 }
 

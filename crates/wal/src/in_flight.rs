@@ -69,13 +69,7 @@ impl InFlightBatches {
     /// Queues the second copy, once the first has completed.
     pub(crate) fn send_next(&mut self, number: u64, next: NextCopy) {
         let batch = self.find(number);
-        invariant!(
-            batch.is_some(),
-            "a batch was written that is not on its way"
-        );
-        if let Some(batch) = batch {
-            batch.next_copy = Some(next);
-        }
+        batch.expect("a written batch is in flight").next_copy = Some(next);
     }
 
     /// Records a failed copy. Returns whether another one remains.

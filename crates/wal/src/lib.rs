@@ -78,12 +78,12 @@ pub use area::LogSetup;
 pub use error::LogError;
 pub use format::LogImage;
 pub use log_area::LogArea;
-pub use machine::Log;
+pub use machine::{Log, LogState};
 #[cfg(not(target_os = "none"))]
 pub use model::LogModel;
 pub use reader::ReadEnd;
 pub use verdict::{DamagedPart, LogDamage};
-pub use view::{LogStateView, LogView, WalEvent};
+pub use view::{LogView, WalEvent};
 
 use core::fmt;
 

@@ -13,21 +13,16 @@ impl Log {
     /// Reads the valid records after the damage, so that users can see what they changed.
     pub(crate) fn begin_survey(&mut self, before: Option<ChainWalk>, from: Option<LogCursor>) {
         before.into_iter().for_each(|walk| self.release_walk(walk));
-        self.survey = from.and_then(|from| self.walk_from(from));
+        self.survey = from.and_then(|from| self.walk_from(from, WalkLimit::Never));
     }
 
-    /// Walks as far as batches are valid.
-    fn walk_from(&mut self, from: LogCursor) -> Option<ChainWalk> {
+    /// Starts a walk, if two buffers are free.
+    pub(crate) fn walk_from(&mut self, from: LogCursor, stop: WalkLimit) -> Option<ChainWalk> {
         if self.buffers.len() < 2 {
             return None;
         }
         let (first, second) = self.buffers.pop().zip(self.buffers.pop())?;
-        Some(ChainWalk::new(
-            from,
-            WalkLimit::Never,
-            &self.rules(),
-            [first, second],
-        ))
+        Some(ChainWalk::new(from, stop, &self.rules(), [first, second]))
     }
 
     pub(crate) fn step_survey(
@@ -60,7 +55,7 @@ impl Log {
         if self.survey.is_some() {
             return Err(LogError::Recovering);
         }
-        let walk = self.walk_from(broken.at);
+        let walk = self.walk_from(broken.at, WalkLimit::Never);
         self.counters.losses_accepted += 1;
         self.known_durable = None;
         self.state = LogState::Recovering;

@@ -71,7 +71,7 @@ pub struct Log {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LogState {
+pub enum LogState {
     Recovering,
     Open,
     Damaged(LogDamage),

@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
 pub(crate) struct LogReader {
-    walk: ChainWalk,
+    pub walk: ChainWalk,
     from: u64,
     through: u64,
     end: Option<ReadEnd>,
@@ -31,14 +31,6 @@ pub enum ReadEnd {
 }
 
 impl LogReader {
-    pub(crate) fn into_walk(self) -> ChainWalk {
-        self.walk
-    }
-
-    pub(crate) const fn walk_mut(&mut self) -> &mut ChainWalk {
-        &mut self.walk
-    }
-
     pub(crate) fn is_pending(&self) -> bool {
         self.end.is_none() && self.walk.is_pending()
     }
@@ -62,15 +54,12 @@ impl Log {
         if self.truncate_after.is_some() || self.buffers.len() < 3 {
             return Err(LogError::Busy);
         }
-        let Some((first, second)) = self.buffers.pop().zip(self.buffers.pop()) else {
-            return Err(LogError::Busy);
-        };
         let cursor = self.index.find(from.0).unwrap_or(self.superblock.head);
         let stop = WalkLimit::Lsn {
             lsn: through.0,
             number: self.synced.number,
         };
-        let walk = ChainWalk::new(cursor, stop, &self.rules(), [first, second]);
+        let walk = self.walk_from(cursor, stop).ok_or(LogError::Busy)?;
         self.reader = Some(LogReader {
             walk,
             from: from.0,
@@ -88,7 +77,7 @@ impl Log {
         if let Some(error) = reader.walk.error() {
             reader.end = reader.end.or(Some(ReadEnd::Failed(LogError::Disk(error))));
         }
-        if let Err(error) = check(&self.state) {
+        if let LogState::Failed(error) = self.state {
             reader.end = reader.end.or(Some(ReadEnd::Failed(error)));
         }
         if reader.end.is_none() && !reader.walk.is_waiting() {
@@ -143,13 +132,6 @@ impl Log {
     }
 }
 
-fn check(state: &LogState) -> Result<(), LogError> {
-    match state {
-        LogState::Failed(error) => Err(*error),
-        _ => Ok(()),
-    }
-}
-
 impl LogReader {
     fn advance(&mut self, rules: &ChainRules, visit: &mut dyn FnMut(Lsn, &[u8])) {
         let (from, through) = (self.from, self.through);
@@ -167,7 +149,8 @@ impl LogReader {
             WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(
                 &rules.area,
                 broken.part,
-                (0, 0),
+                0,
+                0,
             ))),
         };
     }

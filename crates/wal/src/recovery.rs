@@ -118,14 +118,6 @@ impl LogRecovery {
         !matches!(self.stage, Stage::Repairing(_))
     }
 
-    pub(crate) fn into_walk(self) -> Option<ChainWalk> {
-        self.walk
-    }
-
-    pub(crate) const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
-        self.walk.as_mut()
-    }
-
     /// Records a superblock read; `bytes` is `None` if it failed.
     pub(crate) fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
         self.found[slot & 1] = bytes.and_then(Superblock::parse);
@@ -272,11 +264,8 @@ impl Log {
         self.superblock = superblock;
         self.persisted = superblock;
         self.superblock_writer.set_newest(slot);
-        let buffers = self.buffers.pop().zip(self.buffers.pop());
-        let (first, second) = buffers.ok_or(LogError::NoMemory)?;
-        let rules = self.rules();
-        let walk = ChainWalk::new(superblock.head, WalkLimit::Never, &rules, [first, second]);
-        recovery.walk = Some(walk);
+        let walk = self.walk_from(superblock.head, WalkLimit::Never);
+        recovery.walk = Some(walk.ok_or(LogError::NoMemory)?);
         recovery.stage = Stage::Walking;
         Ok(())
     }
@@ -372,7 +361,7 @@ impl Log {
         };
         match classify(&evidence) {
             BreakVerdict::Damaged(part) => {
-                let damage = broken.damage(&self.area, part, (scan.later, scan.through));
+                let damage = broken.damage(&self.area, part, scan.later, scan.through);
                 recovery.stage = Stage::Classified(broken);
                 self.state = LogState::Damaged(damage);
                 self.event = Some(WalEvent::Damaged(damage));

@@ -1,7 +1,6 @@
 //! Writes both superblocks, each followed by a flush.
 
 use crate::area::LogGeometry;
-use crate::fetch::is_medium_error;
 use crate::requests::{LogIo, LogIoPurpose, LogRequests, RejectedLogIo};
 use crate::superblock::Superblock;
 use rayos_base::buffer::Buffer;
@@ -128,7 +127,7 @@ impl SuperblockWriter {
         let update = self.update.as_mut()?;
         let is_write = matches!(STEPS.get(update.at), Some(Step::Write { .. }));
         if let Some(error) = failed {
-            let is_tolerable = is_write && is_medium_error(&error) && !update.has_lost_one;
+            let is_tolerable = is_write && error.is_medium_error() && !update.has_lost_one;
             if !is_tolerable {
                 return failed;
             }

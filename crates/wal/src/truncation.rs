@@ -129,19 +129,13 @@ impl Log {
     }
 
     fn begin_truncation(&mut self, keep: u64) {
-        if self.buffers.len() < 2 {
-            return;
-        }
-        let Some((first, second)) = self.buffers.pop().zip(self.buffers.pop()) else {
-            return;
-        };
         let from = self.index.find(keep).unwrap_or(self.superblock.head);
         let stop = WalkLimit::Lsn {
             lsn: keep,
             number: self.next.number,
         };
-        let walk = ChainWalk::new(from, stop, &self.rules(), [first, second]);
-        self.truncation = Some(Truncation::Walking(Box::new(walk), keep));
+        let walk = self.walk_from(from, stop);
+        self.truncation = walk.map(|walk| Truncation::Walking(Box::new(walk), keep));
     }
 
     fn fork_at(&mut self, fork: LogCursor) {

@@ -3,7 +3,6 @@
 use crate::Lsn;
 use crate::area::{LogCursor, LogGeometry};
 use crate::header::{BadRecord, BatchHeader};
-use core::fmt;
 use rayos_base::disk::SECTOR_BYTES;
 
 /// Where a chain of batches ends.
@@ -81,7 +80,8 @@ pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
 }
 
 /// Location and extent of lost records.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("records {lsn} to {through} are lost (damaged {} at sector {sector})", .part.name())]
 pub struct LogDamage {
     pub part: DamagedPart,
     /// Absolute disk sector.
@@ -120,12 +120,13 @@ impl ChainBreak {
         }
     }
 
-    /// `later` is the number of batches found after the break, and their last LSN.
+    /// `later_batches` were found after the break; their last LSN is `later_lsn`.
     pub(crate) fn damage(
         &self,
         area: &LogGeometry,
         part: DamagedPart,
-        later: (u64, u64),
+        later_batches: u64,
+        later_lsn: u64,
     ) -> LogDamage {
         let own = self.at.lsn + u64::from(self.records.unwrap_or(1)) - 1;
         LogDamage {
@@ -134,8 +135,8 @@ impl ChainBreak {
             batch: self.at.number,
             lsn: Lsn(self.lsn),
             bytes: self.bytes,
-            later_batches: later.0,
-            through: Lsn(own.max(later.1).max(self.lsn)),
+            later_batches,
+            through: Lsn(own.max(later_lsn).max(self.lsn)),
         }
     }
 }
@@ -148,17 +149,6 @@ impl DamagedPart {
             Self::Link => "link",
             Self::Superblock => "superblock",
         }
-    }
-}
-
-impl fmt::Display for LogDamage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (part, sector) = (self.part.name(), self.sector);
-        let (first, last) = (self.lsn, self.through);
-        write!(
-            f,
-            "records {first} to {last} are lost (damaged {part} at sector {sector})"
-        )
     }
 }
 

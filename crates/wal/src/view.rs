@@ -1,7 +1,7 @@
 //! State and counters of a log.
 
 use crate::machine::{Log, LogState};
-use crate::{LogDamage, LogError, LogId, Lsn};
+use crate::{LogDamage, LogId, Lsn};
 use rayos_base::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
 use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;
@@ -55,7 +55,7 @@ counters! {
 pub struct LogView {
     pub id: LogId,
     pub region: DiskRegion,
-    pub state: LogStateView,
+    pub state: LogState,
     /// The oldest retained, the next and the last durable LSN; not meaningful before recovery.
     pub first: Lsn,
     pub next: Lsn,
@@ -71,14 +71,6 @@ pub struct LogView {
     pub counters: Counters,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogStateView {
-    Recovering,
-    Open,
-    Damaged(LogDamage),
-    Failed(LogError),
-}
-
 /// Events for the kernel log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WalEvent {
@@ -89,7 +81,7 @@ pub enum WalEvent {
     },
 }
 
-impl LogStateView {
+impl LogState {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Recovering => "recovering",
@@ -102,17 +94,11 @@ impl LogStateView {
 
 impl Log {
     pub fn view(&self) -> LogView {
-        let state = match self.state {
-            LogState::Recovering => LogStateView::Recovering,
-            LogState::Open => LogStateView::Open,
-            LogState::Damaged(damage) => LogStateView::Damaged(damage),
-            LogState::Failed(error) => LogStateView::Failed(error),
-        };
         let end = self.next.position;
         LogView {
             id: self.id,
             region: self.area.region,
-            state,
+            state: self.state,
             first: self.first_lsn(),
             next: self.next_lsn(),
             durable: self.durable().through(),

@@ -5,7 +5,7 @@
 
 use crate::Lsn;
 use crate::area::LogCursor;
-use crate::fetch::{SectorFetch, SectorRun};
+use crate::fetch::{FetchId, SectorFetch, SectorRun};
 use crate::header::BatchHeader;
 use crate::requests::{LogRequests, Walker};
 use crate::rules::ChainRules;
@@ -220,12 +220,7 @@ impl ChainWalk {
             let header = &held.header;
             let reaches_fork = self.at.position == fork.position && self.at.link == fork.link;
             if !reaches_fork || !(header.lsn..=self.at.lsn).contains(&fork.lsn) {
-                let cursor = LogCursor {
-                    number: header.number,
-                    position: header.position,
-                    lsn: header.lsn,
-                    link: header.link,
-                };
+                let cursor = header.cursor();
                 self.held = None;
                 return Some(ChainBreak::at(cursor, DamagedPart::Link));
             }
@@ -302,7 +297,10 @@ impl ChainWalk {
         block: &mut Option<Buffer>,
         io: &mut dyn SubmitIo,
     ) {
-        let owner = (walker, self.newest);
+        let owner = FetchId {
+            walker,
+            index: self.newest,
+        };
         self.fetches[self.newest].step(now, &rules.area, owner, requests, block, io);
     }
 

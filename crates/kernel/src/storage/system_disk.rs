@@ -208,7 +208,7 @@ mod tests {
     use rayos_base::disk::SECTOR_BYTES;
     use rayos_block::rig::Rig;
     use rayos_partition::setup;
-    use rayos_wal::{Log, LogStateView, Lsn};
+    use rayos_wal::{Log, LogState, Lsn};
 
     const SECTORS: u64 = 24 << 11;
     const NOW: Instant = Instant::from_nanos(1);
@@ -343,7 +343,7 @@ mod tests {
         let mut recovered = 0;
         while !logs.get(area).is_open() {
             logs.step(area, NOW, rig, &mut |_, _| recovered += 1);
-            if let LogStateView::Failed(error) = logs.get(area).view().state {
+            if let LogState::Failed(error) = logs.get(area).view().state {
                 return Err(error);
             }
             if let Some(done) = rig.complete_next() {

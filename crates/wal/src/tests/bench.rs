@@ -1,6 +1,6 @@
 //! A log on a disk in memory.
 
-use crate::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
+use crate::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::region::DiskRegion;
@@ -146,7 +146,7 @@ impl Bench {
         panic!("a read has no end");
     }
 
-    pub(crate) fn state(&self) -> LogStateView {
+    pub(crate) fn state(&self) -> LogState {
         self.log.view().state
     }
 

@@ -1,12 +1,12 @@
 //! Logs with lost, torn and damaged sectors.
 
 use super::bench::{Bench, FIRST, record, records};
-use crate::{DamagedPart, LogError, LogStateView, Lsn};
+use crate::{DamagedPart, LogError, LogState, Lsn};
 use rayos_base::disk::SECTOR_BYTES;
 
 fn damage(bench: &Bench) -> crate::LogDamage {
     match bench.state() {
-        LogStateView::Damaged(damage) => damage,
+        LogState::Damaged(damage) => damage,
         state => panic!("it is {state:?}"),
     }
 }
@@ -26,7 +26,7 @@ fn the_rest_of_a_torn_batch_is_dropped() {
         .sector_mut(3)
         .copy_from_slice(&data.bytes()[..SECTOR_BYTES]);
     let mut bench = bench.reopened();
-    assert_eq!(bench.state(), LogStateView::Open);
+    assert_eq!(bench.state(), LogState::Open);
     assert_eq!(bench.recovered, records(1..=3));
     let counters = bench.log.view().counters;
     assert_eq!((counters.batches_dropped, counters.records_dropped), (1, 1));
@@ -119,7 +119,7 @@ fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
     bench.append_each(3);
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
-    assert_eq!(bench.state(), LogStateView::Open);
+    assert_eq!(bench.state(), LogState::Open);
     assert_eq!(bench.recovered, records(1..=2));
 }
 
@@ -242,7 +242,7 @@ fn the_remains_of_another_log_are_ignored() {
     .expect("the region is large enough");
     bench.rig.disks = disks;
     let bench = bench.reopened();
-    assert_eq!(bench.state(), LogStateView::Open);
+    assert_eq!(bench.state(), LogState::Open);
     assert!(bench.recovered.is_empty());
 }
 
@@ -253,14 +253,14 @@ fn a_truncation_that_finds_damage_terminates_even_if_the_disk_is_removed() {
     bench.damage(3, |bytes| bytes.fill(0));
     bench.log.truncate(Lsn(4)).expect("it is in the log");
     for _ in 0..100 {
-        if bench.state() == LogStateView::Open {
+        if bench.state() == LogState::Open {
             bench.step();
             let done = bench.rig.complete_next();
             done.into_iter()
                 .for_each(|done| bench.log.on_done(bench.now, done));
         }
     }
-    assert_eq!(bench.state(), LogStateView::Failed(LogError::Damaged));
+    assert_eq!(bench.state(), LogState::Failed(LogError::Damaged));
     bench.rig.disks.clear();
     bench.rig.waiting.clear();
     bench.run_until_idle();

@@ -1,7 +1,7 @@
 //! A single flipped bit or bad sector anywhere loses nothing.
 
 use super::bench::{BATCH, Bench, FIRST, records, region_sectors};
-use crate::{LogStateView, Lsn};
+use crate::{LogState, Lsn};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_block::rig::Rig;
 use std::vec::Vec;
@@ -45,7 +45,7 @@ fn opened(disk: Vec<u8>, bad_sectors: Vec<u64>) -> Bench {
 }
 
 fn assert_intact(bench: &Bench, case: core::fmt::Arguments<'_>) {
-    assert_eq!(bench.state(), LogStateView::Open, "{case}");
+    assert_eq!(bench.state(), LogState::Open, "{case}");
     assert!(bench.recovered.ends_with(&records(RETAINED)), "{case}");
 }
 

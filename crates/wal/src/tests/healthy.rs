@@ -1,7 +1,7 @@
 //! A log on a healthy disk.
 
 use super::bench::{BATCH, Bench, record, records};
-use crate::{LogError, LogStateView, Lsn, ReadEnd};
+use crate::{LogError, LogState, Lsn, ReadEnd};
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::limits::LOG_BUFFERS_MAX;
 
@@ -344,17 +344,14 @@ fn an_unformatted_or_resized_region_is_rejected() {
     let rig = rayos_block::rig::Rig::new(&[600]);
     let mut bench = Bench::on(rig, 200);
     bench.run_until_idle();
-    assert_eq!(bench.state(), LogStateView::Failed(LogError::NotFormatted));
+    assert_eq!(bench.state(), LogState::Failed(LogError::NotFormatted));
     assert_eq!(bench.log.append(b"x"), Err(LogError::NotFormatted));
     let bench = Bench::new(200);
     let mut rig = bench.rig;
     rig.disks[0].resize(800 * SECTOR_BYTES, 0);
     let mut bench = Bench::on(rig, 300);
     bench.run_until_idle();
-    assert_eq!(
-        bench.state(),
-        LogStateView::Failed(LogError::GeometryMismatch)
-    );
+    assert_eq!(bench.state(), LogState::Failed(LogError::GeometryMismatch));
 }
 
 #[test]

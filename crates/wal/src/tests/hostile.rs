@@ -1,7 +1,7 @@
 //! Mutated logs: no panic, and no record that was never appended.
 
 use super::bench::{BATCH, Bench, FIRST, region_sectors};
-use crate::{LogStateView, Lsn};
+use crate::{LogState, Lsn};
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::prng::Prng;
@@ -126,10 +126,10 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
             "seed {seed}"
         );
         states[match bench.state() {
-            LogStateView::Recovering => panic!("seed {seed}: it never ends"),
-            LogStateView::Open => 0,
-            LogStateView::Damaged(_) => 1,
-            LogStateView::Failed(_) => 2,
+            LogState::Recovering => panic!("seed {seed}: it never ends"),
+            LogState::Open => 0,
+            LogState::Damaged(_) => 1,
+            LogState::Failed(_) => 2,
         }] += 1;
         check_usable(seed, bench, is_alike);
     }
@@ -141,7 +141,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
 fn check_usable(seed: u64, mut bench: Bench, is_alike: bool) {
     let _ = bench.log.accept_loss();
     bench.run_until_idle();
-    if bench.state() != LogStateView::Open {
+    if bench.state() != LogState::Open {
         return;
     }
     let before = bench.recovered.len();
@@ -152,7 +152,7 @@ fn check_usable(seed: u64, mut bench: Bench, is_alike: bool) {
         }
         bench.run_until_idle();
     }
-    if !appended.is_empty() && bench.state() == LogStateView::Open {
+    if !appended.is_empty() && bench.state() == LogState::Open {
         let bench = bench.reopened();
         // A batch forged in only one copy may be detected by the second recovery.
         let is_found = !is_alike && bench.log.damage().is_some();

@@ -1,7 +1,7 @@
 //! A log whose disk failed for a while is reopened.
 
 use super::bench::{BATCH, Bench, record, records, setup};
-use crate::{DamagedPart, Log, LogError, LogStateView, Lsn};
+use crate::{DamagedPart, Log, LogError, LogState, Lsn};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_block::rig::Rig;
@@ -39,7 +39,7 @@ fn reopening_recovers_durable_records_and_resumes() {
     bench.rig.bad_sectors.clear();
     bench.recovered.clear();
     reopen(&mut bench, true);
-    assert_eq!(bench.state(), LogStateView::Open);
+    assert_eq!(bench.state(), LogState::Open);
     assert_eq!(bench.recovered, records(1..=5));
     assert_eq!(bench.append(&record(6)), 6);
     bench.append_each(20);
@@ -53,7 +53,7 @@ fn a_missing_durable_record_is_a_loss_even_without_a_seal() {
     bench.rig.bad_sectors.clear();
     bench.damage(4, |bytes| bytes.fill(0));
     reopen(&mut bench, false);
-    let LogStateView::Damaged(damage) = bench.state() else {
+    let LogState::Damaged(damage) = bench.state() else {
         panic!("it is {:?}", bench.state());
     };
     assert_eq!((damage.part, damage.lsn), (DamagedPart::Header, Lsn(5)));

@@ -11,7 +11,7 @@ use rayos_base::limits::CHRONICLE_SHOWN_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_wal::LogArea;
-use rayos_wal::LogStateView;
+use rayos_wal::LogState;
 
 const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
@@ -89,9 +89,9 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     let mut fields = report.fields("on disk");
     fields.text("log", log.state.name());
     match log.state {
-        LogStateView::Damaged(damage) => fields.value("reason", format_args!("{damage}")),
-        LogStateView::Failed(error) => fields.value("reason", format_args!("{error}")),
-        LogStateView::Recovering | LogStateView::Open => &mut fields,
+        LogState::Damaged(damage) => fields.value("reason", format_args!("{damage}")),
+        LogState::Failed(error) => fields.value("reason", format_args!("{error}")),
+        LogState::Recovering | LogState::Open => &mut fields,
     };
     fields
         .value("boot", writer.boot())

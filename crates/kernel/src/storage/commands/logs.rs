@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_volumes::VolumeName;
 use rayos_wal::LogArea;
-use rayos_wal::{Log, LogDamage, LogStateView};
+use rayos_wal::{Log, LogDamage, LogState};
 
 pub const ROWS: CommandTable = &[extend_command(
     "storage",
@@ -42,7 +42,7 @@ fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let mut table = report.table("logs", columns);
     for (log, name) in logs(storage) {
         let view = log.view();
-        let is_known = !matches!(view.state, LogStateView::Recovering);
+        let is_known = !matches!(view.state, LogState::Recovering);
         let known = |number: u64| is_known.then_some(number);
         let bytes = |sectors: u64| sectors * SECTOR_BYTES as u64;
         let counters = view.counters;
@@ -56,10 +56,10 @@ fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             });
         };
         match view.state {
-            LogStateView::Damaged(damage) => row(Value::Format(format_args!("{damage}"))),
-            LogStateView::Failed(error) => row(Value::Format(format_args!("{error}"))),
-            LogStateView::Open if view.copies < 2 => row(ONE_COPY.into()),
-            LogStateView::Recovering | LogStateView::Open => row("".into()),
+            LogState::Damaged(damage) => row(Value::Format(format_args!("{damage}"))),
+            LogState::Failed(error) => row(Value::Format(format_args!("{error}"))),
+            LogState::Open if view.copies < 2 => row(ONE_COPY.into()),
+            LogState::Recovering | LogState::Open => row("".into()),
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use rayos_partition::DiskLayout;
 use rayos_partition::setup;
 use rayos_volumes::{MemberLocation, PoolRow, RowError, VolumeName, VolumeTable};
 use rayos_wal::LogArea;
-use rayos_wal::{Log, LogError, LogStateView};
+use rayos_wal::{Log, LogError, LogState};
 
 pub struct JournalCopy {
     pub layout: DiskLayout,
@@ -143,7 +143,7 @@ impl JournalCopy {
 
     pub fn is_recovering(&self) -> bool {
         match &self.state {
-            JournalCopyState::Open(log, _) => matches!(log.view().state, LogStateView::Recovering),
+            JournalCopyState::Open(log, _) => matches!(log.view().state, LogState::Recovering),
             JournalCopyState::Closing(_) => true,
             _ => false,
         }

@@ -26,7 +26,7 @@ use rayos_block::{IoDone, IoMemory, SubmitIo};
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::{MemberLocations, PoolFailure, VolumeName, Volumes};
 use rayos_wal::LogArea;
-use rayos_wal::{Log, LogError, LogId, LogStateView};
+use rayos_wal::{Log, LogError, LogId, LogState};
 
 /// An operator's request to the pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -425,7 +425,7 @@ const fn member_mask(members: u8) -> u8 {
 
 fn failure(log: &Log) -> Option<LogError> {
     match log.view().state {
-        LogStateView::Failed(error) => Some(error),
+        LogState::Failed(error) => Some(error),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::region::DiskRegion;
 use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
-use rayos_wal::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
+use rayos_wal::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
 
 /// Sizes in sectors of the log region, which holds two copies, and of the largest batch.
 pub const REGION: u64 = 16 + 2 * 90;
@@ -118,7 +118,7 @@ impl Bench {
 
     /// Runs recovery and checks the result against the model.
     pub fn recover(&mut self) -> Result<(), String> {
-        let recovers = |log: &Log| log.view().state == LogStateView::Recovering;
+        let recovers = |log: &Log| log.view().state == LogState::Recovering;
         while recovers(&self.log) {
             if !self.step() && recovers(&self.log) {
                 return Err("recovery waits for ever".to_string());
@@ -136,7 +136,7 @@ impl Bench {
             return Err(violation);
         }
         let view = self.log.view();
-        if view.state != LogStateView::Open {
+        if view.state != LogState::Open {
             return Err(format!("it is {:?}", view.state));
         }
         let first = self.recovered.first().map_or(view.next.0, |(lsn, _)| *lsn);

@@ -5,7 +5,7 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
 use rayos_sim::{DiskFaults, SimDisk};
-use rayos_wal::LogStateView;
+use rayos_wal::LogState;
 
 /// Runs a workload with faults, waits for a seal, and reopens the log.
 fn reopened(seed: u64, faults: DiskFaults) -> Bench {
@@ -35,7 +35,7 @@ fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
             Err(why) => {
                 let state = bench.log.view().state;
                 assert!(
-                    matches!(state, LogStateView::Damaged(_) | LogStateView::Failed(_)),
+                    matches!(state, LogState::Damaged(_) | LogState::Failed(_)),
                     "seed {seed}: {why}, and it is {state:?}"
                 );
                 let invented = model.invented(&bench.recovered);
