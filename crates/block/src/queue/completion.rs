@@ -29,28 +29,32 @@ impl BlockQueue {
         if transfer.operation == DiskOperation::Flush {
             self.on_flushed(Err(error));
         }
-        let mut next = Some(transfer.first);
-        while let Some(slot) = next {
-            next = self
-                .slots
-                .get_mut(slot)
-                .and_then(|queued| queued.next.take());
-            self.on_result(now, slot, &transfer, Err(error));
-        }
+        self.on_results(now, &transfer, Err(error));
         true
     }
 
+    pub(super) fn on_results(
+        &mut self,
+        now: Instant,
+        transfer: &BlockTransfer,
+        result: Result<(), DiskError>,
+    ) {
+        let mut next = Some(transfer.first);
+        while let Some(slot) = next {
+            next = self.slots.occupied(slot).next.take();
+            self.on_result(now, slot, transfer, result);
+        }
+    }
+
     /// Applies a transfer's result to one of its requests.
-    pub(super) fn on_result(
+    fn on_result(
         &mut self,
         now: Instant,
         slot: SlotIndex,
         transfer: &BlockTransfer,
         result: Result<(), DiskError>,
     ) {
-        let Some(queued) = self.slots.get_mut(slot) else {
-            return;
-        };
+        let queued = self.slots.occupied(slot);
         let is_flush = transfer.operation == DiskOperation::Flush;
         let finished = finished(now, queued, transfer);
         // The scheduler never sees flushes.
@@ -93,25 +97,20 @@ impl BlockQueue {
     }
 
     pub(super) fn complete(&mut self, slot: SlotIndex, result: Result<(), IoError>) {
-        if let Some(queued) = self.slots.get_mut(slot) {
-            queued.stage = IoStage::Completed(result);
-            match result {
-                Ok(()) => self.counts.done += 1,
-                Err(_) => self.counts.errors += 1,
-            }
-            let pushed = self.completed.push(slot);
-            invariant!(pushed.is_ok(), "more requests have ended than there are");
+        self.slots.occupied(slot).stage = IoStage::Completed(result);
+        match result {
+            Ok(()) => self.counts.done += 1,
+            Err(_) => self.counts.errors += 1,
         }
+        let pushed = self.completed.push(slot);
+        invariant!(pushed.is_ok(), "more requests have ended than there are");
     }
 
     /// Fails all requests that are not in flight.
     pub(super) fn fail_waiting(&mut self, error: IoError) {
         let mut next = self.stalled.take().map(|transfer| transfer.first);
         while let Some(slot) = next {
-            next = self
-                .slots
-                .get_mut(slot)
-                .and_then(|queued| queued.next.take());
+            next = self.slots.occupied(slot).next.take();
             self.complete(slot, Err(error));
         }
         for index in 0..IO_REQUESTS_MAX as u16 {

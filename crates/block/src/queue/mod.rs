@@ -160,10 +160,9 @@ impl BlockQueue {
     /// Returns the next completed request.
     pub fn take_done(&mut self) -> Option<IoDone> {
         let slot = self.completed.pop()?;
-        let queued = self.slots.remove(slot)?;
+        let queued = self.slots.remove(slot);
         let IoStage::Completed(result) = queued.stage else {
-            invariant!(false, "a request has ended that still waits");
-            return None;
+            unreachable!("only completed requests are listed as completed");
         };
         Some(IoDone {
             request: queued.request,
@@ -219,14 +218,7 @@ impl BlockQueue {
         if done.result == Err(DiskError::Gone) {
             self.suspect.add(self.unflushed.take());
         }
-        let mut next = Some(transfer.first);
-        while let Some(slot) = next {
-            next = self
-                .slots
-                .get_mut(slot)
-                .and_then(|queued| queued.next.take());
-            self.on_result(now, slot, &transfer, done.result);
-        }
+        self.on_results(now, &transfer, done.result);
     }
 
     /// Switches the scheduler, moving all waiting requests to the new one.
@@ -293,13 +285,10 @@ impl BlockQueue {
 
     /// Adds a request to the scheduler and the merge index.
     fn schedule(&mut self, now: Instant, slot: SlotIndex) {
-        if let Some(queued) = self.slots.get_mut(slot) {
-            queued.stage = IoStage::Scheduled;
-        }
-        if let Some(waiting) = self.slots.waiting(slot) {
-            self.scheduler.add(now, waiting);
-            self.slots.add_to_index(waiting.sector, slot);
-        }
+        self.slots.occupied(slot).stage = IoStage::Scheduled;
+        let waiting = self.slots.waiting(slot);
+        self.scheduler.add(now, waiting);
+        self.slots.add_to_index(waiting.sector, slot);
     }
 
     /// Detects a disk restart, which loses the contents of the write cache.
@@ -319,9 +308,7 @@ impl BlockQueue {
             while self.limits.is_throttled(tenant)
                 && let Some(slot) = self.next_throttled(now, tenant)
             {
-                if let Some(queued) = self.slots.get_mut(slot) {
-                    queued.waits_since = now;
-                }
+                self.slots.occupied(slot).waits_since = now;
                 self.schedule(now, slot);
             }
         }
@@ -387,7 +374,7 @@ impl BlockQueue {
             self.stalled = Some(transfer);
             return false;
         };
-        self.mark_sent(transfer.first);
+        transfer.visit(&mut self.slots, |queued| queued.stage = IoStage::Sent);
         transfer.sent_at = now;
         match disk.submit(transfer.request(index as u64, payload)) {
             Ok(()) => {
@@ -409,14 +396,6 @@ impl BlockQueue {
                 transfer.unload(&mut self.slots, &mut self.spare, request.data);
                 self.on_rejected(now, transfer, error)
             }
-        }
-    }
-
-    fn mark_sent(&mut self, first: SlotIndex) {
-        let mut next = Some(first);
-        while let Some(queued) = next.and_then(|slot| self.slots.get_mut(slot)) {
-            queued.stage = IoStage::Sent;
-            next = queued.next;
         }
     }
 }

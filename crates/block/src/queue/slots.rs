@@ -78,11 +78,11 @@ impl IoSlots {
         Ok(slot)
     }
 
-    pub(crate) fn remove(&mut self, slot: SlotIndex) -> Option<QueuedIo> {
-        let queued = self.queued[usize::from(slot.0)].take()?;
+    pub(crate) fn remove(&mut self, slot: SlotIndex) -> QueuedIo {
+        let queued = self.queued[usize::from(slot.0)].take();
         let inserted = self.free.push(slot);
         invariant!(inserted.is_ok(), "more free slots than slots");
-        Some(queued)
+        queued.expect("the slot is in use")
     }
 
     pub(crate) fn get(&self, slot: SlotIndex) -> Option<&QueuedIo> {
@@ -91,6 +91,11 @@ impl IoSlots {
 
     pub(crate) fn get_mut(&mut self, slot: SlotIndex) -> Option<&mut QueuedIo> {
         self.queued[usize::from(slot.0)].as_mut()
+    }
+
+    /// A request that is known to be queued: a slot is freed only after its request has completed.
+    pub(crate) fn occupied(&mut self, slot: SlotIndex) -> &mut QueuedIo {
+        self.get_mut(slot).expect("the slot is in use")
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SlotIndex, &QueuedIo)> {
@@ -109,10 +114,10 @@ impl IoSlots {
     }
 
     /// The scheduler's view of a request.
-    pub(crate) fn waiting(&self, slot: SlotIndex) -> Option<WaitingIo> {
-        let queued = self.get(slot)?;
+    pub(crate) fn waiting(&self, slot: SlotIndex) -> WaitingIo {
+        let queued = self.get(slot).expect("the slot is in use");
         let request = &queued.request;
-        Some(WaitingIo {
+        WaitingIo {
             slot,
             operation: request.operation,
             sector: request.sector,
@@ -121,7 +126,7 @@ impl IoSlots {
             tenant: request.tenant,
             arrived: queued.waits_since,
             deadline: request.deadline,
-        })
+        }
     }
 
     /// Adds a request to the merge index.

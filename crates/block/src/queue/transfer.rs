@@ -1,6 +1,6 @@
 //! One transfer to a disk: a request, or several merged ones.
 
-use super::slots::IoSlots;
+use super::slots::{IoSlots, QueuedIo};
 use crate::schedulers::{IoScheduler, SlotIndex};
 use alloc::boxed::Box;
 use rayos_base::disk::{
@@ -61,9 +61,7 @@ impl BlockTransfer {
             let Some(slot) = found else {
                 return;
             };
-            let Some(waiting) = slots.waiting(slot) else {
-                return;
-            };
+            let waiting = slots.waiting(slot);
             if self.sectors + waiting.sectors > sectors_max {
                 return;
             }
@@ -81,9 +79,7 @@ impl BlockTransfer {
             true => (slot, self.first),
             false => (self.last, slot),
         };
-        if let Some(queued) = slots.get_mut(from) {
-            queued.next = Some(to);
-        }
+        slots.occupied(from).next = Some(to);
         match is_in_front {
             true => self.first = slot,
             false => self.last = slot,
@@ -97,7 +93,7 @@ impl BlockTransfer {
             return Some(queued.request.data.take().into());
         }
         let mut segments = spare.pop()?;
-        self.visit(slots, &mut |queued| {
+        self.visit(slots, |queued| {
             if let Some(buffer) = queued.request.data.take() {
                 let bytes = queued.request.sectors as usize * SECTOR_BYTES;
                 let pushed = segments.push(buffer, bytes);
@@ -113,21 +109,19 @@ impl BlockTransfer {
             DiskPayload::Many(mut segments) => {
                 // The segments were pushed in chain order; reverse them so that `pop` returns them in that order.
                 segments.0.reverse();
-                self.visit(slots, &mut |queued| {
+                self.visit(slots, |queued| {
                     queued.request.data = segments.0.pop().map(|(buffer, _)| buffer);
                 });
                 let pushed = spare.push(segments);
                 invariant!(pushed.is_ok(), "more lists of pieces than there were");
             }
             one => {
-                if let Some(queued) = slots.get_mut(self.first) {
-                    queued.request.data = one.into_one();
-                }
+                slots.occupied(self.first).request.data = one.into_one();
             }
         }
     }
 
-    fn visit(&self, slots: &mut IoSlots, visit: &mut dyn FnMut(&mut super::slots::QueuedIo)) {
+    pub(crate) fn visit(&self, slots: &mut IoSlots, mut visit: impl FnMut(&mut QueuedIo)) {
         let mut next = Some(self.first);
         while let Some(queued) = next.and_then(|slot| slots.get_mut(slot)) {
             visit(queued);

@@ -6,6 +6,7 @@
 //! are served in strict order, except to prevent starvation.
 
 use super::share::{CLASSES, IoFlow, IoFlows};
+use super::table::WaitingTable;
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::IO_MERGED_BYTES_MAX;
@@ -185,10 +186,6 @@ impl IoScheduler for Bfq {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        self.flows.drain()
-    }
-
     fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         self.flows.on_done(now, finished);
     }
@@ -197,8 +194,8 @@ impl IoScheduler for Bfq {
         self.idle_until
     }
 
-    fn len(&self) -> usize {
-        self.flows.len()
+    fn table(&self) -> &WaitingTable {
+        &self.flows.table
     }
 }
 

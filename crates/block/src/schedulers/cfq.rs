@@ -5,6 +5,7 @@
 //! with the rest. Within a slice requests go in sector order, and the disk idles briefly for a sequential reader.
 
 use super::share::{CLASSES, FLOWS, IoFlow, IoFlows};
+use super::table::WaitingTable;
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::sparse::Sparse;
 use rayos_base::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use rayos_base::time::{Duration, Instant};
 /// The slice per unit of weight: 100 ms at the default priority, as in Linux.
 const SLICE: Duration = Duration::from_millis(25);
 
+#[derive(Default)]
 pub struct Cfq {
     flows: IoFlows,
     turn: Option<Turn>,
@@ -28,18 +30,6 @@ struct Turn {
     end: Instant,
     /// The time of the flow's last completion in this turn.
     active_at: Instant,
-}
-
-impl Default for Cfq {
-    fn default() -> Self {
-        Self {
-            flows: IoFlows::default(),
-            turn: None,
-            last: [None; CLASSES],
-            credit: Sparse::new(0),
-            idle_until: None,
-        }
-    }
 }
 
 impl Cfq {
@@ -123,10 +113,6 @@ impl IoScheduler for Cfq {
         self.flows.take(slot).map(|(_, waiting)| waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        self.flows.drain()
-    }
-
     fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         self.flows.on_done(now, finished);
         let flow = IoFlow::of(finished.tenant, finished.priority);
@@ -139,8 +125,8 @@ impl IoScheduler for Cfq {
         self.idle_until
     }
 
-    fn len(&self) -> usize {
-        self.flows.len()
+    fn table(&self) -> &WaitingTable {
+        &self.flows.table
     }
 }
 

@@ -6,6 +6,7 @@ use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
 /// FCFS keeps the strict arrival order and never merges; NOOP keeps the order but merges adjacent requests.
+#[derive(Default)]
 pub struct FirstCome {
     merges: bool,
     table: WaitingTable,
@@ -14,25 +15,14 @@ pub struct FirstCome {
 
 impl FirstCome {
     pub(crate) fn fcfs() -> Self {
-        Self::new(false)
+        Self::default()
     }
 
     pub(crate) fn noop() -> Self {
-        Self::new(true)
-    }
-
-    fn new(merges: bool) -> Self {
         Self {
-            merges,
-            table: WaitingTable::default(),
-            by_arrival: SortedSlots::default(),
+            merges: true,
+            ..Self::default()
         }
-    }
-}
-
-impl Default for FirstCome {
-    fn default() -> Self {
-        Self::fcfs()
     }
 }
 
@@ -53,17 +43,12 @@ impl IoScheduler for FirstCome {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        let (_, slot) = self.by_arrival.first(0)?;
-        self.take(Instant::ZERO, slot)
-    }
-
     fn merges(&self) -> bool {
         self.merges
     }
 
-    fn len(&self) -> usize {
-        self.table.len()
+    fn table(&self) -> &WaitingTable {
+        &self.table
     }
 }
 

@@ -173,11 +173,6 @@ impl IoScheduler for Kyber {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        let slot = self.table.oldest()?;
-        self.take(Instant::ZERO, slot)
-    }
-
     fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let index = IoKind::of(finished.operation) as usize;
         let kind = &mut self.kinds[index];
@@ -196,8 +191,8 @@ impl IoScheduler for Kyber {
         }
     }
 
-    fn len(&self) -> usize {
-        self.table.len()
+    fn table(&self) -> &WaitingTable {
+        &self.table
     }
 }
 

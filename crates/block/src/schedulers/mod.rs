@@ -30,6 +30,7 @@ pub use mq_deadline::MqDeadline;
 pub use nearest::Sstf;
 pub use policy::IoPolicy;
 pub use sweep::Elevator;
+pub use table::WaitingTable;
 
 use crate::IoPriority;
 use rayos_base::disk::DiskOperation;
@@ -112,7 +113,9 @@ pub trait IoScheduler {
     fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo>;
 
     /// Removes the oldest request, to move it to another scheduler.
-    fn drain(&mut self) -> Option<WaitingIo>;
+    fn drain(&mut self) -> Option<WaitingIo> {
+        self.take(Instant::ZERO, self.table().oldest()?)
+    }
 
     /// Whether adjacent requests may be merged with a picked one.
     fn merges(&self) -> bool {
@@ -127,7 +130,12 @@ pub trait IoScheduler {
         None
     }
 
-    fn len(&self) -> usize;
+    /// The waiting requests.
+    fn table(&self) -> &WaitingTable;
+
+    fn len(&self) -> usize {
+        self.table().len()
+    }
 
     fn is_empty(&self) -> bool {
         self.len() == 0

@@ -89,13 +89,8 @@ impl IoScheduler for MqDeadline {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        let slot = self.table.oldest()?;
-        self.take(Instant::ZERO, slot)
-    }
-
-    fn len(&self) -> usize {
-        self.table.len()
+    fn table(&self) -> &WaitingTable {
+        &self.table
     }
 }
 

@@ -34,13 +34,8 @@ impl IoScheduler for Sstf {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        let slot = self.table.oldest()?;
-        self.take(Instant::ZERO, slot)
-    }
-
-    fn len(&self) -> usize {
-        self.table.len()
+    fn table(&self) -> &WaitingTable {
+        &self.table
     }
 }
 

@@ -57,7 +57,7 @@ impl IoFlow {
 
 #[derive(Default)]
 pub(super) struct IoFlows {
-    table: WaitingTable,
+    pub table: WaitingTable,
     by_sector: SortedSlots,
     starvation: StarvationGuard,
     patterns: Sparse<AccessPattern>,
@@ -83,11 +83,6 @@ impl IoFlows {
         pattern.in_flight += 1;
         pattern.position = waiting.sector;
         Some((flow, waiting))
-    }
-
-    pub(crate) fn drain(&mut self) -> Option<WaitingIo> {
-        let slot = self.table.oldest()?;
-        self.take(slot).map(|(_, waiting)| waiting)
     }
 
     pub(crate) fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
@@ -164,9 +159,5 @@ impl IoFlows {
                 .iter_mut()
                 .for_each(|it| it.in_flight = 0);
         }
-    }
-
-    pub(crate) const fn len(&self) -> usize {
-        self.table.len()
     }
 }

@@ -40,10 +40,7 @@ impl SortedSlots {
 
     pub(crate) fn remove(&mut self, group: u16, key: u64, slot: SlotIndex) {
         let found = self.entries.binary_search(&Entry { group, key, slot });
-        invariant!(found.is_ok(), "slot {} is not where it was put", slot.0);
-        if let Ok(position) = found {
-            self.entries.remove(position);
-        }
+        self.entries.remove(found.expect("the slot was inserted"));
     }
 
     pub(crate) fn first(&self, group: u16) -> Option<(u64, SlotIndex)> {

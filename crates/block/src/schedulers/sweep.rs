@@ -129,13 +129,8 @@ impl IoScheduler for Elevator {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        let slot = self.table.oldest()?;
-        self.take(Instant::ZERO, slot)
-    }
-
-    fn len(&self) -> usize {
-        self.table.len()
+    fn table(&self) -> &WaitingTable {
+        &self.table
     }
 }
 

@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use rayos_base::limits::IO_REQUESTS_MAX;
 
-pub(super) struct WaitingTable {
+pub struct WaitingTable {
     /// Allocated directly on the heap, because schedulers are built on the stack.
     entries: Box<[Option<Entry>]>,
     len: usize,
@@ -31,13 +31,9 @@ impl Default for WaitingTable {
 impl WaitingTable {
     /// Stores a request and returns its arrival sequence number.
     pub(crate) fn add(&mut self, waiting: WaitingIo) -> u64 {
-        let entry = self.entries.get_mut(usize::from(waiting.slot.0));
-        let is_free = entry.as_ref().is_some_and(|entry| entry.is_none());
-        invariant!(is_free, "slot {} is taken or beyond", waiting.slot.0);
         let arrival = self.arrivals;
-        if let Some(entry) = entry {
-            *entry = Some(Entry { waiting, arrival });
-        }
+        let old = self.entries[usize::from(waiting.slot.0)].replace(Entry { waiting, arrival });
+        invariant!(old.is_none(), "slot {} is taken", waiting.slot.0);
         self.arrivals += 1;
         self.len += 1;
         arrival

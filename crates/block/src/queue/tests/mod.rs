@@ -311,16 +311,12 @@ impl IoScheduler for LastCome {
         self.0.take(now, slot)
     }
 
-    fn drain(&mut self) -> Option<crate::schedulers::WaitingIo> {
-        self.0.drain()
-    }
-
     fn merges(&self) -> bool {
         false
     }
 
-    fn len(&self) -> usize {
-        self.0.len()
+    fn table(&self) -> &crate::schedulers::WaitingTable {
+        self.0.table()
     }
 }
 

@@ -163,10 +163,6 @@ impl IoScheduler for Recorder {
         self.0.take(now, slot)
     }
 
-    fn drain(&mut self) -> Option<WaitingIo> {
-        self.0.drain()
-    }
-
     fn on_done(&mut self, _: Instant, finished: &FinishedIo) {
         assert!(finished.served < Duration::from_secs(1), "{finished:?}");
         self.1.push(*finished);
@@ -177,8 +173,8 @@ impl IoScheduler for Recorder {
         Some(Instant::ZERO)
     }
 
-    fn len(&self) -> usize {
-        self.0.len()
+    fn table(&self) -> &crate::schedulers::WaitingTable {
+        self.0.table()
     }
 }
 
