@@ -140,7 +140,8 @@ impl Storage {
             now,
             volumes,
             &self.layouts,
-            (system_disk, self.pool_id),
+            system_disk,
+            self.pool_id,
             memory,
         );
         volumes.step(now, queues, pool);

@@ -161,14 +161,15 @@ impl DiskPool {
         }
     }
 
-    /// Mounts the pool, or re-adds members that have returned. `system_disk` holds the disk and the id for a new pool,
-    /// in case none exists.
+    /// Mounts the pool, or re-adds members that have returned. If no pool exists, one with id `new_id` is created on
+    /// `system_disk`.
     pub fn update_mount(
         &mut self,
         now: Instant,
         volumes: &mut Volumes,
         layouts: &DiskLayouts,
-        system_disk: (Option<usize>, u64),
+        system_disk: Option<usize>,
+        new_id: u64,
         memory: &mut dyn IoMemory,
     ) {
         let is_joined = self.all_joined().next().is_some();
@@ -180,7 +181,7 @@ impl DiskPool {
             let is_probing = |disk| layouts.state(disk) == DiskState::Probing;
             let is_reading = self.copies.iter().flatten().any(JournalCopy::is_recovering);
             if !is_joined && !is_reading && !(0..DISKS_MAX).any(is_probing) {
-                self.mount(now, volumes, system_disk, memory);
+                self.mount(now, volumes, system_disk, new_id, memory);
             }
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
             // The last up-to-date member is gone, and the others are useless without it. Replay all logs and wait for
@@ -234,7 +235,8 @@ impl DiskPool {
         &mut self,
         now: Instant,
         volumes: &mut Volumes,
-        (system_disk, new_id): (Option<usize>, u64),
+        system_disk: Option<usize>,
+        new_id: u64,
         memory: &mut dyn IoMemory,
     ) {
         self.decision = choose(&self.entries(), self.allow_degraded);
