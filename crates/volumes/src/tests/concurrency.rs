@@ -2,31 +2,20 @@
 
 use super::super::*;
 use super::audit::audit;
+use super::limits::limit;
+use super::name;
 use super::rig::{Rig, fill, tag_of};
 use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
 use rayos_block::{IoPriority, IoRequest};
 use std::collections::BTreeMap;
 
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
-
-fn limit_requests(rig: &mut Rig, requests_per_s: u64) {
-    let limits = VolumeLimits {
-        requests_per_s: Some(requests_per_s),
-        bytes_per_s: None,
-    };
-    let volume = name("db");
-    assert_eq!(rig.change(VolumeChange::Limit { volume, limits }), Ok(()));
-}
-
 #[test]
 fn a_throttled_volume_does_not_delay_others() {
     let mut rig = Rig::new(1, 512, 1);
     assert_eq!(rig.create("db", 600), Ok(()));
     assert_eq!(rig.create("other", 600), Ok(()));
-    limit_requests(&mut rig, 1);
+    limit(&mut rig, Some(1), None);
     for _ in 0..20 {
         let data = rig.buffer();
         assert!(
@@ -46,7 +35,7 @@ fn a_throttled_volume_does_not_delay_others() {
 fn detach_waits_for_the_last_request() {
     let mut rig = Rig::new(2, 512, 1);
     assert_eq!(rig.create("db", 600), Ok(()));
-    limit_requests(&mut rig, 1);
+    limit(&mut rig, Some(1), None);
     let tenant = Tenant::new(1).expect("one");
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
@@ -108,7 +97,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
             check(&done, &values);
         }
         audit(&rig, 0);
-        let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
+        let live = rig.live(0);
         assert_eq!(live.state, VolumeState::Available);
     }
 }

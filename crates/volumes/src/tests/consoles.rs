@@ -1,16 +1,13 @@
 //! Commands from several consoles at the same time.
 
 use super::super::*;
+use super::name;
 use super::rig::Rig;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::{Report, Value};
 use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
-
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
 
 type PendingCommand = Receiver<commands::CompletedVolumeCommand>;
 

@@ -8,27 +8,15 @@ use rayos_base::crc32c::crc32c;
 use rayos_base::prng::Prng;
 use std::vec::Vec;
 
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
-
 /// An idle rig with a volume, a snapshot and a clone.
 fn populated() -> Rig {
     let mut rig = Rig::new(1, 256, 1);
     rig.journal.checkpoint_every = 0;
     assert_eq!(rig.create("db", 70_000), Ok(()));
     assert_eq!(rig.write("db", 250, &[1, 2, 3, 4], true), Ok(()));
-    let change = VolumeChange::Snapshot {
-        volume: name("db"),
-        name: name("monday"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.snapshot("db", "monday"), Ok(()));
     assert_eq!(rig.write("db", 64_000, &[5, 6], true), Ok(()));
-    let change = VolumeChange::Clone {
-        snapshot: name("monday"),
-        name: name("copy"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.clone_snapshot("monday", "copy"), Ok(()));
     assert_eq!(rig.write("copy", 250, &[7], true), Ok(()));
     rig.run_until_idle();
     rig
@@ -159,7 +147,7 @@ fn try_everything(rig: &mut Rig) {
         let _ = rig.flush(volume);
     }
     for target in ["monday", "db", "copy"] {
-        let _ = rig.change(VolumeChange::Delete { name: name(target) });
+        let _ = rig.delete(target);
     }
     rig.run_until_idle();
 }

@@ -2,23 +2,9 @@
 
 use super::super::*;
 use super::audit::audit;
+use super::name;
 use super::rig::Rig;
 use std::vec::Vec;
-
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
-
-fn snapshot(rig: &mut Rig, volume: &str, to: &str) -> Result<(), VolumeError> {
-    rig.change(VolumeChange::Snapshot {
-        volume: name(volume),
-        name: name(to),
-    })
-}
-
-fn delete(rig: &mut Rig, target: &str) -> Result<(), VolumeError> {
-    rig.change(VolumeChange::Delete { name: name(target) })
-}
 
 #[test]
 fn reads_return_written_data_and_zeroes_elsewhere() {
@@ -49,24 +35,16 @@ fn a_snapshot_preserves_data_for_restore_and_clone() {
     let mut rig = Rig::new(3, 1024, 1);
     assert_eq!(rig.create("db", 600), Ok(()));
     assert_eq!(rig.write("db", 5, &[7, 8], false), Ok(()));
-    assert_eq!(snapshot(&mut rig, "db", "monday"), Ok(()));
+    assert_eq!(rig.snapshot("db", "monday"), Ok(()));
     assert_eq!(rig.write("db", 6, &[9, 9], false), Ok(()));
-    assert_eq!(snapshot(&mut rig, "db", "tuesday"), Ok(()));
+    assert_eq!(rig.snapshot("db", "tuesday"), Ok(()));
     rig.run_until_idle();
     let all = audit(&rig, 0);
     assert_eq!(all.snapshots["monday"], [(5, 7), (6, 8)].into());
     assert_eq!(all.snapshots["tuesday"], [(5, 7), (6, 9), (7, 9)].into());
-    let change = VolumeChange::Restore {
-        volume: name("db"),
-        snapshot: name("monday"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.restore("db", "monday"), Ok(()));
     assert_eq!(rig.read("db", 5, 3), Ok([7, 8, 0].into()));
-    let change = VolumeChange::Clone {
-        snapshot: name("tuesday"),
-        name: name("copy"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.clone_snapshot("tuesday", "copy"), Ok(()));
     assert_eq!(rig.write("copy", 7, &[1], true), Ok(()));
     assert_eq!(rig.read("copy", 5, 3), Ok([7, 9, 1].into()));
     rig.run_until_idle();
@@ -91,18 +69,14 @@ fn deleting_in_any_order_frees_every_block() {
             assert_eq!(rig.write("db", 240 + round * 7, &tags, false), Ok(()));
             assert_eq!(rig.write("db", 65_000 + round, &tags, false), Ok(()));
             match round {
-                0 => assert_eq!(snapshot(&mut rig, "db", "a"), Ok(())),
-                1 => assert_eq!(snapshot(&mut rig, "db", "b"), Ok(())),
+                0 => assert_eq!(rig.snapshot("db", "a"), Ok(())),
+                1 => assert_eq!(rig.snapshot("db", "b"), Ok(())),
                 _ => {}
             }
         }
-        let change = VolumeChange::Clone {
-            snapshot: name("a"),
-            name: name("copy"),
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.clone_snapshot("a", "copy"), Ok(()));
         for target in order {
-            assert_eq!(delete(&mut rig, target), Ok(()), "{target}");
+            assert_eq!(rig.delete(target), Ok(()), "{target}");
             rig.run_until_idle();
             audit(&rig, 0);
         }
@@ -151,7 +125,7 @@ fn a_full_pool_rejects_writes_until_space_is_freed() {
     assert_eq!(rig.write("db", 500, &tags, true), Ok(()));
     rig.run_until_idle();
     audit(&rig, 0);
-    assert_eq!(delete(&mut rig, "db"), Ok(()));
+    assert_eq!(rig.delete("db"), Ok(()));
     rig.run_until_idle();
     assert_eq!(rig.volumes.pool.counts.used(), 1);
 }
@@ -166,7 +140,7 @@ fn discard_and_delete_work_in_a_completely_full_pool() {
             blocks += 1;
         }
         if has_snapshot {
-            assert_eq!(snapshot(&mut rig, "db", "all"), Ok(()));
+            assert_eq!(rig.snapshot("db", "all"), Ok(()));
         }
         let refused = rig.write("db", 900, &[1], true);
         assert_eq!(refused, Err(VolumeError::NoSpace));
@@ -176,10 +150,10 @@ fn discard_and_delete_work_in_a_completely_full_pool() {
         rig.run_until_idle();
         audit(&rig, 0);
         if has_snapshot {
-            assert_eq!(delete(&mut rig, "all"), Ok(()));
+            assert_eq!(rig.delete("all"), Ok(()));
         }
         assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
-        assert_eq!(delete(&mut rig, "db"), Ok(()));
+        assert_eq!(rig.delete("db"), Ok(()));
         rig.run_until_idle();
         assert_eq!(rig.volumes.pool.counts.used(), 1);
     }

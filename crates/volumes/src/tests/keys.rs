@@ -248,11 +248,7 @@ fn a_key_can_be_removed_from_a_full_pool() {
 fn a_put_during_a_restore_does_not_resurrect_other_keys() {
     for events in 0..40 {
         let mut rig = rig(400);
-        let change = VolumeChange::Snapshot {
-            volume: VolumeName::truncated("bag"),
-            name: VolumeName::truncated("empty"),
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.snapshot("bag", "empty"), Ok(()));
         let bucket = crate::directory::bucket_of("a");
         let near = (0..).map(|number| format!("b{number}"));
         let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
@@ -267,11 +263,7 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         for _ in 0..events {
             rig.run_event();
         }
-        let change = VolumeChange::Restore {
-            volume: VolumeName::truncated("bag"),
-            snapshot: VolumeName::truncated("empty"),
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.restore("bag", "empty"), Ok(()));
         rig.run_until_idle();
         assert!(rig.volumes.objects.completed.take().is_some());
         assert!(rig.keys().is_empty(), "after {events}");

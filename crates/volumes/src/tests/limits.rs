@@ -2,17 +2,14 @@
 
 use super::super::*;
 use super::audit::audit;
+use super::name;
 use super::rig::{Rig, fill};
 use rayos_base::limits::VOLUME_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 use std::vec::Vec;
 
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
-
-fn limit(rig: &mut Rig, requests_per_s: Option<u64>, bytes_per_s: Option<u64>) {
+pub(super) fn limit(rig: &mut Rig, requests_per_s: Option<u64>, bytes_per_s: Option<u64>) {
     let limits = VolumeLimits {
         requests_per_s,
         bytes_per_s,
@@ -44,10 +41,7 @@ fn a_rate_limit_applies_only_to_its_volume() {
     limit(&mut rig, None, Some(1 << 20));
     let took = seconds_for(&mut rig, "db", 32 + 256);
     assert!((0.99..1.05).contains(&took), "{took}");
-    let counters = rig.volumes.pool.live[0]
-        .as_ref()
-        .expect("it is there")
-        .counters;
+    let counters = rig.live(0).counters;
     assert!(counters.throttled > 300, "{counters:?}");
     // The limits survive a power cut.
     let mut rig = rig.cut();
@@ -73,10 +67,7 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
     };
     let mut rig = rig.cut();
     assert_eq!(rig.change(attach(two)), Err(taken.clone()));
-    assert_eq!(
-        rig.change(VolumeChange::Delete { name: name("db") }),
-        Err(taken.clone())
-    );
+    assert_eq!(rig.delete("db"), Err(taken.clone()));
     assert_eq!(rig.read("db", 0, 1), Err(taken));
     let volume = rig.volumes.volume_named("db").expect("it is there");
     let mut submit = |caller| {

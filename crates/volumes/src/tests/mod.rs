@@ -13,3 +13,7 @@ mod power_cuts;
 mod rig;
 mod rows;
 mod scrubbing;
+
+fn name(text: &str) -> crate::VolumeName {
+    crate::VolumeName::truncated(text)
+}

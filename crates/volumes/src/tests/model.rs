@@ -139,11 +139,7 @@ impl Model {
         let name = self.name("s");
         let copy = rig.latest_state().volumes[&volume].clone();
         rig.push_state(|all| drop(all.snapshots.insert(name.to_string(), copy)));
-        let change = VolumeChange::Snapshot {
-            volume: VolumeName::truncated(&volume),
-            name,
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.snapshot(&volume, &name), Ok(()));
         rig.mark_durable();
     }
 
@@ -154,11 +150,7 @@ impl Model {
         let name = self.name("v");
         let copy = rig.latest_state().snapshots[&snapshot].clone();
         rig.push_state(|all| drop(all.volumes.insert(name.to_string(), copy)));
-        let change = VolumeChange::Clone {
-            snapshot: VolumeName::truncated(&snapshot),
-            name,
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.clone_snapshot(&snapshot, &name), Ok(()));
         rig.mark_durable();
     }
 
@@ -168,11 +160,7 @@ impl Model {
         };
         let copy = rig.latest_state().snapshots[&snapshot].clone();
         rig.push_state(|all| drop(all.volumes.insert(volume.clone(), copy)));
-        let change = VolumeChange::Restore {
-            volume: VolumeName::truncated(&volume),
-            snapshot: VolumeName::truncated(&snapshot),
-        };
-        match rig.change(change) {
+        match rig.restore(&volume, &snapshot) {
             Ok(()) => rig.mark_durable(),
             Err(error) => {
                 assert_eq!(error, VolumeError::ForeignSnapshot);

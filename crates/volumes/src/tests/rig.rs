@@ -3,6 +3,7 @@
 use super::super::*;
 use super::audit::PoolContents;
 use super::disk::{Disks, Image};
+use super::name;
 use super::power_cuts::PowerCutter;
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
@@ -337,6 +338,29 @@ impl Rig {
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
         let id = self.volumes.change(change)?;
         self.run_until(|volumes| volumes.poll_change(id))
+    }
+
+    pub(crate) fn snapshot(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
+        let (volume, name) = (name(volume), name(to));
+        self.change(VolumeChange::Snapshot { volume, name })
+    }
+
+    pub(crate) fn restore(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
+        let (volume, snapshot) = (name(volume), name(to));
+        self.change(VolumeChange::Restore { volume, snapshot })
+    }
+
+    pub(crate) fn clone_snapshot(&mut self, snapshot: &str, to: &str) -> Result<(), VolumeError> {
+        let (snapshot, name) = (name(snapshot), name(to));
+        self.change(VolumeChange::Clone { snapshot, name })
+    }
+
+    pub(crate) fn delete(&mut self, target: &str) -> Result<(), VolumeError> {
+        self.change(VolumeChange::Delete { name: name(target) })
+    }
+
+    pub(crate) fn live(&self, slot: usize) -> &LiveVolume {
+        self.volumes.pool.live[slot].as_ref().expect("it is there")
     }
 
     pub(crate) fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {

@@ -3,25 +3,18 @@
 use super::super::*;
 use super::audit::audit;
 use super::model::Model;
+use super::name;
 use super::rig::{FIRST, Rig};
 use crate::members::MemberState;
 use rayos_base::tenant::Tenant;
 use std::vec::Vec;
-
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
 
 fn populated(members: usize) -> Rig {
     let mut rig = Rig::new(1, 512, members);
     assert_eq!(rig.create("db", 70_000), Ok(()));
     let tags: Vec<u64> = (1..31).collect();
     assert_eq!(rig.write("db", 240, &tags, true), Ok(()));
-    let change = VolumeChange::Snapshot {
-        volume: name("db"),
-        name: name("monday"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.snapshot("db", "monday"), Ok(()));
     assert_eq!(rig.write("db", 240, &[100, 101, 102], true), Ok(()));
     rig.run_until_idle();
     rig
@@ -29,10 +22,8 @@ fn populated(members: usize) -> Rig {
 
 /// The pool block that holds a volume block.
 fn pool_block_of(rig: &mut Rig, block: u64) -> u32 {
-    let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
-    let (root, levels) = (live.tree.root, live.levels);
     rig.read("db", block, 1).expect("it is whole");
-    let found = tree::look_up(&mut rig.volumes.pool.cache, root, levels, block);
+    let found = rig.volumes.pool.look_up(0, block);
     found.expect("its page is in memory").block
 }
 
@@ -45,13 +36,6 @@ fn scrub(rig: &mut Rig) -> ScrubProgress {
     assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
     rig.run_until_idle();
     rig.volumes.view().scrubbed.expect("it has ended")
-}
-
-fn state(rig: &Rig) -> VolumeState {
-    rig.volumes.pool.live[0]
-        .as_ref()
-        .expect("it is there")
-        .state
 }
 
 #[test]
@@ -81,7 +65,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
         (damage.block, damage.sector, damage.kind),
         (242, sector, DamageKind::Data)
     );
-    assert_eq!(state(&rig), VolumeState::Degraded);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
     // The loss is logged once, and shown by `status` while it lasts.
     for expected in [1, 0] {
         let mut logged = 0;
@@ -92,7 +76,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     assert_eq!(rig.read("db", 243, 2), Ok([4, 5].into()));
     rig.run_until_idle();
     let mut rig = rig.cut();
-    assert_eq!(state(&rig), VolumeState::Degraded);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
     let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (1, 0));
     let mut found = Vec::new();
@@ -102,7 +86,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     // Overwriting the block repairs the volume.
     assert_eq!(rig.write("db", 242, &[7], true), Ok(()));
     assert_eq!(scrub(&mut rig).lost, 0);
-    assert_eq!(state(&rig), VolumeState::Available);
+    assert_eq!(rig.live(0).state, VolumeState::Available);
     rig.volumes
         .visit_problems(&mut |target, reason| panic!("{target}: {reason}"));
 }
@@ -110,24 +94,13 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
 #[test]
 fn a_lost_map_page_blocks_writes_until_its_owner_is_deleted() {
     let mut rig = populated(1);
-    let root = rig
-        .volumes
-        .pool
-        .table
-        .snapshot(0)
-        .expect("it is there")
-        .tree
-        .root;
+    let snapshot = rig.volumes.pool.table.snapshot(0);
+    let root = snapshot.expect("it is there").tree.root;
     corrupt(&mut rig, 0, root.block);
     let mut rig = rig.cut();
     assert_eq!(rig.read("db", 240, 2), Ok([100, 101].into()));
     assert_eq!(rig.write("db", 240, &[1], true), Err(VolumeError::ReadOnly));
-    assert_eq!(
-        rig.change(VolumeChange::Delete {
-            name: name("monday")
-        }),
-        Ok(())
-    );
+    assert_eq!(rig.delete("monday"), Ok(()));
     rig.run_until_idle();
     assert_eq!(rig.write("db", 240, &[1], true), Ok(()));
     rig.run_until_idle();
@@ -146,7 +119,7 @@ fn a_disk_that_cannot_read_a_sector_loses_one_block_and_no_more() {
         "{error}"
     );
     assert_eq!(rig.read("db", 251, 3), Ok([12, 13, 14].into()));
-    assert_eq!(state(&rig), VolumeState::Degraded);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
 }
 
 #[test]
@@ -163,7 +136,7 @@ fn a_corrupt_block_is_repaired_from_another_member() {
     let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 1));
     audit(&rig, 0);
-    assert_eq!(state(&rig), VolumeState::Available);
+    assert_eq!(rig.live(0).state, VolumeState::Available);
 }
 
 #[test]
@@ -222,10 +195,7 @@ fn deletion_frees_exactly_the_exclusive_blocks() {
             .exclusive_blocks(slot, generation)
             .expect("it was counted");
         let before = rig.volumes.pool.counts.used();
-        assert_eq!(
-            rig.change(VolumeChange::Delete { name: name(target) }),
-            Ok(())
-        );
+        assert_eq!(rig.delete(target), Ok(()));
         rig.run_until_idle();
         assert_eq!(
             u64::from(before - rig.volumes.pool.counts.used()),
@@ -254,16 +224,14 @@ fn a_damaged_volume_stays_degraded_after_detach() {
     let tenant = Tenant::new(1).expect("one");
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
-    let live = rig.volumes.pool.live[0].as_ref().expect("it is there");
-    let (root, levels) = (live.tree.root, live.levels);
-    let found = tree::look_up(&mut rig.volumes.pool.cache, root, levels, 242);
+    let found = rig.volumes.pool.look_up(0, 242);
     let block = found.expect("its page is in memory").block;
     corrupt(&mut rig, 0, block);
     assert_eq!(scrub(&mut rig).lost, 1);
-    assert_eq!(state(&rig), VolumeState::Degraded);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Detach { volume }), Ok(()));
-    assert_eq!(state(&rig), VolumeState::Degraded);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
 }
 
 #[test]
@@ -292,15 +260,11 @@ fn a_write_that_reaches_only_a_resyncing_member_fails() {
 #[test]
 fn a_scrub_keeps_a_clone_degraded_while_a_shared_block_is_lost() {
     let mut rig = populated(1);
-    let change = VolumeChange::Clone {
-        snapshot: name("monday"),
-        name: name("copy"),
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.clone_snapshot("monday", "copy"), Ok(()));
     let block = pool_block_of(&mut rig, 247);
     corrupt(&mut rig, 0, block);
     assert!(rig.read("copy", 247, 1).is_err());
     assert_eq!(scrub(&mut rig).lost, 1);
-    let copy = rig.volumes.pool.live[1].as_ref().expect("the clone");
+    let copy = rig.live(1);
     assert_eq!(copy.state, VolumeState::Degraded);
 }
