@@ -3,7 +3,7 @@
 //! Invariant: a page keeps its last reference until all its children are released, so it is not reused while it may
 //! still be read.
 
-use crate::Volumes;
+use crate::BlockPool;
 use crate::ref_counts::RefCounts;
 use crate::tree::{DroppedTree, TreeMiss};
 use crate::walk::{TreeItem, TreeWalk};
@@ -16,25 +16,13 @@ use rayos_block::IoPriority;
 /// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 1024;
 
+#[derive(Default)]
 pub(crate) struct Reaper {
     waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
     walk: TreeWalk,
-    /// Trees freed.
-    pub trees: u64,
-    /// Unreadable pages. Blocks that only they refer to are freed at the next mount.
-    pub unreadable_pages: u64,
 }
 
 impl Reaper {
-    pub(crate) fn new() -> Self {
-        Self {
-            waiting: Box::default(),
-            walk: TreeWalk::default(),
-            trees: 0,
-            unreadable_pages: 0,
-        }
-    }
-
     pub(crate) fn reset(&mut self) {
         self.waiting.clear();
         self.walk = TreeWalk::default();
@@ -61,7 +49,7 @@ impl Reaper {
     }
 }
 
-impl Volumes {
+impl BlockPool {
     /// Runs one step. Returns whether more can be done immediately.
     pub(crate) fn reap(&mut self) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
@@ -106,7 +94,7 @@ impl Volumes {
         if self.fetch_for(&walk, miss, IoPriority::IDLE).is_ok() {
             return false;
         }
-        self.reaper.unreadable_pages += 1;
+        // Blocks that only this page refers to are freed at the next mount.
         if let Some((pointer, _)) = self.reaper.walk.leave() {
             self.counts.decrement(pointer.block);
         }
@@ -116,9 +104,6 @@ impl Volumes {
 
     /// Purges deleted volumes once the last tree is freed.
     fn on_reaped(&mut self) {
-        if self.reaper.walk.is_done() {
-            self.reaper.trees += 1;
-        }
         if self.reaper.is_idle() {
             self.purge_deleted();
         }

@@ -5,11 +5,12 @@
 //! Limits: `VOLUME_TRANSFERS_MAX` at the same time.
 //! Invariants: a transfer completes exactly once; its buffer is held by a disk, held here, or returned.
 
+use crate::error::DamageKind;
 use crate::members::{MemberState, PoolMembers};
-use crate::pointer::BLOCK_SECTORS;
+use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
+use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Queue;
 use rayos_base::limits::VOLUME_TRANSFERS_MAX;
@@ -47,7 +48,25 @@ pub(crate) struct TransferSpec {
     pub blocks: u32,
     pub priority: IoPriority,
     pub tenant: Tenant,
-    pub deadline: Option<Instant>,
+}
+
+impl TransferPurpose {
+    /// Describes a flush, or a transfer of one block, on behalf of the kernel.
+    pub(crate) fn spec(
+        self,
+        operation: DiskOperation,
+        block: u32,
+        priority: IoPriority,
+    ) -> TransferSpec {
+        TransferSpec {
+            purpose: self,
+            operation,
+            block,
+            blocks: u32::from(operation != DiskOperation::Flush),
+            priority,
+            tenant: Tenant::KERNEL,
+        }
+    }
 }
 
 pub(crate) struct CompletedTransfer {
@@ -82,7 +101,6 @@ pub(crate) struct PoolTransfers {
     completed: Box<Queue<CompletedTransfer, VOLUME_TRANSFERS_MAX>>,
     used: usize,
     high_water: usize,
-    refused: u64,
     stray_completions: u64,
     /// Round-robin counter that spreads reads over the members.
     read_cursor: usize,
@@ -93,15 +111,12 @@ pub(crate) struct PoolTransfers {
 impl PoolTransfers {
     #[inline(never)]
     pub(crate) fn new() -> Self {
-        let mut slots = Vec::with_capacity(VOLUME_TRANSFERS_MAX);
-        slots.resize_with(VOLUME_TRANSFERS_MAX, || None);
         Self {
-            slots: slots.into_boxed_slice(),
+            slots: (0..VOLUME_TRANSFERS_MAX).map(|_| None).collect(),
             serials: alloc::vec![0; VOLUME_TRANSFERS_MAX].into_boxed_slice(),
             completed: Box::default(),
             used: 0,
             high_water: 0,
-            refused: 0,
             stray_completions: 0,
             read_cursor: 0,
             paused_until: None,
@@ -171,11 +186,8 @@ impl PoolTransfers {
             return;
         };
         let slot = self.slots.iter().position(Option::is_none);
-        invariant!(
-            slot.is_some() && self.space() > 0,
-            "a transfer without room; space was not looked at"
-        );
-        let Some(slot) = slot else { return };
+        let slot = slot.filter(|_| self.space() > 0);
+        let slot = slot.expect("the caller has checked `space`");
         self.serials[slot] = self.serials[slot].wrapping_add(1);
         self.used += 1;
         self.high_water = self.high_water.max(self.used);
@@ -259,7 +271,7 @@ impl PoolTransfers {
             sectors: u64::from(spec.blocks) * BLOCK_SECTORS,
             data: buffer.take(),
             priority: spec.priority,
-            deadline: spec.deadline,
+            deadline: None,
             tenant: spec.tenant,
         };
         transfer.progress = Progress::InFlight;
@@ -324,12 +336,7 @@ impl PoolTransfers {
                 members.count_error(member);
                 transfer.error = Some(error);
                 let has_others = members.healthy().any(|other| other != member);
-                if !is_read
-                    && (has_others
-                        || members
-                            .get(member)
-                            .is_some_and(|it| it.state == MemberState::Resyncing))
-                {
+                if !is_read && (has_others || members.state(member) == MemberState::Resyncing) {
                     members.set_state(member, MemberState::Stale);
                 } else if !is_read {
                     // No other member serves reads, so success elsewhere does not count.
@@ -390,14 +397,18 @@ impl PoolTransfers {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(
-            VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water,
-            refused: self.refused
-        )
+        usage!(VOLUME_TRANSFERS_MAX, used: self.used, high_water: self.high_water, refused: 0_u64)
     }
 }
 
 impl CompletedTransfer {
+    /// The block that was read, if it matches `crc`.
+    pub(crate) fn verify(&self, crc: u32) -> Result<&[u8], DamageKind> {
+        self.result.map_err(DamageKind::Unreadable)?;
+        let block = self.buffer.as_ref().map(|it| &it.bytes()[..BLOCK_BYTES]);
+        block.filter(|it| crc32c(it) == crc).ok_or(DamageKind::Data)
+    }
+
     /// Members on which the read failed before it succeeded.
     pub(crate) fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;
@@ -418,11 +429,5 @@ impl PoolTransfers {
             buffers.extend(completed.buffer);
         }
         buffers
-    }
-}
-
-impl Default for PoolTransfers {
-    fn default() -> Self {
-        Self::new()
     }
 }

@@ -1,16 +1,13 @@
 //! Commands from several consoles at the same time.
 
 use super::super::*;
+use super::name;
 use super::rig::Rig;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::{Report, Value};
 use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
-
-fn name(text: &str) -> VolumeName {
-    VolumeName::truncated(text)
-}
 
 type PendingCommand = Receiver<commands::CompletedVolumeCommand>;
 
@@ -60,17 +57,8 @@ impl Consoles {
     }
 
     fn answer(&mut self, pending: PendingCommand) -> String {
-        self.rig.step();
-        for _ in 0..100_000 {
-            if let Some(answer) = self.poll(&pending) {
-                return answer;
-            }
-            assert!(
-                self.rig.run_event(),
-                "nothing happens and there is no answer"
-            );
-        }
-        panic!("there is no answer");
+        self.rig.run_until(|_| pending.is_ready().then_some(()));
+        self.poll(&pending).expect("it has arrived")
     }
 
     fn write(&mut self, offset: u64, text: &str) -> PendingCommand {

@@ -3,6 +3,7 @@
 use super::super::*;
 use super::audit::PoolContents;
 use super::disk::{Disks, Image};
+use super::name;
 use super::power_cuts::PowerCutter;
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
@@ -164,7 +165,7 @@ impl Rig {
 
     pub(crate) fn mount(&mut self) {
         for (_, record) in &self.journal.records {
-            assert_eq!(self.volumes.replay(record), Ok(()));
+            assert_eq!(self.volumes.pool.table.replay(record), Ok(()));
         }
         let locations = self.locations();
         let result = self
@@ -260,9 +261,13 @@ impl Rig {
 
     /// Runs until a request completes.
     pub(crate) fn wait(&mut self) -> VolumeDone {
+        self.run_until(Volumes::next_done)
+    }
+
+    pub(crate) fn run_until<T>(&mut self, mut poll: impl FnMut(&mut Volumes) -> Option<T>) -> T {
         self.step();
         for _ in 0..100_000 {
-            if let Some(done) = self.volumes.next_done() {
+            if let Some(done) = poll(&mut self.volumes) {
                 return done;
             }
             assert!(self.run_event(), "nothing happens and there is no answer");
@@ -332,17 +337,30 @@ impl Rig {
 
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
         let id = self.volumes.change(change)?;
-        self.step();
-        for _ in 0..100_000 {
-            if let Some(result) = self.volumes.poll_change(id) {
-                return result;
-            }
-            assert!(
-                self.run_event(),
-                "nothing happens and the change is not made"
-            );
-        }
-        panic!("the change is never made");
+        self.run_until(|volumes| volumes.poll_change(id))
+    }
+
+    pub(crate) fn snapshot(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
+        let (volume, name) = (name(volume), name(to));
+        self.change(VolumeChange::Snapshot { volume, name })
+    }
+
+    pub(crate) fn restore(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
+        let (volume, snapshot) = (name(volume), name(to));
+        self.change(VolumeChange::Restore { volume, snapshot })
+    }
+
+    pub(crate) fn clone_snapshot(&mut self, snapshot: &str, to: &str) -> Result<(), VolumeError> {
+        let (snapshot, name) = (name(snapshot), name(to));
+        self.change(VolumeChange::Clone { snapshot, name })
+    }
+
+    pub(crate) fn delete(&mut self, target: &str) -> Result<(), VolumeError> {
+        self.change(VolumeChange::Delete { name: name(target) })
+    }
+
+    pub(crate) fn live(&self, slot: usize) -> &LiveVolume {
+        self.volumes.pool.live[slot].as_ref().expect("it is there")
     }
 
     pub(crate) fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {
