@@ -1,4 +1,4 @@
-//! A real browser for testing a node's dashboard, driven by `tests/browser`.
+//! A real browser for testing a node's dashboard, driven by `tests/clients/browser`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -75,7 +75,7 @@ impl Drop for Browser {
 
 /// Installs the script and its packages in the build directory, to keep the source tree clean.
 pub fn install() -> anyhow::Result<PathBuf> {
-    let from = workspace::root().join("tests/browser");
+    let from = workspace::root().join("tests/clients/browser");
     let to = workspace::target().join("browser");
     fs::create_dir_all(&to)?;
     // Another test may be installing, or starting the script.

@@ -131,14 +131,14 @@ impl Lab {
     }
 }
 
-/// Runs a line in the scratch directory; `$tests` is the directory of this package.
+/// Runs a line in the scratch directory; `$clients` is `tests/clients`.
 pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
     lab.run(
         "sh",
         &[
             "-ec",
-            &format!("tests=$PWD; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
+            &format!("clients=$PWD/clients; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
         ],
     )
 }

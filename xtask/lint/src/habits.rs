@@ -105,7 +105,7 @@ mod tests {
             "fn f() { std::thread::sleep(ms(5)); }",
             "use std::thread::sleep;\nfn f() { sleep(ms(5)); }",
         ] {
-            assert_eq!(found("tests/tests/boot.rs", text).len(), 1, "{text}");
+            assert_eq!(found("tests/qemu/boot.rs", text).len(), 1, "{text}");
             assert_eq!(found("tests/src/poll.rs", text), [""; 0]);
             assert_eq!(found("xtask/src/process.rs", text), [""; 0]);
             let inside = format!("#[cfg(test)]\nmod tests {{ {text} }}");
@@ -113,7 +113,7 @@ mod tests {
         }
         assert_eq!(
             found(
-                "tests/tests/a.rs",
+                "tests/qemu/a.rs",
                 "fn f() { scheduler.sleep(5); } fn sleep() {}"
             ),
             [""; 0]
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_path_that_is_compiled_in_is_found() {
         let text = |name| format!("fn f() {{ g(env!({name:?})); }}");
-        for path in ["xtask/src/a.rs", "tests/tests/a.rs"] {
+        for path in ["xtask/src/a.rs", "tests/qemu/a.rs"] {
             assert_eq!(found(path, &text("CARGO_MANIFEST_DIR")).len(), 1, "{path}");
             assert_eq!(found(path, &text("CARGO_PKG_VERSION")), [""; 0], "{path}");
         }
@@ -132,12 +132,12 @@ mod tests {
     #[test]
     fn an_ignored_test_says_why() {
         assert_eq!(
-            found("tests/tests/a.rs", "#[test]\n#[ignore]\nfn f() {}").len(),
+            found("tests/qemu/a.rs", "#[test]\n#[ignore]\nfn f() {}").len(),
             1
         );
         assert_eq!(
             found(
-                "tests/tests/a.rs",
+                "tests/qemu/a.rs",
                 "#[test]\n#[ignore = \"wants a stick\"]\nfn f() {}"
             ),
             [""; 0]

@@ -7,7 +7,7 @@ use super::tokens::matches_at;
 pub const NAME: &str = "orphan";
 
 /// Test binaries whose files cargo does not discover.
-const PROGRAMS: [&str; 2] = ["crates/sim/tests/", "tests/tests/"];
+const PROGRAMS: [&str; 2] = ["crates/sim/tests/", "tests/qemu/"];
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
@@ -53,20 +53,20 @@ mod tests {
 
     #[test]
     fn a_file_that_the_program_does_not_name_is_found() {
-        let main = ("tests/tests/main.rs", "mod a;\nmod b;\n");
+        let main = ("tests/qemu/main.rs", "mod a;\nmod b;\n");
         let found = |path| findings(check(&tree(&[main, (path, "")])));
         for path in [
-            "tests/tests/a.rs",
-            "tests/tests/b/mod.rs",
-            "tests/tests/b/c.rs",
+            "tests/qemu/a.rs",
+            "tests/qemu/b/mod.rs",
+            "tests/qemu/b/c.rs",
             "tests/src/d.rs",
         ] {
             assert_eq!(found(path), [""; 0], "{path}");
         }
         for path in [
-            "tests/tests/d.rs",
-            "tests/tests/d/mod.rs",
-            "tests/tests/d/main.rs",
+            "tests/qemu/d.rs",
+            "tests/qemu/d/mod.rs",
+            "tests/qemu/d/main.rs",
         ] {
             assert_eq!(found(path).len(), 1, "{path}");
         }

@@ -24,9 +24,9 @@ const HOST_PACKAGES: &[(&str, &str)] = &[
     ("xtask-verify", "xtask/verify"),
 ];
 
-/// All packages that have tests, and their directories with Rust sources.
-fn packages() -> Vec<(String, [String; 2])> {
-    let sources = |folder: &str| ["src", "tests"].map(|it| format!("{folder}/{it}"));
+/// All packages that have tests, and the directories that may hold their Rust sources.
+fn packages() -> Vec<(String, [String; 3])> {
+    let sources = |folder: &str| ["src", "tests", "qemu"].map(|it| format!("{folder}/{it}"));
     let own = kernel::crates()
         .into_iter()
         .map(|it| (format!("rayos-{it}"), sources(&format!("crates/{it}"))));
@@ -39,7 +39,7 @@ fn packages() -> Vec<(String, [String; 2])> {
 }
 
 /// An area is a top-level module of one of these.
-const AREA_ROOTS: [&str; 3] = ["crates/kernel/src", "crates/sim/tests", "tests/tests"];
+const AREA_ROOTS: [&str; 3] = ["crates/kernel/src", "crates/sim/tests", "tests/qemu"];
 
 #[derive(Debug)]
 pub struct Selection {
@@ -187,7 +187,7 @@ mod tests {
         for member in crates.chain(list("members = [")) {
             let is_listed = packages
                 .iter()
-                .any(|(_, [it, _])| root.join(it) == member.join("src"));
+                .any(|(_, [it, ..])| root.join(it) == member.join("src"));
             let is_excluded = list("exclude = [").contains(&member);
             assert!(
                 is_listed || is_excluded || !may_name_test(&member, "fn"),

@@ -1,6 +1,6 @@
 //! A scriptable test client.
 //!
-//! Tests with real clients are in `tests/tests/api/interop/ssh.rs` of the source tree.
+//! Tests with real clients are in `tests/qemu/api/interop/ssh.rs` of the source tree.
 
 use crate::cipher::{Algorithm, Direction};
 use crate::exchange::{self, CIPHERS, Hash};

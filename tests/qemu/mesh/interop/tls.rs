@@ -32,7 +32,7 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     }
     shell(
         lab,
-        &format!("/usr/bin/python3 $tests/mesh/client.py {GUEST}:8443 ca.pem"),
+        &format!("/usr/bin/python3 $clients/mesh/client.py {GUEST}:8443 ca.pem"),
     )?;
     for (path, count) in [("", 2000), ("large", 16)] {
         let output = shell(
@@ -58,7 +58,12 @@ fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
 /// HTTP/2 over TLS from the node to an instance.
 fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let files = lab.scratch().path().display().to_string();
-    let mut server = Server::start(lab, "secure", "node", ["tls/http2.mjs".into(), files])?;
+    let mut server = Server::start(
+        lab,
+        "secure",
+        "node",
+        ["clients/tls/http2.mjs".into(), files],
+    )?;
     server.expect("listening", WITHIN)?;
     guest.ask(&format!(
         "net fetch http://{HOST}:9001/roots.pem -o tls/roots.pem"
@@ -76,7 +81,10 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
-    shell(lab, "cp $tests/tls/page.html tls.html; mkdir -p .pki/nssdb")?;
+    shell(
+        lab,
+        "cp $clients/tls/page.html tls.html; mkdir -p .pki/nssdb",
+    )?;
     shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
     let arguments = [
         &format!("HOME={}", lab.scratch().path().display()),

@@ -1,4 +1,4 @@
-"""Drives OpenSSH's programs against a node; tests/tests/api/interop/ssh.rs starts it with the name of one part.
+"""Drives OpenSSH's programs against a node; tests/qemu/api/interop/ssh.rs starts it with the name of one part.
 
 The working directory has the keys and the file `config`, in which the node is called `node`.
 """

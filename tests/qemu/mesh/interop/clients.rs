@@ -12,7 +12,7 @@ use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
 use xtask::qemu::devices::{Device, Role};
 
-const PROGRAMS: &str = "mesh";
+const PROGRAMS: &str = "clients/mesh";
 /// The interpreter that has the distribution's packages.
 const PYTHON: &str = "/usr/bin/python3";
 const WITHIN: Duration = Duration::from_secs(60);

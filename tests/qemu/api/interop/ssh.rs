@@ -15,7 +15,7 @@ use xtask::qemu::devices::{Device, Role};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
-/// Functions of `tests/ssh/client.py`; later ones use the files of earlier ones.
+/// Functions of `tests/clients/ssh/client.py`; later ones use the files of earlier ones.
 const PARTS: [&str; 8] = [
     "commands",
     "algorithms",
@@ -60,7 +60,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     let run = |part: &str| {
         let output = shell(
             &lab,
-            &format!("python3 $tests/ssh/client.py {part} {GUEST}"),
+            &format!("python3 $clients/ssh/client.py {part} {GUEST}"),
         )?;
         println!("{part}: {output}");
         anyhow::Ok(())

@@ -52,18 +52,23 @@ const CASES: [(&str, &str, &str); 8] = [
 fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     let aioquic = examples::python_package_with_dependencies(AIOQUIC)?;
     let python = format!(
-        "PYTHONPATH={} python3 $tests/quic/client.py {GUEST}",
+        "PYTHONPATH={} python3 $clients/quic/client.py {GUEST}",
         aioquic.display()
     );
     let lab = Lab::new()?;
     shell(
         &lab,
-        "seq 200000 >large; echo small >small; mkdir got; cp $tests/quic/page.html .; \
+        "seq 200000 >large; echo small >small; mkdir got; cp $clients/quic/page.html .; \
          openssl req -x509 -noenc -subj /CN=host -newkey rsa:2048 -keyout host.key -out roots.pem \
          -addext subjectAltName=IP:10.77.0.1 -addext basicConstraints=CA:FALSE",
     )?;
     let files = lab.scratch().path().display().to_string();
-    let mut instance = Server::start(&lab, "instance", "python3", ["quic/instance.py", &files])?;
+    let mut instance = Server::start(
+        &lab,
+        "instance",
+        "python3",
+        ["clients/quic/instance.py", &files],
+    )?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
     let shape = lab

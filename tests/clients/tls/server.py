@@ -1,4 +1,4 @@
-"""Servers for tests/tests/net/interop/tls.rs. The argument is the directory with their files and certificates."""
+"""Servers for tests/qemu/net/interop/tls.rs. The argument is the directory with their files and certificates."""
 import os
 import socketserver
 import ssl

@@ -1,4 +1,4 @@
-"""Clients for tests/tests/net/interop/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
+"""Clients for tests/qemu/net/interop/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
 import contextlib
 import random
 import socket

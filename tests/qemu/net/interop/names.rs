@@ -46,7 +46,12 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         common.map(String::from).into_iter().chain(settings),
     )?;
     let mut unbound = unbound(&lab, &files)?;
-    let mut pages = Server::start(&lab, "pages", "python3", ["quic/instance.py", &files])?;
+    let mut pages = Server::start(
+        &lab,
+        "pages",
+        "python3",
+        ["clients/quic/instance.py", &files],
+    )?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
     let mut shape = lab.shape().virtio(Device::new("disk0", Role::Disk(image)));
@@ -61,7 +66,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         &lab,
         "zeroconf",
         "/usr/bin/python3",
-        ["names/mdns.py", &host],
+        ["clients/names/mdns.py", &host],
     )?;
     zeroconf.expect(&format!("found {GUEST}"), WITHIN)?;
     ensure!(guest.ask("net mdns")?.number("mdns", "conflicts")? > 0);

@@ -138,7 +138,7 @@ mod interop {
         let mut command = lab.namespace().command("unshare").unwrap();
         command.args(["--pid", "--kill-child", "--mount-proc", "bash"]);
         command
-            .arg(workspace::root().join("tests/libvirt/drive.sh"))
+            .arg(workspace::root().join("tests/clients/libvirt/drive.sh"))
             .arg(directory);
         let output = process::output(&mut command, Deadline::after(WITHIN)).unwrap();
         let is_named = output.stdout.contains("RayOS") && output.stdout.contains(": node7");

@@ -168,7 +168,7 @@ mod interop {
             let port = self.cluster.forward(node, 9000)?.to_string();
             let mut python = Command::new("/usr/bin/python3");
             python
-                .arg(workspace::root().join("tests/s3/client.py"))
+                .arg(workspace::root().join("tests/clients/s3/client.py"))
                 .args([&port, &self.secret, action, &self.mebibytes.to_string()]);
             let output = process::output(&mut python, Deadline::after(self.timeout()))
                 .with_context(|| self.describe())?;

@@ -30,7 +30,12 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let lab = Lab::new()?;
     make_files(&lab)?;
     let files = lab.scratch().path().display().to_string();
-    let mut server = Server::start(&lab, "python", "python3", ["tls/server.py".into(), files])?;
+    let mut server = Server::start(
+        &lab,
+        "python",
+        "python3",
+        ["clients/tls/server.py".into(), files],
+    )?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
     let shape = lab
@@ -58,7 +63,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     check_proxies(&lab, &mut guest)?;
     shell(
         &lab,
-        &format!("python3 $tests/tls/client.py {GUEST} ca.pem {TOKEN}"),
+        &format!("python3 $clients/tls/client.py {GUEST} ca.pem {TOKEN}"),
     )?;
     scan(&lab)?;
     let report = guest.ask("tls")?;
