@@ -12,6 +12,8 @@ use anyhow::Context;
 use crate::deadline::Deadline;
 use crate::{progress, workspace};
 
+pub const ATTEST: &str = "xtask-attest";
+pub const BENCH: &str = "xtask-bench";
 pub const LINT: &str = "xtask-lint";
 pub const SIM: &str = "rayos-sim";
 pub const VERIFY: &str = "xtask-verify";

@@ -1,7 +1,5 @@
-//! Build, boot, test and measure RayOS; the tests that boot the kernel use the same library.
+//! Build, boot and test RayOS; the benchmarks and the tests that boot the kernel use the same library.
 
-pub mod attest;
-pub mod bench;
 pub mod cluster;
 pub mod compile;
 pub mod deadline;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    attest, bench, cluster, compile, delegate, demo, doctor, drill, exec, flash, fuzz, guest,
-    image, kernel, migratable, outcome, run, sim, suite,
+    cluster, compile, delegate, demo, doctor, drill, exec, flash, fuzz, guest, image, kernel,
+    migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -27,12 +27,14 @@ enum Task {
     Demo(demo::Options),
     Compile(compile::Options),
     Migratable(migratable::Options),
-    Attest(attest::Options),
+    /// Boot with a TPM and verify that the machine runs what was built
+    Attest(delegate::ForwardedArgs),
     Test(suite::Options),
     Fuzz(fuzz::Options),
     /// Check the source code against the project's rules
     Lint(delegate::ForwardedArgs),
-    Bench(bench::Options),
+    /// Run benchmarks against Linux or another kernel; print medians, spread and ratios
+    Bench(delegate::ForwardedArgs),
     Doctor(doctor::Options),
     Sim(sim::Options),
     Drill(drill::Options),
@@ -54,14 +56,14 @@ fn main() -> ExitCode {
         Task::Test(options) => suite::command(&options),
         Task::Fuzz(options) => fuzz::command(&options),
         Task::Lint(args) => delegate::run(delegate::LINT, args.arguments),
-        Task::Bench(options) => bench::command(&options),
+        Task::Bench(args) => delegate::run(delegate::BENCH, args.arguments),
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
         Task::Cluster(options) => cluster::command(&options),
         Task::Demo(options) => demo::command(&options),
         Task::Compile(options) => compile::command(&options),
         Task::Migratable(options) => migratable::command(&options),
-        Task::Attest(options) => attest::command(&options),
+        Task::Attest(args) => delegate::run(delegate::ATTEST, args.arguments),
         Task::Exec(options) => exec::command(&options),
         Task::Sim(options) => sim::command(&options),
         Task::Drill(options) => drill::command(&options),

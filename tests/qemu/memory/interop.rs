@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use rayos_tests::lab::containers::{Node, WITHIN};
 use rayos_tests::{form, poll};
-use xtask::bench::{PAGES_SOURCE, pages_checked};
 use xtask::qemu::Shape;
 use xtask::workspace::Scratch;
 use xtask::{compile, examples};
+use xtask_bench::{PAGES_SOURCE, pages_checked};
 
 fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
     boot_shaped(|shape| shape.memory_mib(memory_mib).cores(cores))

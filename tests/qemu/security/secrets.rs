@@ -11,13 +11,13 @@ use rayos_tests::panic_report::PanicReport;
 use rayos_tests::poll;
 use rayos_tests::report;
 use rayos_tests::tpm::set_owner_password;
-use xtask::attest::bank::hex;
-use xtask::attest::evidence;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
 use xtask::session::Session;
 use xtask::workspace::Scratch;
+use xtask_attest::bank::hex;
+use xtask_attest::evidence;
 
 const SECRETS: [&str; 2] = ["token-that-nobody-tells", "owner-that-nobody-tells"];
 const WITHIN: Duration = Duration::from_secs(120);

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use xtask::attest::bank::{Bank, parse_hex};
-use xtask::attest::event_log::REGISTERS;
+use xtask_attest::bank::{Bank, parse_hex};
+use xtask_attest::event_log::REGISTERS;
 
 const PCR_EVENT: u32 = 0x13c;
 const PCR_RESET: u32 = 0x13d;

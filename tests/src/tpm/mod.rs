@@ -11,11 +11,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use xtask::attest::bank::hex;
 use xtask::deadline::Deadline;
 use xtask::process::{self, CommandOutput};
 use xtask::qemu::Swtpm;
 use xtask::workspace::Scratch;
+use xtask_attest::bank::hex;
 
 const TOOL_WITHIN: Duration = Duration::from_secs(60);
 

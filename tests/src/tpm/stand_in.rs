@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use xtask::attest::bank::{Bank, hex};
-use xtask::attest::event_log::{EV_IPL, EV_NO_ACTION, EV_SEPARATOR};
-use xtask::attest::evidence::Evidence;
-use xtask::attest::golden::{Expected, Golden, Measured};
+use xtask_attest::bank::{Bank, hex};
+use xtask_attest::event_log::{EV_IPL, EV_NO_ACTION, EV_SEPARATOR};
+use xtask_attest::evidence::Evidence;
+use xtask_attest::golden::{Expected, Golden, Measured};
 
 use super::Tools;
 

@@ -1,10 +1,10 @@
 //! Corrupts each byte of the evidence in turn; a third-party verifier must reject every variant.
 
 use anyhow::{Context, ensure};
-use xtask::attest::bank::hex;
-use xtask::attest::evidence::Evidence;
-use xtask::attest::tools;
 use xtask::workspace::Scratch;
+use xtask_attest::bank::hex;
+use xtask_attest::evidence::Evidence;
+use xtask_attest::tools;
 
 use crate::form;
 

@@ -12,6 +12,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 pub use needs::Purpose;
+pub use probe::postgres_home;
 
 use crate::outcome::{Outcome, Unusable};
 use crate::table::Table;

@@ -414,7 +414,7 @@ pub static NEEDS: &[Need] = &[
         name: "PostgreSQL",
         purposes: &[Purpose::Benchmarks],
         serves: "is what transactions are compared with",
-        probe: || crate::bench::postgres_home().map(|path| path.display().to_string()),
+        probe: || super::postgres_home().map(|path| path.display().to_string()),
         remedy: |system| system.packages(&["postgresql"]),
     },
     Need {

@@ -1,5 +1,6 @@
 //! Asks a tool for its version.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -47,6 +48,16 @@ fn first_line_after(command: &mut Command, before: &str) -> Option<String> {
             .trim_end_matches([')', ',', '"'])
             .to_string(),
     )
+}
+
+/// PostgreSQL's installation directory on Debian.
+pub fn postgres_home() -> Option<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
+    versions
+        .flatten()
+        .map(|it| it.path())
+        .filter(|it| it.join("bin/postgres").exists())
+        .max()
 }
 
 #[cfg(test)]

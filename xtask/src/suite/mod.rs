@@ -188,6 +188,9 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
         // The selected packages may not include these.
         delegate::prepare(delegate::VERIFY)?;
         delegate::prepare(delegate::SIM)?;
+        if options.interop {
+            delegate::prepare(delegate::ATTEST)?;
+        }
     }
     Ok(kernel)
 }

@@ -20,6 +20,8 @@ const HOST_PACKAGES: &[(&str, &str)] = &[
     ("rayos-testkit", "crates/testkit"),
     (MACHINE_TESTS, "tests"),
     ("xtask", "xtask"),
+    ("xtask-attest", "xtask/attest"),
+    ("xtask-bench", "xtask/bench"),
     ("xtask-lint", "xtask/lint"),
     ("xtask-verify", "xtask/verify"),
 ];

@@ -9,10 +9,10 @@ use anyhow::Context;
 use clap::Subcommand;
 use rayos_kernel::cluster::notary::NotaryDocument;
 
-use xtask::attest::bank::{hex, parse_hex};
-use xtask::attest::evidence::Files;
-use xtask::attest::quote::{Key, Quote};
 use xtask::outcome::{Outcome, Unusable};
+use xtask_attest::bank::{hex, parse_hex};
+use xtask_attest::evidence::Files;
+use xtask_attest::quote::{Key, Quote};
 
 /// Check certificates of the notary
 #[derive(clap::Args, Debug)]

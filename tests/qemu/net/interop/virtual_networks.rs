@@ -10,11 +10,11 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{BRIDGE, HOST, Lab};
 use rayos_tests::poll;
-use xtask::bench::with_servers;
 use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::qemu::devices::{Backend, Device};
 use xtask::qemu::{Boot, Display, Machine, Payload, Shape};
+use xtask_bench::with_servers;
 
 const WITHIN: Duration = Duration::from_secs(180);
 const PAGE_LINES: u32 = 30_000;

@@ -13,12 +13,12 @@ use rayos_tests::spoiled_kernel::{self, KernelSection};
 use rayos_tests::tpm::{diary, tampering};
 use rayos_tests::xtask_binary;
 use serde_json::Value;
-use xtask::attest::bank::Bank;
-use xtask::attest::event_log::EventLog;
-use xtask::attest::judgement::Verdict;
-use xtask::attest::{self, Attestation, Options, tools};
 use xtask::kernel::{self, Build};
 use xtask::workspace::Scratch;
+use xtask_attest::bank::Bank;
+use xtask_attest::event_log::EventLog;
+use xtask_attest::judgement::Verdict;
+use xtask_attest::{Attestation, Options, tools};
 
 const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
@@ -56,7 +56,7 @@ fn cases() -> Vec<String> {
 fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
     let scratch = Scratch::new()?;
     let command_log = scratch.path().join("diary");
-    let attestation = attest::attest_shaped(&options(arguments, &scratch), |mut shape| {
+    let attestation = xtask_attest::attest_shaped(&options(arguments, &scratch), |mut shape| {
         if let Some(tpm) = &mut shape.tpm {
             tpm.log_file = Some(command_log.clone());
         }
@@ -102,7 +102,7 @@ fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
 #[test]
 fn no_changed_byte_of_a_machines_quote_is_accepted() {
     let scratch = Scratch::new().unwrap();
-    let attestation = attest::attest(&options("", &scratch)).unwrap();
+    let attestation = xtask_attest::attest(&options("", &scratch)).unwrap();
     let changes = tampering::every_changed_byte_is_refused(&attestation.evidence).unwrap();
     assert!(changes > 700, "{changes}");
 }
@@ -110,7 +110,8 @@ fn no_changed_byte_of_a_machines_quote_is_accepted() {
 #[test]
 fn a_quote_is_rejected_for_another_nonce() {
     let scratch = Scratch::new().unwrap();
-    let attestation = attest::attest(&options("--nonce 00112233445566778899", &scratch)).unwrap();
+    let attestation =
+        xtask_attest::attest(&options("--nonce 00112233445566778899", &scratch)).unwrap();
     assert_eq!(attestation.evidence.nonce.len(), 10);
     let output = tools::check_quote(&attestation.files, b"another one").unwrap();
     assert!(!output.success, "{output:?}");
@@ -118,7 +119,7 @@ fn a_quote_is_rejected_for_another_nonce() {
 
 /// Attests a machine booted with a modified input; returns the name and verdict of the only item that differs.
 fn difference(options: &Options) -> anyhow::Result<(String, String)> {
-    let attestation = attest::attest(options)?;
+    let attestation = xtask_attest::attest(options)?;
     let judgement = &attestation.judgement;
     for check in &judgement.checks {
         // The evidence itself must still be valid.
@@ -161,7 +162,7 @@ fn a_changed_byte_of_the_kernel_in_an_image_is_found_by_the_firmware_too() {
     let mut options = options("--boot uefi", &scratch);
     let corrupted = spoiled_kernel::write(&built, KernelSection::ReadOnlyData, scratch.path());
     options.kernel = Some(corrupted.unwrap());
-    let attestation = attest::attest(&options).unwrap();
+    let attestation = xtask_attest::attest(&options).unwrap();
     let items = attestation.judgement.items.iter();
     let different: Vec<&str> = items
         .filter(|item| item.verdict != Verdict::AsBuilt)

@@ -2,13 +2,13 @@
 
 use rayos_tests::form;
 use rayos_tests::tpm::{diary, stand_in, tampering};
-use xtask::attest::bank::Bank;
-use xtask::attest::event_log::EventLog;
-use xtask::attest::evidence::Evidence;
-use xtask::attest::golden::Measured;
-use xtask::attest::judgement::{Judgement, Verdict};
-use xtask::attest::tools;
 use xtask::workspace::Scratch;
+use xtask_attest::bank::Bank;
+use xtask_attest::event_log::EventLog;
+use xtask_attest::evidence::Evidence;
+use xtask_attest::golden::Measured;
+use xtask_attest::judgement::{Judgement, Verdict};
+use xtask_attest::tools;
 
 const NONCE: [u8; 32] = [0x5a; 32];
 

@@ -1,0 +1,196 @@
+//! A guest that starts and stops the benchmark's programs, whichever system it runs.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use xtask::examples::run_checked;
+use xtask::namespace::Namespace;
+use xtask::qemu::devices::{Device, Role};
+use xtask::{compile, workspace};
+
+use super::programs;
+use crate::disk::image::Image;
+use crate::guest::{Guest, table};
+use crate::net::guest::{GUEST, PREFIX, network, shape};
+use crate::net::linux_guest::{self, MARKER};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+pub const MEMORY_MIB: u32 = 1024;
+pub const DISK_MIB: usize = 128;
+const TOKEN: &str = "benchmark-of-containers";
+/// The seeds of a performance run, and its iterations.
+const COREMARK_ARGUMENTS: &str = "0 0 0x66 6000";
+/// CoreMark's expected checksums for those seeds.
+const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
+
+/// Compiles the modules for the guest's processor, then runs commands from the console.
+const SHELL: &str = r#"/bin/busybox --install -s /bin
+stty -echo
+mkfifo /ready
+for module in /*.wasm; do wasmtime compile $module $module.code; done
+echo 'services run'
+while read -r line; do eval "$line"; echo '<done>'; done"#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Runtime {
+    RayOs,
+    Wasmtime,
+    Native,
+}
+
+pub struct Node {
+    pub guest: Guest,
+    /// Ports of the running servers.
+    ports: Vec<u16>,
+    _image: Option<Image>,
+}
+
+impl Node {
+    pub fn boot_rayos(
+        modules: &[(&str, PathBuf)],
+        (memory_mib, disk_mib): (u32, usize),
+        settings: &str,
+    ) -> anyhow::Result<(Node, Namespace)> {
+        let namespace = network()?;
+        let disks = workspace::cache().join("bench-disks");
+        let image = Image::make(&disks, "containers.img", disk_mib)?;
+        let mut codes = Vec::new();
+        for (_, module) in modules {
+            codes.push(compile::program(module, &module.with_extension("native"))?);
+        }
+        // Only uploads need a token, and setting one would restrict access to the store.
+        let token = modules
+            .first()
+            .map_or(String::new(), |_| format!("token={TOKEN}"));
+        let shape = shape(&namespace)
+            .memory_mib(memory_mib)
+            .setting(&format!("ip={GUEST}/{PREFIX} {token} {settings}"))
+            .setting(&compile::trust_all(&codes))
+            .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())));
+        let mut guest = Guest::boot_rayos(shape)?;
+        guest.lay_out()?;
+        for ((name, _), code) in modules.iter().zip(&codes) {
+            let mut curl = namespace.command("curl")?;
+            curl.args([
+                "-fsS",
+                "--noproxy",
+                "*",
+                "--retry",
+                "5",
+                "--retry-all-errors",
+            ]);
+            curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(&code.path);
+            run_checked(curl.arg(format!("http://{GUEST}/images/{name}")))?;
+        }
+        Ok((Node::paused(guest, Some(image))?, namespace))
+    }
+
+    pub fn boot_linux(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
+        let namespace = network()?;
+        let linux = linux_guest::with_servers("containers", &[], SHELL, |root| {
+            for (name, module) in modules {
+                fs::copy(module, root.join(format!("{name}.wasm")))?;
+            }
+            programs::fill_linux(root)
+        })?;
+        let shape = shape(&namespace)
+            .memory_mib(MEMORY_MIB)
+            .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
+        let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
+        Ok((Node::paused(guest, None)?, namespace))
+    }
+
+    pub fn paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
+        guest.pause()?;
+        Ok(Node {
+            guest,
+            ports: Vec::new(),
+            _image: image,
+        })
+    }
+
+    fn execute(&mut self, line: &str) -> anyhow::Result<String> {
+        match self.guest.is_rayos() {
+            true => Ok(self.guest.run_rayos(line, TIMEOUT)?.to_string()),
+            false => self.guest.run_linux(line, "<done>", TIMEOUT),
+        }
+    }
+
+    /// Returns when the port is open.
+    pub fn start_server(&mut self, runtime: Runtime, port: u16) -> anyhow::Result<()> {
+        self.execute(&match runtime {
+            Runtime::RayOs => format!(
+                "containers run handler --name s{port} --port {port} --handler cgi --memory 1M"
+            ),
+            Runtime::Native => format!("native {port} >/ready & read said </ready"),
+            _ => format!("wasmtime serve /handler.wasm.code {port} >/ready & read said </ready"),
+        })?;
+        self.ports.push(port);
+        Ok(())
+    }
+
+    pub fn stop_servers(&mut self) -> anyhow::Result<()> {
+        let ports = std::mem::take(&mut self.ports);
+        if !self.guest.is_rayos() {
+            let line =
+                "while pidof wasmtime native >/dev/null; do killall -q -9 wasmtime native; done";
+            return self.execute(line).map(drop);
+        }
+        for port in ports {
+            self.execute(&format!("containers stop s{port}"))?;
+            self.execute(&format!("containers remove s{port}"))?;
+        }
+        Ok(())
+    }
+
+    /// Free memory of the whole machine.
+    pub fn free_bytes(&mut self) -> anyhow::Result<f64> {
+        if !self.guest.is_rayos() {
+            // Pages in per-CPU lists are free, but not counted in `MemFree`.
+            let sum =
+                "awk '/pages free|count:/ { n += $NF } END { print \"free\", n }' /proc/zoneinfo";
+            return Ok(number_after(&self.execute(sum)?, "free")? * 4096.0);
+        }
+        let document = self.guest.run_rayos("mem", TIMEOUT)?;
+        let field = |title: &str, key: &str| {
+            let value = table(&document, title).and_then(|it| it["fields"][key].as_f64());
+            value.with_context(|| format!("no {key} in {document}"))
+        };
+        Ok(
+            field("memory", "free_bytes")? + field("memory", "heap_bytes")?
+                - field("heap", "heap_used_bytes")?,
+        )
+    }
+
+    /// Iterations a second, by the guest's clock.
+    pub fn coremark(&mut self, runtime: Runtime) -> anyhow::Result<f64> {
+        let command = match runtime {
+            Runtime::RayOs => {
+                // `exec` waits for the output, but requires an existing container.
+                self.execute("containers run coremark -- 0 0 0x66 1")?;
+                "containers exec coremark --"
+            }
+            Runtime::Wasmtime => "wasmtime run /coremark.wasm.code",
+            Runtime::Native => "coremark",
+        };
+        let output = self.execute(&format!("{command} {COREMARK_ARGUMENTS}"))?;
+        if runtime == Runtime::RayOs {
+            self.execute("containers remove coremark")?;
+        }
+        let is_right = COREMARK_SUMS.map(|sum| output.contains(&format!(": {sum}")));
+        ensure!(
+            !is_right.contains(&false),
+            "CoreMark's results are wrong: {output}"
+        );
+        number_after(&output, "Iterations/Sec")
+    }
+}
+
+fn number_after(text: &str, key: &str) -> anyhow::Result<f64> {
+    let rest = text.split_once(key).map_or("", |(_, rest)| rest);
+    let mut words = rest.split(|it: char| !it.is_ascii_digit() && it != '.');
+    let number = words.find_map(|word| word.parse().ok());
+    number.with_context(|| format!("no {key} in {text}"))
+}

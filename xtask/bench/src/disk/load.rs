@@ -1,0 +1,147 @@
+//! The loads, as arguments for RayOS and for fio.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde_json::Value;
+
+use super::linux_guest;
+use crate::guest::{Guest, table};
+
+/// How long each load runs, each time.
+pub const SECONDS: u64 = 2;
+/// Generous, because the host may be busy.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const DEPTHS: [u64; 2] = [1, 32];
+
+pub struct Load {
+    /// The load's name in RayOS.
+    name: &'static str,
+    depth: u64,
+    /// The load's name in fio.
+    kind: &'static str,
+    block: &'static str,
+    is_synced: bool,
+}
+
+macro_rules! loads {
+    ($($name:literal $kind:literal $block:literal;)+) => {
+        &[
+            $(
+                load($name, $kind, $block, DEPTHS[0]),
+                load($name, $kind, $block, DEPTHS[1]),
+            )+
+            Load { is_synced: true, ..load("sync-write-4k", "write", "4k", 1) },
+        ]
+    };
+}
+
+const fn load(name: &'static str, kind: &'static str, block: &'static str, depth: u64) -> Load {
+    Load {
+        name,
+        depth,
+        kind,
+        block,
+        is_synced: false,
+    }
+}
+
+pub const LOADS: &[Load] = loads! {
+    "read-4k" "read" "4k";
+    "randread-4k" "randread" "4k";
+    "write-4k" "write" "4k";
+    "randwrite-4k" "randwrite" "4k";
+    "read-128k" "read" "128k";
+    "randread-128k" "randread" "128k";
+    "write-128k" "write" "128k";
+    "randwrite-128k" "randwrite" "128k";
+};
+
+impl Load {
+    pub fn conditions(&self) -> String {
+        format!("{}, depth {}", self.name, self.depth)
+    }
+
+    pub fn requests_per_s(&self, guest: &mut Guest) -> anyhow::Result<f64> {
+        match guest.is_rayos() {
+            true => measure_rayos(guest, self.name, self.depth),
+            false => self.measure_linux(guest),
+        }
+    }
+
+    fn measure_linux(&self, guest: &mut Guest) -> anyhow::Result<f64> {
+        let sync = if self.is_synced { " --fdatasync=1" } else { "" };
+        let line = format!(
+            "--rw={} --bs={} --iodepth={} --runtime={SECONDS}{sync}",
+            self.kind, self.block, self.depth
+        );
+        let output = guest.run_linux(&line, linux_guest::END, TIMEOUT)?;
+        rate_in_terse(&output).with_context(|| format!("fio says no rate: {}", output.trim()))
+    }
+}
+
+/// Requests a second, as RayOS measures them itself.
+pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Result<f64> {
+    let line = format!("disk bench write disk0 force {SECONDS} {name} {depth}");
+    let document = guest.run_rayos(&line, TIMEOUT)?;
+    rate_of(&document, name, depth).with_context(|| format!("no figure of {name} in {document}"))
+}
+
+/// Extracts a load's requests per second from RayOS's response.
+fn rate_of(document: &Value, name: &str, depth: u64) -> Option<f64> {
+    let table = table(document, "loads")?;
+    let columns = table["columns"].as_array()?;
+    let index_of = |name: &str| columns.iter().position(|column| column == name);
+    let (load, deep, rate) = (
+        index_of("load")?,
+        index_of("depth")?,
+        index_of("requests_per_s")?,
+    );
+    let mut rows = table["rows"].as_array()?.iter();
+    let row = rows.find(|row| row[load] == name && row[deep] == depth)?;
+    row[rate].as_f64()
+}
+
+/// Parses fio's terse format, version 3, which has a read rate and a write rate; one of them is zero.
+fn rate_in_terse(output: &str) -> Option<f64> {
+    const READS: usize = 7;
+    const WRITES: usize = 48;
+    let line = output.lines().find(|line| line.starts_with("3;fio-"))?;
+    let fields: Vec<&str> = line.split(';').collect();
+    let rate = |at: usize| fields.get(at)?.parse::<f64>().ok();
+    Some(rate(READS)? + rate(WRITES)?).filter(|rate| *rate > 0.0)
+}
+
+/// Checks that RayOS sees the fresh image as blank.
+pub fn check_rayos(guest: &mut Guest) -> anyhow::Result<()> {
+    // Without a confirmation code, this only shows the disk's contents once they are known.
+    guest.run_rayos("storage format disk0", TIMEOUT)?;
+    let document = guest.run_rayos("storage status", TIMEOUT)?;
+    let is_blank = document.to_string().contains("\"blank\"");
+    if !is_blank {
+        bail!("RayOS does not see a blank disk: {document}");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_rate_is_found_in_both_kinds_of_answers() {
+        let mut fields = vec!["0"; 60];
+        fields[0] = "3";
+        fields[1] = "fio-3.33";
+        fields[48] = "1234";
+        let output = format!("some warning\r\n{}\r\n", fields.join(";"));
+        assert_eq!(rate_in_terse(&output), Some(1234.0));
+        assert_eq!(rate_in_terse("nothing"), None);
+        let document = json!({"report": [{"title": "loads",
+            "columns": ["load", "depth", "requests_per_s"],
+            "rows": [["read-4k", 1, 5], ["read-4k", 32, 7]]}]});
+        assert_eq!(rate_of(&document, "read-4k", 32), Some(7.0));
+        assert_eq!(rate_of(&document, "randread-4k", 32), None);
+    }
+}

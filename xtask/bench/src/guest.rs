@@ -1,0 +1,179 @@
+//! A guest that runs during the whole benchmark and is paused while the other one is measured.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use serde_json::Value;
+
+use xtask::cluster;
+use xtask::deadline::Deadline;
+use xtask::kernel::{self, Build};
+use xtask::qemu::{Machine, Payload, Shape};
+use xtask::session::{Line, Session, Terminal};
+
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Linux command line: quiet, one console, trusting the CPU's random numbers and clock. For fairness, `erms` and `fsrm`
+/// are cleared: QEMU advertises a fast `rep movsb` but emulates it byte by byte.
+const LINUX_SETTINGS: &str =
+    "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable clearcpuid=erms,fsrm";
+
+/// The guest's serial connection, which owns the machine.
+enum Console {
+    RayOs(Session),
+    Linux(Terminal),
+}
+
+pub struct Guest {
+    console: Console,
+    command_line: String,
+}
+
+impl Guest {
+    pub fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
+        Self::boot_kernel(shape, &kernel::ensure(Build::Release)?)
+    }
+
+    /// Like `boot_rayos`, with the given kernel.
+    pub fn boot_kernel(shape: Shape, kernel: &Path) -> anyhow::Result<Guest> {
+        let shape = shape.setting("shell=framed-json");
+        let payload = Payload::prepare(&shape, kernel)?;
+        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
+        let command_line = machine.command_line().to_string();
+        let mut session = Session::over(Line::to_machine(machine)?);
+        session
+            .wait_until_ready(BOOT_TIMEOUT)
+            .map_err(|failure| anyhow!("{failure}"))?;
+        Ok(Guest {
+            console: Console::RayOs(session),
+            command_line,
+        })
+    }
+
+    /// Boots Linux and waits until init prints `marker`.
+    pub fn boot_linux(
+        shape: Shape,
+        kernel: &Path,
+        initramfs: &Path,
+        marker: &str,
+    ) -> anyhow::Result<Guest> {
+        let shape = shape
+            .setting(LINUX_SETTINGS)
+            .device(&["-initrd", &initramfs.to_string_lossy()]);
+        let payload = Payload::Kernel(kernel.to_path_buf());
+        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
+        let command_line = machine.command_line().to_string();
+        let mut terminal = Terminal::over(Line::to_machine(machine)?);
+        let serial_log = terminal.serial_log().to_path_buf();
+        terminal
+            .expect(marker, BOOT_TIMEOUT)
+            .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;
+        Ok(Guest {
+            console: Console::Linux(terminal),
+            command_line,
+        })
+    }
+
+    pub fn command_line(&self) -> &str {
+        &self.command_line
+    }
+
+    pub fn resume(&mut self) -> anyhow::Result<()> {
+        self.machine()?
+            .qmp()
+            .resume(Deadline::after(COMMAND_TIMEOUT))
+    }
+
+    pub fn pause(&mut self) -> anyhow::Result<()> {
+        self.machine()?
+            .qmp()
+            .pause(Deadline::after(COMMAND_TIMEOUT))
+    }
+
+    pub fn is_rayos(&self) -> bool {
+        matches!(self.console, Console::RayOs(_))
+    }
+
+    /// Runs a RayOS command and returns its JSON response.
+    pub fn run_rayos(&mut self, line: &str, timeout: Duration) -> anyhow::Result<Value> {
+        let Console::RayOs(session) = &mut self.console else {
+            bail!("the guest is no RayOS");
+        };
+        let answer = session
+            .run_within(line, timeout)
+            .map_err(|failure| anyhow!("{failure}"))?;
+        let document: Value = serde_json::from_str(&answer.output)?;
+        match document["error"].as_str() {
+            Some(error) => bail!("{line}: {error}"),
+            None => Ok(document),
+        }
+    }
+
+    /// Sends a line to Linux's init and returns the output before `end`.
+    pub fn run_linux(
+        &mut self,
+        line: &str,
+        end: &str,
+        timeout: Duration,
+    ) -> anyhow::Result<String> {
+        let Console::Linux(terminal) = &mut self.console else {
+            bail!("the guest is no Linux");
+        };
+        terminal
+            .send(format!("{line}\n").as_bytes(), COMMAND_TIMEOUT)
+            .and_then(|()| terminal.expect(end, timeout))
+            .map_err(|failure| anyhow!("{failure}"))
+    }
+
+    /// Partitions RayOS's blank disk.
+    pub fn lay_out(&mut self) -> anyhow::Result<()> {
+        match &mut self.console {
+            Console::RayOs(session) => cluster::lay_out(session),
+            Console::Linux(_) => bail!("the guest is no RayOS"),
+        }
+    }
+
+    pub fn machine(&mut self) -> anyhow::Result<&mut Machine> {
+        let machine = match &mut self.console {
+            Console::RayOs(session) => session.machine(),
+            Console::Linux(terminal) => terminal.machine(),
+        };
+        machine.context("the guest has no machine")
+    }
+}
+
+/// The table of this title in a document.
+pub fn table<'a>(document: &'a Value, title: &str) -> Option<&'a Value> {
+    let blocks = document["report"].as_array()?;
+    blocks.iter().find(|block| block["title"] == title)
+}
+
+/// The cell under `column` in the row matching `key`, a (column, value) pair.
+pub fn cell<'a>(table: &'a Value, key: (&str, &str), column: &str) -> Option<&'a Value> {
+    let index = |name: &str| {
+        let columns = table["columns"].as_array()?;
+        columns.iter().position(|it| it == name)
+    };
+    let (key_index, index) = (index(key.0)?, index(column)?);
+    let rows = table["rows"].as_array()?;
+    rows.iter().find(|row| row[key_index] == key.1)?.get(index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_cell_is_found_by_its_row_and_its_column() {
+        let table =
+            json!({ "columns": ["service", "datagrams"], "rows": [["echo", 1], ["discard", 2]] });
+        let found = |row: &str, column: &str| cell(&table, ("service", row), column).cloned();
+        assert_eq!(found("discard", "datagrams"), Some(json!(2)));
+        assert_eq!(found("daytime", "datagrams"), None);
+        assert_eq!(found("echo", "bytes"), None);
+    }
+}

@@ -1,0 +1,119 @@
+//! `bench`: compares RayOS with Linux in the same QEMU and the same run.
+
+mod boot;
+mod comparison;
+mod containers;
+mod disk;
+mod forward;
+mod guest;
+mod host;
+mod keys;
+mod machines;
+mod memory;
+mod mesh;
+mod net;
+mod quantity;
+mod raft;
+mod real_time;
+mod runs;
+mod statistics;
+mod work;
+
+use std::process::ExitCode;
+
+pub use memory::{PAGES_SOURCE, pages_checked};
+pub use net::linux_guest::with_servers;
+
+use xtask::doctor::{self, Purpose};
+use xtask::outcome::Outcome;
+
+/// Run benchmarks against Linux or another kernel; print medians, spread and ratios
+#[derive(clap::Parser, Debug)]
+#[command(name = "cargo xtask bench", bin_name = "cargo xtask bench")]
+pub struct Options {
+    /// Benchmark to run
+    #[arg(value_enum)]
+    name: Name,
+
+    /// Number of runs for each system
+    #[arg(long, value_name = "N", default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+
+    /// For `work`: the executable or the settings to compare with
+    #[arg(long, value_name = "KERNEL|SETTINGS", required_if_eq("name", "work"))]
+    against: Option<String>,
+
+    /// For `rt`: how long each run measures the latency
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3000))]
+    seconds: u32,
+
+    /// For `rt`: an instruction takes 2^N ns; higher values make guest time pass faster
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=5))]
+    shift: u8,
+
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Name {
+    /// Allocators: recorded calls of the heap, replayed on this host beside four other allocators
+    Allocators,
+    /// Boot time: from starting QEMU to the prompt
+    Boot,
+    /// Memory compression: 400 MiB of programs in 256 MiB, beside zram
+    Compress,
+    /// Containers: cold start, requests, CoreMark and memory beside Wasmtime and native processes
+    Containers,
+    /// Disk: sequential, random and synchronous reads and writes
+    Disk,
+    /// Forwarding: frames from card to card, beside Linux's bridge, flowtable and XDP
+    Forward,
+    /// Virtual machines: start, disk, network and computing of a Linux guest beside KVM with QEMU
+    Guest,
+    /// Shell: answers to typed keys, with and without a busy core beside it
+    Keys,
+    /// Load balancer and service mesh beside HAProxy and nginx
+    Mesh,
+    /// Network: TCP, UDP and HTTP between this host and a guest
+    Net,
+    /// Replicated store: one node beside Redis, three beside etcd
+    Raft,
+    /// Sharded store: writes and transactions with 1 to 5 nodes and 1 to 16 shards, compared with PostgreSQL and etcd
+    Shards,
+    /// Notary: ledger appends compared with replicated store writes on the same four nodes
+    Bft,
+    /// Real time: wake-up latency under load and Thread-Metric beside Linux with PREEMPT_RT
+    Rt,
+    /// Instruction counts of boot, network and disk loads, compared with another kernel or other settings
+    Work,
+}
+
+pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    doctor::provide(&[Purpose::Benchmarks])?;
+    let bench = match options.name {
+        Name::Allocators => return memory::allocators::command(),
+        Name::Boot => boot::bench()?,
+        Name::Compress => memory::bench()?,
+        Name::Containers => containers::bench()?,
+        Name::Disk => disk::bench()?,
+        Name::Forward => forward::bench()?,
+        Name::Guest => machines::bench()?,
+        Name::Keys => keys::bench()?,
+        Name::Mesh => mesh::bench()?,
+        Name::Net => net::bench()?,
+        Name::Raft => raft::bench()?,
+        Name::Shards => raft::shards::bench()?,
+        Name::Bft => raft::notary::bench()?,
+        Name::Rt => real_time::bench(options.seconds, options.shift)?,
+        Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
+    };
+    let results = bench.run(options.runs)?;
+    if options.json {
+        println!("{}", results.as_json());
+    } else {
+        print!("{}", results.as_text());
+    }
+    Ok(Outcome::Success.into())
+}

@@ -1,0 +1,240 @@
+//! `bench guest`: the same Linux guest under RayOS and under KVM with QEMU.
+
+use std::cell::RefCell;
+use std::fs;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use xtask::guest::{self, DISK_BYTES, System};
+use xtask::kernel::Build;
+use xtask::namespace::Namespace;
+use xtask::qemu::devices::{Device, Role};
+use xtask::workspace::Scratch;
+use xtask::{linux, process, qemu};
+
+use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::guest::{Guest, table};
+use super::net::guest::{HOST, network, shape};
+use super::quantity::{RatioTarget, Unit};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const MIB: u64 = 32;
+/// Host port to which the guest connects its shell.
+const PORT: u16 = 2000;
+const SETTINGS: &str =
+    "console=ttyS0 quiet clearcpuid=erms,fsrm address=10.77.0.3/24 shell_to=10.77.0.1";
+
+/// Input lines alternately start and kill the guest.
+const KVM_INIT: &str = "#!/bin/busybox sh
+/bin/busybox mkdir -p /proc /sys /dev /sbin /usr/sbin
+/bin/busybox --install -s
+mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
+for module in MODULES; do insmod /modules/$module.ko; done
+tunctl -t tap0; brctl addbr br0; brctl addif br0 eth0; brctl addif br0 tap0
+for link in eth0 tap0 br0; do ip link set $link up; done
+while echo 'monitor waits'; read line; do
+    QEMU -accel kvm -cpu host -M microvm,rtc=on -m 192 -nodefaults -display none -serial file:/dev/console \\
+        -kernel /vmlinuz -initrd /initrd -append 'SETTINGS' -global virtio-mmio.force-legacy=false \\
+        -drive file=/dev/vda,format=raw,if=none,id=d,cache=none,aio=native -device virtio-blk-device,drive=d \\
+        -netdev tap,id=n,ifname=tap0,script=no,downscript=no,vhost=on -device virtio-net-device,netdev=n &
+    echo 'monitor runs'; read line; kill -9 $!; wait
+done
+";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Start,
+    Write,
+    Read,
+    Receive,
+    Send,
+    Compute,
+}
+
+/// The machine that hosts the guest.
+struct Host {
+    machine: Guest,
+    listener: TcpListener,
+    shell: Option<BufReader<TcpStream>>,
+    _guards: (Namespace, Scratch),
+}
+
+pub fn bench() -> anyhow::Result<Bench> {
+    let [ours, peer] = [Host::boot(true)?, Host::boot(false)?].map(|it| Rc::new(RefCell::new(it)));
+    let rate = (Unit::BytesPerSecond, RatioTarget::AtLeast(1.0));
+    let loads = [
+        (
+            "start to a shell on the network",
+            Load::Start,
+            (Unit::Time, RatioTarget::AtMost(0.8)),
+        ),
+        ("disk, write", Load::Write, rate),
+        ("disk, read", Load::Read, rate),
+        ("TCP to the guest", Load::Receive, rate),
+        ("TCP from the guest", Load::Send, rate),
+        (
+            "computing loop",
+            Load::Compute,
+            (Unit::Time, RatioTarget::Nothing),
+        ),
+    ];
+    let comparisons = loads.map(|(conditions, load, (unit, promise))| {
+        let contender = |name: &str, host: Rc<RefCell<Host>>| Contender {
+            name: name.into(),
+            measure: Box::new(move || host.borrow_mut().measure(load)),
+        };
+        Comparison {
+            conditions: conditions.into(),
+            ours: contender("RayOS", ours.clone()),
+            peer: contender("KVM, QEMU microvm", peer.clone()),
+            unit,
+            promise,
+        }
+    });
+    Ok(Bench {
+        name: "guest",
+        notes: vec![
+            format!("Both hosts have one core; the one that is not measured stands still. The guest moves {MIB} MiB with dd, in direct requests of 1 MiB; times are taken outside."),
+            "RayOS reads the guest's files from its disk and hashes them; the guest's disk is a checksummed volume, and its network has no quota. QEMU has the files in memory, a raw disk with direct I/O, and vhost-net.".into(),
+        ],
+        comparisons: comparisons.into(),
+    })
+}
+
+impl Host {
+    fn boot(is_rayos: bool) -> anyhow::Result<Self> {
+        let (namespace, scratch) = (network()?, Scratch::new()?);
+        let (image, root) = (scratch.path().join("disk.img"), scratch.path().join("root"));
+        guest::make(System::Debian, &root)?;
+        let shape = shape(&namespace)
+            .memory_mib(768)
+            .virtio(Device::new("disk0", Role::Disk(image.clone())));
+        let mut machine = if is_rayos {
+            let commands = [
+                "storage create data block 128M",
+                &format!(
+                    "vm create g kernel=vmlinuz initrd=initrd mem=192 disk=data net=eth0 'cmdline={SETTINGS}'"
+                ),
+                "scalability rule add g limit network-in none",
+                "scalability rule add g limit network-out none",
+            ];
+            guest::make_disk((&image, DISK_BYTES), &root, Build::Release, &commands)?;
+            let mut machine = Guest::boot_rayos(shape)?;
+            machine.run_rayos("ls", TIMEOUT)?;
+            machine
+        } else {
+            fs::File::create(&image)?.set_len(DISK_BYTES)?;
+            let linux = kvm(&root)?;
+            Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, "monitor waits")?
+        };
+        machine.pause()?;
+        // Only `TcpStream` has timeout setters; the timeouts also apply to `accept` and to accepted sockets.
+        let socket = TcpStream::from(OwnedFd::from(
+            namespace.within(|| TcpListener::bind((HOST, PORT)))??,
+        ));
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        Ok(Self {
+            machine,
+            listener: OwnedFd::from(socket).into(),
+            shell: None,
+            _guards: (namespace, scratch),
+        })
+    }
+
+    fn measure(&mut self, load: Load) -> anyhow::Result<Sample> {
+        self.machine.resume()?;
+        let begun = Instant::now();
+        let result = self.run(load);
+        let seconds = begun.elapsed().as_secs_f64();
+        if self.machine.is_rayos() {
+            let statistics = self.machine.run_rayos("vm stats g", TIMEOUT)?;
+            eprintln!(
+                "exits so far: {}",
+                table(&statistics, "exits").context("no exits")?["rows"]
+            );
+        }
+        if load == Load::Compute {
+            self.execute("vm kill g", "monitor waits")?;
+        }
+        self.machine.pause()?;
+        let value = match load {
+            Load::Start | Load::Compute => seconds,
+            _ => (MIB << 20) as f64 / seconds,
+        };
+        result.map(|()| Sample {
+            value,
+            command_line: self.machine.command_line().into(),
+        })
+    }
+
+    fn execute(&mut self, command: &str, linux_answer: &str) -> anyhow::Result<()> {
+        match self.machine.is_rayos() {
+            true => self.machine.run_rayos(command, TIMEOUT).map(drop),
+            false => self.machine.run_linux("", linux_answer, TIMEOUT).map(drop),
+        }
+    }
+
+    fn run(&mut self, load: Load) -> anyhow::Result<()> {
+        let command = match load {
+            Load::Start => {
+                self.execute("vm start g", "monitor runs")?;
+                self.shell = Some(BufReader::new(self.listener.accept()?.0));
+                "true".into()
+            }
+            Load::Write => {
+                format!("dd if=/dev/zero of=/dev/vda bs=1M count={MIB} oflag=direct conv=fsync")
+            }
+            Load::Read => format!("dd if=/dev/vda of=/dev/null bs=1M count={MIB} iflag=direct"),
+            Load::Receive => format!("nc {HOST} {PORT} -e dd of=/dev/null bs=1M status=none"),
+            Load::Send => {
+                format!("nc {HOST} {PORT} -e dd if=/dev/zero bs=1M count={MIB} status=none")
+            }
+            Load::Compute => "awk 'BEGIN { for (i = 0; i < 50000; i++) sum += i }'".into(),
+        };
+        let shell = self.shell.as_mut().context("the guest has not started")?;
+        shell
+            .get_mut()
+            .write_all(format!("{command} 2>/dev/null; echo $?\n").as_bytes())?;
+        let moved = match load {
+            Load::Receive => io::copy(
+                &mut io::repeat(1).take(MIB << 20),
+                &mut self.listener.accept()?.0,
+            )?,
+            Load::Send => io::copy(&mut self.listener.accept()?.0, &mut io::sink())?,
+            _ => MIB << 20,
+        };
+        let mut status = String::new();
+        shell.read_line(&mut status)?;
+        ensure!(
+            status == "0\n" && moved == MIB << 20,
+            "{command}: status {status}, {moved} bytes"
+        );
+        Ok(())
+    }
+}
+
+/// A Linux with KVM and this host's QEMU; the guest's files are in `root` already.
+fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
+    linux::Guest::with(|version| {
+        let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;
+        linux::copy_with_libraries(root, &monitor)?;
+        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+        for firmware in ["bios-microvm.bin", "linuxboot_dma.bin", "kvmvapic.bin"] {
+            linux::copy_file(root, &Path::new("/usr/share/qemu").join(firmware))?;
+        }
+        let modules = [linux::NETWORK_MODULES, &["virtio_blk"], linux::KVM_MODULES].concat();
+        linux::copy_modules(root, version, &modules)?;
+        let init = KVM_INIT
+            .replace("MODULES", &modules.join(" "))
+            .replace("QEMU", &monitor.to_string_lossy())
+            .replace("SETTINGS", SETTINGS);
+        linux::write_program(&root.join("init"), &init)?;
+        linux::pack(root, "initramfs-kvm")
+    })
+}

@@ -1,0 +1,10 @@
+//! `cargo xtask bench`; xtask delegates to this program.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use xtask_bench::{Options, command};
+
+fn main() -> ExitCode {
+    xtask::outcome::exit_code(command(&Options::parse()))
+}

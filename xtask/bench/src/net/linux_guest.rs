@@ -1,0 +1,117 @@
+//! Linux guests with a network: drivers from their own package, an address, and some servers.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+
+use xtask::deadline::Deadline;
+use xtask::linux;
+use xtask::process;
+use xtask::workspace::{self, Scratch};
+
+pub const NGINX: &str = "/usr/sbin/nginx";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Printed by the guest once all services run.
+pub const MARKER: &str = "services run";
+
+/// Init script: loads the drivers in dependency order, sets the address from the kernel command line, and starts the
+/// servers.
+const INIT: &str = r#"#!/bin/busybox sh
+/bin/busybox mkdir -p /proc /dev /tmp /var/log/nginx /var/lib/nginx /run
+/bin/busybox mount -t proc none /proc
+/bin/busybox mount -t devtmpfs none /dev
+for module in MODULES; do /bin/busybox insmod /modules/$module.ko; done
+/bin/busybox ip link set lo up
+/bin/busybox ip addr add $address dev eth0
+/bin/busybox ip link set eth0 up
+while /bin/busybox ip link show eth0 | /bin/busybox grep -q NO-CARRIER; do /bin/busybox usleep 100000; done
+SERVERS
+"#;
+
+/// The length of the page comes on the kernel's command line, too.
+const SERVERS: &str = r"/bin/busybox head -c $page_bytes /dev/zero | /bin/busybox tr '\0' r >/page
+/usr/sbin/nginx -c /nginx.conf
+exec /services";
+
+/// nginx's fastest setup for a static file: one worker, no log, keep-alive.
+const NGINX_CONF: &str = "user root;
+worker_processes 1;
+error_log /dev/null crit;
+pid /run/nginx.pid;
+events { worker_connections 1024; }
+http {
+  access_log off;
+  sendfile on;
+  tcp_nopush on;
+  keepalive_requests 100000000;
+  open_file_cache max=16;
+  default_type text/html;
+  server { listen 80 backlog=1024; location / { root /; try_files /page =404; } }
+}
+";
+
+pub fn prepare() -> anyhow::Result<linux::Guest> {
+    with_servers("network", &[NGINX], SERVERS, |root| {
+        fs::write(root.join("nginx.conf"), NGINX_CONF)?;
+        compile_services(&root.join("services"))
+    })
+}
+
+/// `commands` start the `programs`; `fill` adds their files.
+pub fn with_servers(
+    name: &str,
+    programs: &[&str],
+    commands: &str,
+    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<linux::Guest> {
+    linux::Guest::with(|version| {
+        let scratch = Scratch::new().context("cannot create a temporary directory")?;
+        let root = scratch.path();
+        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+        for program in programs {
+            linux::copy_with_libraries(root, Path::new(program))?;
+        }
+        // The servers look up user names, which requires `/etc/passwd` and `/etc/group`.
+        fs::create_dir_all(root.join("etc"))?;
+        fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
+        fs::write(root.join("etc/group"), "root:x:0:\n")?;
+        fill(root)?;
+        let modules = linux::with_hardware(linux::NETWORK_MODULES);
+        linux::copy_modules(root, version, &modules)?;
+        let init = INIT
+            .replace("MODULES", &modules.join(" "))
+            .replace("SERVERS", commands);
+        linux::write_program(&root.join("init"), &init)?;
+        linux::pack(root, &format!("initramfs-{name}"))
+    })
+}
+
+/// Compiles the guest's program, statically linked.
+fn compile_services(program: &Path) -> anyhow::Result<()> {
+    let source = workspace::root().join("xtask/bench/src/net/guest_program.rs");
+    let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
+    rustc
+        .current_dir(workspace::root())
+        .args([
+            "--edition",
+            "2024",
+            "-O",
+            "-C",
+            "target-feature=+crt-static",
+            "-o",
+        ])
+        .arg(program)
+        .arg(source);
+    let output = process::output(&mut rustc, Deadline::after(RESPONSE_TIMEOUT))?;
+    if !output.success {
+        bail!(
+            "the guest's services do not compile: {}",
+            output.stderr.trim()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! `bench shards`: writes and transactions by nodes and shards, beside PostgreSQL and etcd.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::members::{Members, boot_etcd, boot_linux, boot_rayos, sparse_plan};
+use super::writers::Dialect;
+use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
+use crate::comparison::Bench;
+use crate::quantity::{RatioTarget, Unit};
+
+const NOTE: &str = "16 clients are spread over the nodes. A write stores 256 bytes; a transaction stores two such values atomically, under keys that no other client uses. All disks are sparse files. The guests that are not measured stand still. More nodes can only be faster on a host with a core for each.";
+const CLIENTS: usize = 16;
+const WRITES_FOR: Duration = Duration::from_millis(2500);
+
+const fn rate(promise: RatioTarget) -> Metric {
+    Metric {
+        name: "rate",
+        unit: Unit::PerSecond("commits"),
+        promise,
+        of: |report| report.per_second,
+    }
+}
+
+const SHOWN: &[Metric] = &[rate(RatioTarget::Nothing)];
+const AHEAD: &[Metric] = &[rate(RatioTarget::AtLeast(1.0))];
+
+/// A cluster and its clients' protocol. The load parameter is the number of shards.
+struct Workload(Rc<RefCell<Members>>, Dialect);
+
+fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: Dialect) -> NamedSystem<usize> {
+    (
+        name.into(),
+        Rc::new(RefCell::new(Workload(members.clone(), dialect))),
+    )
+}
+
+pub fn bench() -> anyhow::Result<Bench> {
+    let shared = |members| Rc::new(RefCell::new(members));
+    let postgres = boot_linux(
+        &postgres::guest()?,
+        1,
+        (Dialect::PostgresPairs, postgres::PORT),
+        sparse_plan,
+    )?;
+    let postgres = party("PostgreSQL", &shared(postgres), Dialect::PostgresPairs);
+    let etcd = party(
+        "etcd",
+        &shared(boot_etcd(Dialect::EtcdPairs, sparse_plan)?.1),
+        Dialect::EtcdPairs,
+    );
+    let mut comparisons = Vec::new();
+    for (nodes, peer) in [(1, Some(postgres)), (3, Some(etcd)), (5, None)] {
+        let members = shared(boot_rayos(nodes, sparse_plan)?);
+        let pairs = party("RayOS transactions", &members, Dialect::RedisPairs);
+        let writes = party("RayOS writes", &members, Dialect::Redis);
+        for shards in [1, 4, 16] {
+            let conditions = format!("nodes {nodes}, shards {shards}");
+            comparisons.extend(compare(&conditions, shards, &pairs, &writes, SHOWN));
+            if let Some(peer) = peer.as_ref().filter(|_| shards == 16) {
+                comparisons.extend(compare(&conditions, shards, &pairs, peer, AHEAD));
+            }
+        }
+    }
+    Ok(Bench {
+        name: "shards",
+        notes: vec![NOTE.into()],
+        comparisons,
+    })
+}
+
+impl SystemUnderTest<usize> for Workload {
+    fn measure(&mut self, shards: &usize) -> anyhow::Result<Report> {
+        self.0
+            .borrow_mut()
+            .load(self.1, (CLIENTS, WRITES_FOR), *shards)
+    }
+
+    fn command_line(&self) -> String {
+        self.0.borrow().command_line()
+    }
+}

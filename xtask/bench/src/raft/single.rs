@@ -1,0 +1,166 @@
+//! Compares one node of the replicated store with a Redis that syncs its log, using `redis-benchmark`.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use xtask::deadline::Deadline;
+use xtask::namespace::Namespace;
+use xtask::process;
+use xtask::qemu::Shape;
+use xtask::qemu::devices::{Device, Role};
+use xtask::workspace;
+
+use super::linux_guest;
+use super::writers::{self, Dialect};
+use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare};
+use crate::comparison::Comparison;
+use crate::disk::image::Image;
+use crate::guest::Guest;
+use crate::net::guest::{GUEST, PREFIX, network, shape};
+use crate::runs::NO_WORSE;
+
+pub const NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
+
+pub const PORT: u16 = 6379;
+const SERVER: &str = "/usr/bin/redis-server";
+const SERVE: &str = "/usr/bin/redis-server --bind 0.0.0.0 --protected-mode no --dir /data --save '' --appendonly yes --appendfsync always";
+const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy)]
+struct Load {
+    command: &'static str,
+    pipeline: u32,
+    /// Enough for a second or two.
+    requests: u32,
+}
+
+const LOADS: &[Load] = &[
+    load("SET", 1, 10_000),
+    load("GET", 1, 30_000),
+    load("INCR", 1, 10_000),
+    load("SET", 16, 100_000),
+    load("GET", 16, 200_000),
+    load("INCR", 16, 100_000),
+];
+
+const fn load(command: &'static str, pipeline: u32, requests: u32) -> Load {
+    Load {
+        command,
+        pipeline,
+        requests,
+    }
+}
+
+/// A guest with its disk and its network, which outlive it.
+struct Server {
+    guest: Guest,
+    namespace: Namespace,
+    _image: Image,
+}
+
+pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
+    let rayos = boot("raft-rayos.img", |shape, _| {
+        let shape = shape.setting(&format!("ip={GUEST}/{PREFIX} store=open"));
+        let mut guest = Guest::boot_rayos(shape)?;
+        guest.lay_out()?;
+        Ok(guest)
+    })?;
+    let linux = linux_guest::prepare("redis", Path::new(SERVER), SERVE)?;
+    let redis = boot("raft-redis.img", |shape, image| {
+        linux_guest::format(image)?;
+        let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX}"));
+        Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
+    })?;
+    let ours: NamedSystem<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
+    let name = format!("Redis on Linux {}", linux.version);
+    let peer: NamedSystem<Load> = (name, Rc::new(RefCell::new(redis)));
+    let comparisons = LOADS.iter().flat_map(|load| {
+        let conditions = format!("one node, {}, pipeline {}", load.command, load.pipeline);
+        compare(&conditions, *load, &ours, &peer, NO_WORSE)
+    });
+    Ok(comparisons.collect())
+}
+
+/// Boots a guest and pauses it once it accepts writes.
+fn boot(
+    name: &str,
+    start: impl FnOnce(Shape, &Path) -> anyhow::Result<Guest>,
+) -> anyhow::Result<Server> {
+    let namespace = network()?;
+    let image = Image::make(&workspace::cache().join("bench-disks"), name, DISK_MIB)?;
+    let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
+    let shape = shape(&namespace).memory_mib(MEMORY_MIB).virtio(disk);
+    let mut guest = start(shape, image.path())?;
+    namespace.within(|| writers::wait_until_served(Dialect::Redis, (GUEST, PORT).into()))??;
+    guest.pause()?;
+    Ok(Server {
+        guest,
+        namespace,
+        _image: image,
+    })
+}
+
+impl SystemUnderTest<Load> for Server {
+    fn measure(&mut self, load: &Load) -> anyhow::Result<Report> {
+        self.guest.resume()?;
+        let report = redis_benchmark(&self.namespace, load.command, load.pipeline, load.requests);
+        self.guest.pause()?;
+        report
+    }
+
+    fn command_line(&self) -> String {
+        self.guest.command_line().to_string()
+    }
+}
+
+/// Runs `redis-benchmark` for the given number of requests.
+pub fn redis_benchmark(
+    namespace: &Namespace,
+    name: &str,
+    pipeline: u32,
+    requests: u32,
+) -> anyhow::Result<Report> {
+    let mut command = namespace.command("redis-benchmark")?;
+    command
+        .args(["-h", &GUEST.to_string(), "-p", &PORT.to_string()])
+        .args(["-t", &name.to_lowercase(), "-r", "5000", "--csv"])
+        .args(["-P", &pipeline.to_string()])
+        .args(["-n", &requests.to_string()]);
+    let output = process::output(&mut command, Deadline::after(LOAD_TIMEOUT))?;
+    if !output.success {
+        bail!("redis-benchmark fails: {}", output.stderr.trim());
+    }
+    parse(&output.stdout, name)
+        .with_context(|| format!("redis-benchmark measured nothing: {}", output.stdout.trim()))
+}
+
+/// A line is `"SET","12345.67"`, then milliseconds: mean, min, P50, P95, P99 and max.
+fn parse(text: &str, command: &str) -> Option<Report> {
+    let line = text
+        .lines()
+        .find(|line| line.contains(&format!("\"{command}\"")))?;
+    let cells: Vec<&str> = line.split(',').map(|cell| cell.trim_matches('"')).collect();
+    let number = |index: usize| cells.get(index)?.parse::<f64>().ok();
+    Some(Report {
+        per_second: number(1).filter(|rate| *rate > 0.0)?,
+        p50: number(4)? / 1000.0,
+        p99: number(6)? / 1000.0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_the_command_is_read() {
+        let text = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"\n\"GET\",\"83333.34\",\"0.338\",\"0.104\",\"0.250\",\"0.583\",\"2.000\",\"2.175\"\n";
+        let report = parse(text, "GET").unwrap();
+        assert_eq!(report.per_second, 83333.34);
+        assert_eq!((report.p50, report.p99), (0.00025, 0.002));
+        assert_eq!(parse(text, "SET"), None);
+    }
+}

@@ -1,0 +1,203 @@
+//! Clients that each write one value after the other, over a connection of their own.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use xtask::deadline::Deadline;
+
+use super::Report;
+use super::notary::TOKEN;
+use super::{grpc, postgres};
+use crate::statistics::Samples;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// As in the benchmarks that etcd publishes.
+pub const VALUE: [u8; 256] = [b'v'; 256];
+const KEYS_PER_CLIENT: u32 = 100;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Dialect {
+    Redis,
+    Etcd,
+    /// These write two keys in one transaction.
+    RedisPairs,
+    EtcdPairs,
+    PostgresPairs,
+    /// A command of RayOS by HTTP, in which `KEY` and `VALUE` are replaced.
+    Command(&'static str),
+}
+
+enum Client {
+    Redis(TcpStream),
+    Command(BufReader<TcpStream>, &'static str),
+    Etcd(grpc::Client),
+    RedisPairs(BufReader<TcpStream>),
+    EtcdPairs(grpc::Client),
+    PostgresPairs(postgres::Client),
+}
+
+impl Client {
+    fn connect(dialect: Dialect, address: SocketAddr) -> anyhow::Result<Client> {
+        let stream = TcpStream::connect_timeout(&address, IDLE_TIMEOUT)?;
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+        stream.set_nodelay(true)?;
+        let mut client = match dialect {
+            Dialect::Redis => Client::Redis(stream),
+            Dialect::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
+            Dialect::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
+            Dialect::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
+            Dialect::Command(command) => Client::Command(BufReader::new(stream), command),
+            Dialect::Etcd => Client::Etcd(grpc::Client::over(stream)?),
+        };
+        // QEMU's user network accepts few connections at once; a reply confirms this one.
+        client.put("first")?;
+        Ok(client)
+    }
+
+    /// Returns when the store has acknowledged the write.
+    fn put(&mut self, key: &str) -> anyhow::Result<()> {
+        // Reverse the second key, because keys that differ only by a prefix hash to correlated slots.
+        let pair = || [key.to_string(), key.chars().rev().collect()];
+        let stream = match self {
+            Client::RedisPairs(stream) => return set_pair(stream, &pair()),
+            Client::EtcdPairs(client) => return client.put_pair(&pair(), &VALUE),
+            Client::PostgresPairs(client) => {
+                return client.put_pair(&pair(), str::from_utf8(&VALUE)?);
+            }
+            Client::Redis(stream) => stream,
+            Client::Etcd(client) => return client.put(key.as_bytes(), &VALUE),
+            Client::Command(stream, command) => return run(stream, command, key),
+        };
+        let head = format!(
+            "*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n",
+            key.len(),
+            VALUE.len()
+        );
+        stream.write_all(&[head.as_bytes(), &VALUE, b"\r\n"].concat())?;
+        let mut answer = [0; 5];
+        stream.read_exact(&mut answer)?;
+        ensure!(
+            answer == *b"+OK\r\n",
+            "a write is answered with {}",
+            String::from_utf8_lossy(&answer)
+        );
+        Ok(())
+    }
+}
+
+fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Result<()> {
+    let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
+    let arguments = [
+        "MSET",
+        &keys[0],
+        str::from_utf8(&VALUE)?,
+        &keys[1],
+        str::from_utf8(&VALUE)?,
+    ];
+    stream
+        .get_mut()
+        .write_all(format!("*5\r\n{}", arguments.map(bulk).concat()).as_bytes())?;
+    let mut answer = String::new();
+    stream.read_line(&mut answer)?;
+    ensure!(answer == "+OK\r\n", "MSET is answered with {answer}");
+    Ok(())
+}
+
+fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::Result<()> {
+    let path = command.replace("KEY", key);
+    let path = path.replace("VALUE", &String::from_utf8_lossy(&VALUE));
+    let request = format!(
+        "POST /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 0\r\n\r\n"
+    );
+    stream.get_mut().write_all(request.as_bytes())?;
+    let (mut head, mut length) = (String::new(), 0);
+    loop {
+        let start = head.len();
+        ensure!(stream.read_line(&mut head)? > 0, "the node hung up");
+        let line = head[start..].trim().to_ascii_lowercase();
+        if let Some(value) = line.strip_prefix("content-length:") {
+            length = value.trim().parse()?;
+        }
+        if line.is_empty() {
+            break;
+        }
+    }
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body)?;
+    let is_done = head.starts_with("HTTP/1.1 200");
+    ensure!(is_done, "{path}: {}", String::from_utf8_lossy(&body));
+    Ok(())
+}
+
+/// Waits until `address` acknowledges a write.
+pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Result<()> {
+    let deadline = Deadline::after(READY_TIMEOUT);
+    loop {
+        match Client::connect(dialect, address) {
+            Ok(_) => return Ok(()),
+            Err(error) if deadline.is_over() => {
+                return Err(error.context(format!("{address} stores nothing")));
+            }
+            // Servers do not signal readiness, so poll.
+            Err(_) => std::thread::sleep(RETRY_INTERVAL),
+        }
+    }
+}
+
+/// Runs `clients` writers, spread over `addresses`, for `span`.
+pub fn write(
+    dialect: Dialect,
+    addresses: &[SocketAddr],
+    clients: usize,
+    span: Duration,
+) -> anyhow::Result<Report> {
+    let connected = addresses.iter().cycle().take(clients);
+    let connected: anyhow::Result<Vec<Client>> = connected
+        .map(|address| Client::connect(dialect, *address))
+        .collect();
+    let started = Instant::now();
+    let times = std::thread::scope(|scope| {
+        let writers: Vec<_> = connected?
+            .into_iter()
+            .enumerate()
+            .map(|(number, client)| {
+                scope.spawn(move || write_until(client, number, started + span))
+            })
+            .collect();
+        let mut times = Vec::new();
+        for writer in writers {
+            times.extend(
+                writer
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+            );
+        }
+        anyhow::Ok(times)
+    })?;
+    let per_second = times.len() as f64 / started.elapsed().as_secs_f64();
+    let times = Samples::new(times).context("nothing was written")?;
+    Ok(Report {
+        per_second,
+        p50: times.quantile(50, 100),
+        p99: times.quantile(99, 100),
+    })
+}
+
+/// Writes until `end` and returns the latency of each write.
+fn write_until(mut client: Client, number: usize, end: Instant) -> anyhow::Result<Vec<f64>> {
+    let mut times = Vec::new();
+    for key in (0..KEYS_PER_CLIENT).cycle() {
+        let started = Instant::now();
+        if started >= end {
+            break;
+        }
+        client.put(&format!("key{number:03}{key:03}"))?;
+        times.push(started.elapsed().as_secs_f64());
+    }
+    Ok(times)
+}

@@ -1,0 +1,280 @@
+//! `bench rt`: wake-up latency and Thread-Metric beside Linux with PREEMPT_RT.
+
+use std::cell::RefCell;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use xtask::examples::run_checked;
+use xtask::linux;
+use xtask::namespace::Namespace;
+use xtask::qemu::Shape;
+use xtask::qemu::devices::{Device, Role};
+use xtask::workspace::{self, Scratch};
+
+use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::disk::image::Image;
+use super::guest::{Guest, cell, table};
+use super::net::guest::{GUEST, PREFIX, network, shape};
+use super::quantity::{RatioTarget, Unit};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const READS_PER_S: u64 = 1000;
+const TEST_MS: u32 = 50;
+/// Test names as used by `rt bench`, in the order of `guest.c`.
+const TESTS: [&str; 8] = [
+    "basic",
+    "cooperative",
+    "preemptive",
+    "interrupt",
+    "interrupt-preemption",
+    "message",
+    "synchronization",
+    "memory",
+];
+
+const READY: &str = "ready for a line";
+const INIT: &str = r#"#!/bin/busybox sh
+/bin/busybox --install -s /bin
+mkdir -p /proc /dev /sys
+mount -t proc none /proc
+mount -t sysfs none /sys
+mount -t devtmpfs none /dev
+mkdir /dev/shm
+MODULES
+ip addr add $address dev eth0
+ip link set eth0 up
+echo -1 >/proc/sys/kernel/sched_rt_runtime_us
+/guest echo
+stty -echo
+latency() {
+  /guest processor & loads=$!
+  /guest heap & loads="$loads $!"
+  /guest disk $2 & loads="$loads $!"
+  read before rest </sys/block/vda/stat
+  /usr/bin/cyclictest --mlockall --priority=99 --interval=1000 --nsecs --quiet --duration=$1
+  read after rest </sys/block/vda/stat
+  echo "Reads: $((after - before))"
+  kill $loads
+}
+while echo 'ready for a line' && read line; do $line; done
+"#;
+
+/// A guest with its network and its disk, which outlive it.
+struct RealTimeGuest {
+    guest: Guest,
+    namespace: Namespace,
+    _image: Image,
+    /// Average latency of the last run, in seconds.
+    average: Option<f64>,
+}
+
+/// An instruction takes 2^`shift` ns.
+pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
+    let clock = ["-icount", &format!("shift={shift},sleep=on")];
+    let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
+    let (kernel, version) = linux::real_time_kernel(&modules)?;
+    let initramfs = make_initramfs(&version, &modules)?;
+    let ours = RealTimeGuest::boot("rt-rayos.img", |shape| {
+        let settings = format!("ip={GUEST}/{PREFIX} services=echo");
+        Guest::boot_rayos(shape.device(&clock).setting(&settings))
+    })?;
+    let peer = RealTimeGuest::boot("rt-linux.img", |shape| {
+        let settings =
+            format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX}");
+        let shape = shape.device(&clock).setting(&settings);
+        Guest::boot_linux(shape, &kernel, &initramfs, READY)
+    })?;
+    let compare = |conditions: &str, unit, promise, measure: Measure| Comparison {
+        conditions: conditions.to_string(),
+        ours: contender("RayOS".to_string(), ours.clone(), measure.clone()),
+        peer: contender(format!("Linux {version}"), peer.clone(), measure),
+        unit,
+        promise,
+    };
+    let half = RatioTarget::AtMost(0.5);
+    let mut comparisons = vec![
+        compare(
+            "latency, maximum",
+            Unit::Time,
+            half,
+            Rc::new(move |it| it.latency(seconds)),
+        ),
+        compare(
+            "latency, average",
+            Unit::Time,
+            half,
+            Rc::new(|it| it.average.take().context("the run failed")),
+        ),
+    ];
+    comparisons.extend(TESTS.iter().enumerate().map(|(test, name)| {
+        compare(
+            name,
+            Unit::PerSecond("operations"),
+            RatioTarget::Nothing,
+            Rc::new(move |it| it.thread_metric(test)),
+        )
+    }));
+    let notes = vec![
+        format!(
+            "One core whose clock counts instructions, {} ns each: the host's load does not count, and neither do caches. RayOS runs kernel threads, Linux a process.",
+            1 << shift
+        ),
+        format!(
+            "Latency: `rt latency` and cyclictest wake every millisecond at priority 99, for {seconds} s a run. Meanwhile one thread computes, one allocates and fills memory, the disk is read up to {READS_PER_S} times a second, and this host keeps a TCP echo busy. The column max has the worst of all runs."
+        ),
+        format!("Thread-Metric: {TEST_MS} ms a test. On Linux, signals stand in for interrupts."),
+    ];
+    Ok(Bench {
+        name: "rt",
+        notes,
+        comparisons,
+    })
+}
+
+type Measure = Rc<dyn Fn(&mut RealTimeGuest) -> Result<f64>>;
+
+fn contender(name: String, party: Rc<RefCell<RealTimeGuest>>, measure: Measure) -> Contender {
+    let measure = Box::new(move || {
+        let mut party = party.borrow_mut();
+        party.guest.resume()?;
+        let value = measure(&mut party);
+        party.guest.pause()?;
+        Ok(Sample {
+            value: value?,
+            command_line: party.guest.command_line().to_string(),
+        })
+    });
+    Contender { name, measure }
+}
+
+impl RealTimeGuest {
+    fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
+        let namespace = network()?;
+        let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
+        let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
+        let mut guest = boot(shape(&namespace).virtio(disk))?;
+        guest.pause()?;
+        Ok(Rc::new(RefCell::new(Self {
+            guest,
+            namespace,
+            _image: image,
+            average: None,
+        })))
+    }
+
+    /// Returns the maximum latency, and stores the average in `self.average`.
+    fn latency(&mut self, seconds: u32) -> Result<f64> {
+        let stream = self
+            .namespace
+            .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), TIMEOUT))??;
+        let is_over = AtomicBool::new(false);
+        let (figures, echoed) = std::thread::scope(|scope| {
+            let traffic = scope.spawn(|| keep_busy(stream, &is_over));
+            let figures = self.measure_wakeups(seconds);
+            is_over.store(true, Relaxed);
+            (figures, traffic.join())
+        });
+        let ([max, average, reads], echoed) = (
+            figures?,
+            echoed.map_err(|_| anyhow!("the traffic failed"))??,
+        );
+        eprintln!(
+            "maximum {max} ns, average {average} ns, beside {reads} disk reads and {echoed} echoed bytes"
+        );
+        ensure!(reads > 0.0 && echoed > 0, "a load did not run");
+        self.average = Some(average / 1e9);
+        Ok(max / 1e9)
+    }
+
+    /// The maximum and the average in nanoseconds, and the number of disk reads.
+    fn measure_wakeups(&mut self, seconds: u32) -> Result<[f64; 3]> {
+        let timeout = TIMEOUT + Duration::from_secs(20) * seconds;
+        if !self.guest.is_rayos() {
+            let output = self.guest.run_linux(
+                &format!("latency {seconds} {READS_PER_S}"),
+                READY,
+                timeout,
+            )?;
+            return Ok([
+                after(&output, "Max:")?,
+                after(&output, "Avg:")?,
+                after(&output, "Reads:")?,
+            ]);
+        }
+        let mut ask = |line: &str| self.guest.run_rayos(line, timeout);
+        ask(&format!(
+            "device load start 0 block {} 3600",
+            READS_PER_S * 4096
+        ))?;
+        let latency = ask(&format!("rt latency --load --for {seconds}s"))?;
+        let loads = ask("device load")?;
+        ask("device load stop 0")?;
+        let field = |key: &str| table(&latency, "latency")?["fields"][key].as_f64();
+        let reads = || cell(table(&loads, "loads")?, ("device", "block"), "done")?.as_f64();
+        let figures = || Some([field("max_ns")?, field("average_ns")?, reads()?]);
+        figures().with_context(|| format!("unexpected answers: {latency} {loads}"))
+    }
+
+    fn thread_metric(&mut self, test: usize) -> Result<f64> {
+        if !self.guest.is_rayos() {
+            return after(
+                &self
+                    .guest
+                    .run_linux(&format!("/guest test {test} {TEST_MS}"), READY, TIMEOUT)?,
+                "Rate:",
+            );
+        }
+        let name = TESTS[test];
+        let document = self
+            .guest
+            .run_rayos(&format!("rt bench {TEST_MS} {name}"), TIMEOUT)?;
+        let rate = table(&document, "thread-metric")
+            .and_then(|it| cell(it, ("test", name), "operations_per_s")?.as_f64());
+        rate.with_context(|| format!("unexpected answer: {document}"))
+    }
+}
+
+/// Returns how many bytes came back.
+fn keep_busy(mut stream: TcpStream, is_over: &AtomicBool) -> Result<usize> {
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_nodelay(true)?;
+    let (mut block, mut echoed) = ([0; 8192], 0);
+    while !is_over.load(Relaxed) {
+        stream.write_all(&block)?;
+        stream.read_exact(&mut block)?;
+        echoed += block.len();
+    }
+    Ok(echoed)
+}
+
+fn after(text: &str, label: &str) -> Result<f64> {
+    let number = text
+        .rsplit_once(label)
+        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("no {label} in {text:?}"))
+}
+
+fn make_initramfs(version: &str, modules: &[&str]) -> Result<PathBuf> {
+    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let root = scratch.path();
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    linux::copy_with_libraries(root, Path::new("/usr/bin/cyclictest"))?;
+    linux::copy_modules(root, version, modules)?;
+    let source = workspace::root().join("xtask/bench/src/real_time/guest.c");
+    run_checked(
+        Command::new("cc")
+            .args(["-O2", "-funroll-loops", "-static", "-pthread", "-o"])
+            .args([root.join("guest"), source]),
+    )?;
+    linux::write_program(
+        &root.join("init"),
+        &INIT.replace("MODULES", &linux::load_modules(modules)),
+    )?;
+    linux::pack(root, "initramfs-rt")
+}

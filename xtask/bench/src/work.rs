@@ -1,0 +1,280 @@
+//! `bench work`: compares the instruction counts of two kernels under load.
+//!
+//! With QEMU's `-icount`, one guest nanosecond is one instruction. Host load therefore does not affect the results, and
+//! small differences show.
+
+use std::cell::RefCell;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use xtask::kernel::{self, Build};
+use xtask::namespace::Namespace;
+use xtask::qemu::devices::{Device, Role};
+use xtask::shape_options::COUNT_INSTRUCTIONS;
+use xtask::workspace;
+
+use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::disk::image::Image;
+use super::disk::load::{self as disk_load, SECONDS};
+use super::guest::{Guest, cell, table};
+use super::net::guest::{GUEST, PREFIX, network, shape};
+use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP};
+use super::quantity::{RatioTarget, Unit};
+use super::raft::single;
+use super::raft::writers::{self, Dialect};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// 256 MiB for the load, plus 1 MiB at each end.
+const DISK_MIB: usize = 258;
+/// Determines the store's quota.
+const STORE_DISK_MIB: usize = 1024;
+const IDLE_FOR: Duration = Duration::from_secs(5);
+const NO_MORE: RatioTarget = RatioTarget::AtMost(1.03);
+/// An idle second takes so few instructions that a few extra timers change the ratio.
+const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A machine whose disk the loads may overwrite.
+    Plain,
+    /// A machine that runs the replicated store.
+    Store,
+}
+
+struct Load {
+    on: Kind,
+    conditions: &'static str,
+    unit: &'static str,
+    promise: RatioTarget,
+    /// Runs the load and returns the number of units done.
+    run: fn(&mut Machine) -> anyhow::Result<f64>,
+}
+
+const LOADS: &[Load] = &[
+    Load {
+        on: Kind::Plain,
+        conditions: "idle",
+        unit: "second",
+        promise: HARDLY_MORE,
+        run: |_| {
+            // Idling is the load being measured.
+            std::thread::sleep(IDLE_FOR);
+            Ok(IDLE_FOR.as_secs_f64())
+        },
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "TCP into the guest",
+        unit: "KiB",
+        promise: NO_MORE,
+        run: |machine| machine.transfer(load::send_stream),
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "TCP out of the guest",
+        unit: "KiB",
+        promise: NO_MORE,
+        run: |machine| machine.transfer(load::receive_stream),
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "TCP round trip of a byte",
+        unit: "round trip",
+        promise: NO_MORE,
+        run: |machine| {
+            machine.namespace.within(|| load::round_trips(GUEST))??;
+            Ok((WARM_UP + ROUND_TRIPS) as f64)
+        },
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "HTTP, 16 connections",
+        unit: "request",
+        promise: NO_MORE,
+        run: |machine| Ok(load::http(&machine.namespace, GUEST)? * HTTP_SECONDS as f64),
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "disk, randread-4k, depth 1",
+        unit: "request",
+        promise: NO_MORE,
+        run: |machine| machine.use_disk("randread-4k", 1),
+    },
+    Load {
+        on: Kind::Plain,
+        conditions: "disk, randwrite-4k, depth 32",
+        unit: "request",
+        promise: NO_MORE,
+        run: |machine| machine.use_disk("randwrite-4k", 32),
+    },
+    store_load("store, SET, 50 connections", |machine| {
+        machine.use_store("SET", 10_000)
+    }),
+    store_load("store, GET, 50 connections", |machine| {
+        machine.use_store("GET", 30_000)
+    }),
+];
+
+const fn store_load(
+    conditions: &'static str,
+    run: fn(&mut Machine) -> anyhow::Result<f64>,
+) -> Load {
+    Load {
+        on: Kind::Store,
+        conditions,
+        unit: "request",
+        promise: NO_MORE,
+        run,
+    }
+}
+
+/// A guest with its network and its disk, which outlive it.
+struct Machine {
+    guest: Guest,
+    namespace: Namespace,
+    _image: Image,
+}
+
+/// `against` is another executable, or settings for this one.
+pub fn bench(against: &str) -> anyhow::Result<Bench> {
+    let kernel = kernel::ensure(Build::Release)?;
+    let (other, settings) = match against.contains('=') {
+        true => (kernel.clone(), against),
+        false => (PathBuf::from(against), ""),
+    };
+    ensure!(
+        other.is_file(),
+        "there is no kernel {against:?}; settings have the form KEY=VALUE"
+    );
+    let mut comparisons = Vec::new();
+    let mut notes = vec![
+        "QEMU counts the guest's instructions (-icount); those of idle threads are left out. The guest that is not measured stands still.".to_string(),
+    ];
+    for kind in [Kind::Plain, Kind::Store] {
+        let share = |machine| Rc::new(RefCell::new(machine));
+        let ours = share(Machine::boot(kind, &kernel, "", "ours")?);
+        let peer = share(Machine::boot(kind, &other, settings, "peer")?);
+        if kind == Kind::Store && !peer.borrow_mut().has_store()? {
+            notes.push("The other kernel has no store.".to_string());
+            continue;
+        }
+        let loads = LOADS.iter().filter(|load| load.on == kind);
+        comparisons.extend(loads.map(|load| Comparison {
+            conditions: load.conditions.to_string(),
+            ours: contender("this kernel", &ours, load),
+            peer: contender(against, &peer, load),
+            unit: Unit::InstructionsPer(load.unit),
+            promise: load.promise,
+        }));
+    }
+    Ok(Bench {
+        name: "work",
+        notes,
+        comparisons,
+    })
+}
+
+fn contender(name: &str, machine: &Rc<RefCell<Machine>>, load: &'static Load) -> Contender {
+    let machine = machine.clone();
+    Contender {
+        name: name.to_string(),
+        measure: Box::new(move || {
+            let mut machine = machine.borrow_mut();
+            machine.guest.resume()?;
+            let before = machine.instructions()?;
+            let count = (load.run)(&mut machine)?;
+            let after = machine.instructions()?;
+            machine.guest.pause()?;
+            Ok(Sample {
+                value: (after - before) / count,
+                command_line: machine.guest.command_line().to_string(),
+            })
+        }),
+    }
+}
+
+impl Machine {
+    fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<Machine> {
+        let namespace = network()?;
+        let (offers, mib) = match kind {
+            Kind::Plain => ("services=discard,echo,chargen", DISK_MIB),
+            Kind::Store => ("store=open", STORE_DISK_MIB),
+        };
+        let name = format!("work-{name}-{mib}.img");
+        let image = Image::make(&workspace::cache().join("bench-disks"), &name, mib)?;
+        let shape = shape(&namespace)
+            .setting(&format!("ip={GUEST}/{PREFIX} {offers} {settings}"))
+            .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())))
+            .device(&COUNT_INSTRUCTIONS);
+        let mut guest = Guest::boot_kernel(shape, kernel)?;
+        match kind {
+            Kind::Plain => disk_load::check_rayos(&mut guest)?,
+            Kind::Store => guest.lay_out()?,
+        }
+        wait_until_measured(&mut guest)?;
+        guest.pause()?;
+        Ok(Machine {
+            guest,
+            namespace,
+            _image: image,
+        })
+    }
+
+    /// Instructions since boot on all cores, excluding idle threads.
+    fn instructions(&mut self) -> anyhow::Result<f64> {
+        let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;
+        let sum = table(&document, "cores").and_then(|table| {
+            let columns = table["columns"].as_array()?;
+            let index = columns.iter().position(|column| column == "busy_ns")?;
+            let rows = table["rows"].as_array()?.iter();
+            rows.map(|row| row[index].as_f64()).sum::<Option<f64>>()
+        });
+        sum.with_context(|| format!("`cpu` shows no busy time: {document}"))
+    }
+
+    /// Runs a transfer from `bench net`, and returns the number of KiB transferred.
+    fn transfer(&self, work: fn(Ipv4Addr) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
+        self.namespace.within(|| work(GUEST))??;
+        Ok((TRANSFER_BYTES / 1024) as f64)
+    }
+
+    fn has_store(&mut self) -> anyhow::Result<bool> {
+        self.guest.resume()?;
+        let has_store = self.guest.run_rayos("help kv", COMMAND_TIMEOUT).is_ok();
+        self.guest.pause()?;
+        Ok(has_store)
+    }
+
+    fn use_store(&self, command: &str, requests: u32) -> anyhow::Result<f64> {
+        let address = (GUEST, single::PORT).into();
+        let served = || writers::wait_until_served(Dialect::Redis, address);
+        self.namespace.within(served)??;
+        single::redis_benchmark(&self.namespace, command, 1, requests)?;
+        Ok(requests.into())
+    }
+
+    fn use_disk(&mut self, name: &str, depth: u64) -> anyhow::Result<f64> {
+        let rate = disk_load::measure_rayos(&mut self.guest, name, depth)?;
+        Ok(rate * SECONDS as f64)
+    }
+}
+
+/// After the prompt, the kernel still hashes its own code, which would count as work of the first load.
+fn wait_until_measured(guest: &mut Guest) -> anyhow::Result<()> {
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
+    loop {
+        let document = guest.run_rayos("tpm", COMMAND_TIMEOUT)?;
+        let phases = table(&document, "phases").context("`tpm` shows no phases")?;
+        if cell(phases, ("phase", "kernel"), "state").is_some_and(|state| state == "measured") {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "the kernel does not finish measuring itself"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
