@@ -3,8 +3,7 @@
 //! Microsoft, "Windows Authenticode Portable Executable Signature Format", section "Calculating the PE Image Hash".
 
 use anyhow::{Context, ensure};
-
-use super::reader::Reader;
+use rayos_base::codec::WireReader;
 
 const PE32_PLUS: u16 = 0x020b;
 const SECTIONS_MAX: u16 = 96;
@@ -20,11 +19,11 @@ const CERTIFICATES: usize = 4;
 pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
     let number = |at: usize| -> anyhow::Result<usize> {
         let bytes = program.get(at..).context("the program ends too early")?;
-        Ok(usize::try_from(Reader::new(bytes).u32_le()?)?)
+        Ok(usize::try_from(WireReader::over(bytes).u32()?)?)
     };
     let short = |at: usize| -> anyhow::Result<u16> {
         let bytes = program.get(at..).context("the program ends too early")?;
-        Reader::new(bytes).u16_le()
+        Ok(WireReader::over(bytes).u16()?)
     };
     let slice = |from: usize, to: usize| {
         let slice = program.get(from..to);

@@ -1,5 +1,6 @@
 //! The hash algorithms of PCR banks.
 
+use rayos_base::digest::{self, Hex};
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
@@ -73,20 +74,12 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
 
 /// Bytes as lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    Hex(bytes).to_string()
 }
 
 /// Decodes hexadecimal of either case; `None` for an odd length or an invalid digit.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    digits
-        .chunks_exact(2)
-        .map(|pair| u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok())
-        .collect()
+    digest::parse_hex(text, &mut vec![0; text.len() / 2]).map(<[u8]>::to_vec)
 }
 
 #[cfg(test)]

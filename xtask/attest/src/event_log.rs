@@ -4,9 +4,9 @@
 //! from the kernel's writer, so that a mistake there is not repeated here.
 
 use anyhow::{Context, ensure};
+use rayos_base::codec::{DecodeError, WireReader};
 
 use super::bank::Bank;
-use super::reader::Reader;
 
 /// Number of PCRs in a PC's TPM.
 pub const REGISTERS: usize = 24;
@@ -46,15 +46,15 @@ struct Algorithm {
 
 impl<'a> EventLog<'a> {
     pub fn parse(bytes: &'a [u8]) -> anyhow::Result<EventLog<'a>> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = WireReader::over(bytes);
         let algorithms = header(&mut reader).context("the event log's header")?;
         let mut events = Vec::new();
-        while !reader.is_at_end() {
+        while !reader.is_empty() {
             ensure!(
                 events.len() < EVENTS_MAX,
                 "the event log has more than {EVENTS_MAX} events"
             );
-            let at = reader.position();
+            let at = bytes.len() - reader.0.len();
             let number = events.len();
             let event = event(&mut reader, &algorithms)
                 .with_context(|| format!("event {number} of the log, at byte {at}"))?;
@@ -114,28 +114,28 @@ fn startup_locality(event: &Event<'_>) -> Option<u8> {
 }
 
 /// Parses the first event, which has the legacy format and describes the format of the rest.
-fn header(reader: &mut Reader<'_>) -> anyhow::Result<Vec<Algorithm>> {
-    let (pcr, kind) = (reader.u32_le()?, reader.u32_le()?);
+fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
+    let (pcr, kind) = (reader.u32()?, reader.u32()?);
     ensure!(
         pcr == 0 && kind == EV_NO_ACTION,
         "the first event is not of the kind that describes a log"
     );
-    reader.take(Bank::Sha1.digest_bytes())?;
-    let mut data = Reader::new(reader.sized_le()?);
+    reader.bytes(Bank::Sha1.digest_bytes())?;
+    let mut data = WireReader::over(event_data(reader)?);
     ensure!(
-        data.take(16)? == SPECIFICATION,
+        data.bytes(16)? == SPECIFICATION,
         "the log is not in the crypto-agile format"
     );
     // Platform class, version, errata, the size of the firmware's integers.
-    data.take(8)?;
-    let count = data.u32_le()?;
+    data.bytes(8)?;
+    let count = data.u32()?;
     ensure!(
         (1..=ALGORITHMS_MAX).contains(&count),
         "it names {count} algorithms"
     );
     let mut algorithms: Vec<Algorithm> = Vec::new();
     for _ in 0..count {
-        let (number, digest_bytes) = (data.u16_le()?, usize::from(data.u16_le()?));
+        let (number, digest_bytes) = (data.u16()?, usize::from(data.u16()?));
         if let Some(bank) = Bank::of_number(number) {
             ensure!(
                 digest_bytes == bank.digest_bytes(),
@@ -153,16 +153,16 @@ fn header(reader: &mut Reader<'_>) -> anyhow::Result<Vec<Algorithm>> {
         });
     }
     let vendor_bytes = data.u8()?;
-    data.take(usize::from(vendor_bytes))?;
-    ensure!(data.is_at_end(), "there are bytes behind the vendor's");
+    data.bytes(usize::from(vendor_bytes))?;
+    ensure!(data.is_empty(), "there are bytes behind the vendor's");
     Ok(algorithms)
 }
 
-fn event<'a>(reader: &mut Reader<'a>, algorithms: &[Algorithm]) -> anyhow::Result<Event<'a>> {
-    let pcr = usize::try_from(reader.u32_le()?)?;
+fn event<'a>(reader: &mut WireReader<'a>, algorithms: &[Algorithm]) -> anyhow::Result<Event<'a>> {
+    let pcr = usize::try_from(reader.u32()?)?;
     ensure!(pcr < REGISTERS, "there is no register {pcr}");
-    let kind = reader.u32_le()?;
-    let count = usize::try_from(reader.u32_le()?)?;
+    let kind = reader.u32()?;
+    let count = usize::try_from(reader.u32()?)?;
     ensure!(
         count == algorithms.len(),
         "{count} digests where the header names {}",
@@ -170,11 +170,11 @@ fn event<'a>(reader: &mut Reader<'a>, algorithms: &[Algorithm]) -> anyhow::Resul
     );
     let mut digests: Vec<(Bank, &[u8])> = Vec::new();
     for _ in 0..count {
-        let number = reader.u16_le()?;
+        let number = reader.u16()?;
         let algorithm = algorithms.iter().find(|it| it.number == number);
         let algorithm = algorithm
             .with_context(|| format!("the header does not name algorithm {number:#06x}"))?;
-        let digest = reader.take(algorithm.digest_bytes)?;
+        let digest = reader.bytes(algorithm.digest_bytes)?;
         if let Some(bank) = Bank::of_number(number) {
             ensure!(
                 digests.iter().all(|(it, _)| *it != bank),
@@ -188,8 +188,13 @@ fn event<'a>(reader: &mut Reader<'a>, algorithms: &[Algorithm]) -> anyhow::Resul
         pcr,
         kind,
         digests,
-        data: reader.sized_le()?,
+        data: event_data(reader)?,
     })
+}
+
+fn event_data<'a>(reader: &mut WireReader<'a>) -> Result<&'a [u8], DecodeError> {
+    let size = reader.u32()?;
+    reader.bytes(size as usize)
 }
 
 #[cfg(test)]

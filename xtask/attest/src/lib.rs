@@ -7,7 +7,6 @@ pub mod evidence;
 pub mod golden;
 pub mod judgement;
 pub mod quote;
-mod reader;
 pub mod tools;
 
 use std::io::Read;

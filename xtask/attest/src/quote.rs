@@ -1,10 +1,10 @@
 //! The signed quote (TPMS_ATTEST) and its key, in the formats of tpm2-tools.
 
 use anyhow::{Context, ensure};
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 use super::bank::{Bank, sha256};
 use super::event_log::REGISTERS;
-use super::reader::Reader;
 
 /// TPM_GENERATED_VALUE (TPM 2.0 Library, part 2, section 6.2).
 const GENERATED: u32 = 0xff54_4347;
@@ -26,6 +26,8 @@ const ATTRIBUTES: &[(u32, &str)] = &[
     (1 << 18, "sign"),
 ];
 
+type Reader<'a> = ByteReader<'a, DecodeError, BIG_ENDIAN>;
+
 /// The quoted PCRs of one bank, in ascending order.
 pub type Registers = Vec<(usize, [u8; 32])>;
 
@@ -44,33 +46,30 @@ pub struct Quote<'a> {
 
 impl<'a> Quote<'a> {
     pub fn parse(message: &'a [u8]) -> anyhow::Result<Quote<'a>> {
-        let mut reader = Reader::new(message);
+        let mut reader = Reader::over(message);
         ensure!(
-            reader.u32_be()? == GENERATED,
+            reader.u32()? == GENERATED,
             "the message was not made inside a TPM"
         );
-        ensure!(
-            reader.u16_be()? == ATTEST_QUOTE,
-            "the message is not a quote"
-        );
-        reader.sized_be().context("the signer's name")?;
-        let nonce = reader.sized_be().context("the nonce")?;
+        ensure!(reader.u16()? == ATTEST_QUOTE, "the message is not a quote");
+        tpm2b(&mut reader).context("the signer's name")?;
+        let nonce = tpm2b(&mut reader).context("the nonce")?;
         // The TPM's clock.
-        reader.u64_be()?;
-        let (resets, restarts) = (reader.u32_be()?, reader.u32_be()?);
+        reader.u64()?;
+        let (resets, restarts) = (reader.u32()?, reader.u32()?);
         // Whether the clock never went backwards, and the firmware's version.
         reader.u8()?;
-        reader.u64_be()?;
-        let count = reader.u32_be()?;
+        reader.u64()?;
+        let count = reader.u32()?;
         ensure!(
             count <= SELECTIONS_MAX,
             "the quote selects from {count} banks"
         );
         let mut selection = Vec::new();
         for _ in 0..count {
-            let bank = reader.u16_be()?;
+            let bank = reader.u16()?;
             let bytes = reader.u8()?;
-            let bits = reader.take(usize::from(bytes))?;
+            let bits = reader.bytes(usize::from(bytes))?;
             ensure!(
                 bits.len() * 8 <= 32,
                 "the quote selects from {} registers",
@@ -79,8 +78,8 @@ impl<'a> Quote<'a> {
             let is_set = |register: &usize| bits[register / 8] & 1 << (register % 8) != 0;
             selection.push((bank, (0..bits.len() * 8).filter(is_set).collect()));
         }
-        let digest = reader.sized_be().context("the registers' digest")?;
-        ensure!(reader.is_at_end(), "there are bytes behind the quote");
+        let digest = tpm2b(&mut reader).context("the registers' digest")?;
+        ensure!(reader.is_empty(), "there are bytes behind the quote");
         Ok(Quote {
             nonce,
             resets,
@@ -117,37 +116,37 @@ pub struct Key {
 impl Key {
     /// Parses a TPM2B_PUBLIC.
     pub fn parse(public: &[u8]) -> anyhow::Result<Key> {
-        let mut outer = Reader::new(public);
-        let mut reader = Reader::new(outer.sized_be()?);
-        ensure!(outer.is_at_end(), "there are bytes behind the key");
+        let mut outer = Reader::over(public);
+        let mut reader = Reader::over(tpm2b(&mut outer)?);
+        ensure!(outer.is_empty(), "there are bytes behind the key");
         ensure!(
-            reader.u16_be()? == ALGORITHM_ECC,
+            reader.u16()? == ALGORITHM_ECC,
             "the key is not on an elliptic curve"
         );
-        reader.u16_be().context("the name's algorithm")?;
-        let attributes = reader.u32_be()?;
-        reader.sized_be().context("the key's policy")?;
+        reader.u16().context("the name's algorithm")?;
+        let attributes = reader.u32()?;
+        tpm2b(&mut reader).context("the key's policy")?;
         ensure!(
-            reader.u16_be()? == ALGORITHM_NULL,
+            reader.u16()? == ALGORITHM_NULL,
             "a key that signs needs no cipher"
         );
-        match reader.u16_be()? {
+        match reader.u16()? {
             ALGORITHM_NULL => {}
             ALGORITHM_ECDSA => {
-                reader.u16_be()?;
+                reader.u16()?;
             }
             other => anyhow::bail!("the key signs by algorithm {other:#06x} and not by ECDSA"),
         }
         ensure!(
-            reader.u16_be()? == CURVE_P256,
+            reader.u16()? == CURVE_P256,
             "the key is not on the curve P-256"
         );
         ensure!(
-            reader.u16_be()? == ALGORITHM_NULL,
+            reader.u16()? == ALGORITHM_NULL,
             "a key that signs derives nothing"
         );
         let point = [coordinate(&mut reader)?, coordinate(&mut reader)?];
-        ensure!(reader.is_at_end(), "there are bytes behind the key's point");
+        ensure!(reader.is_empty(), "there are bytes behind the key's point");
         Ok(Key { attributes, point })
     }
 
@@ -173,8 +172,14 @@ impl Key {
     }
 }
 
+/// Reads bytes with a 16-bit length prefix.
+fn tpm2b<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
+    let size = reader.u16()?;
+    reader.bytes(size.into())
+}
+
 fn coordinate(reader: &mut Reader<'_>) -> anyhow::Result<[u8; COORDINATE_BYTES]> {
-    let bytes = reader.sized_be().context("a coordinate")?;
+    let bytes = tpm2b(reader).context("a coordinate")?;
     let blank = COORDINATE_BYTES
         .checked_sub(bytes.len())
         .context("a coordinate is too long")?;
