@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use xtask::deadline::Deadline;
 use xtask::process;
 
 const SECTOR_BYTES: u64 = 512;
@@ -144,13 +143,5 @@ fn run(program: &str, arguments: &[String]) -> anyhow::Result<String> {
         .args(arguments)
         .env("MTOOLS_SKIP_CHECK", "1")
         .env("LC_ALL", "C.UTF-8");
-    let output = process::output(&mut command, Deadline::after(TOOL_WITHIN))?;
-    ensure!(
-        output.success,
-        "{program} {}: {}{}",
-        arguments.join(" "),
-        output.stdout,
-        output.stderr.trim()
-    );
-    Ok(output.stdout)
+    process::checked_output(&mut command, TOOL_WITHIN)
 }

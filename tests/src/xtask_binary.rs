@@ -35,7 +35,7 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let directory = test.parent().and_then(Path::parent);
     let directory = directory.context("this test is not in cargo's target directory")?;
     let program = directory.join("xtask");
-    let is_current = || modified(&program) >= newest(&workspace::root().join("xtask/src"));
+
     if delegate::is_in_test_run() {
         ensure!(
             program.is_file(),
@@ -44,18 +44,16 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
         );
         return Ok(program);
     }
-    if is_current() {
+    let sources = workspace::files_below(&workspace::root().join("xtask/src"));
+    if sources.iter().all(|it| modified(it) <= modified(&program)) {
         return Ok(program);
     }
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command
-        .current_dir(workspace::root())
-        .args(["build", "--quiet", "--package", "xtask"]);
+    let mut command = workspace::cargo();
+    command.args(["build", "--quiet", "--package", "xtask"]);
     if directory.ends_with("release") {
         command.arg("--release");
     }
-    let output = process::output(&mut command, Deadline::after(BUILD_WITHIN))?;
-    ensure!(output.success, "xtask does not build: {}", output.stderr);
+    process::checked_output(&mut command, BUILD_WITHIN)?;
     ensure!(program.is_file(), "there is no {}", program.display());
     Ok(program)
 }
@@ -64,18 +62,4 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
 fn modified(path: &Path) -> SystemTime {
     let modified = std::fs::metadata(path).and_then(|data| data.modified());
     modified.unwrap_or(SystemTime::UNIX_EPOCH)
-}
-
-/// The latest modification time below this directory.
-fn newest(directory: &Path) -> SystemTime {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let times = entries.map(|entry| {
-        let path = entry.path();
-        if path.is_dir() {
-            newest(&path)
-        } else {
-            modified(&path)
-        }
-    });
-    times.max().unwrap_or(SystemTime::UNIX_EPOCH)
 }

@@ -73,7 +73,7 @@ pub fn compiler() -> anyhow::Result<Compiled> {
 }
 
 fn host_build(profile: &str) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = workspace::cargo();
     cargo.args(["build", "--profile", profile]);
     cargo
 }

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::bail;
 
-use crate::deadline::Deadline;
 use crate::toolchain::wasi::Wasi;
 use crate::{process, workspace};
 
@@ -90,8 +89,5 @@ fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<Pat
 
 /// Runs a tool; on failure, the error includes its stderr.
 pub fn run_checked(command: &mut Command) -> anyhow::Result<()> {
-    let shown = process::format_command(command.get_program(), command.get_args());
-    let output = process::output(command, Deadline::after(TIMEOUT)).context(shown.clone())?;
-    ensure!(output.success, "{shown}: {}", output.stderr.trim());
-    Ok(())
+    process::checked_output(command, TIMEOUT).map(drop)
 }

@@ -11,7 +11,7 @@ use crate::deadline::Deadline;
 use crate::kernel::Build;
 use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
-use crate::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use crate::qemu::devices::Device;
 use crate::qemu::{Boot, Shape};
 use crate::serve_once::serve_once;
 use crate::session::Session;
@@ -161,7 +161,8 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
 
 /// Creates a node's disk with the guest files in `directory`, then runs `commands` on it.
 pub fn make_disk(
-    (image, bytes): (&Path, u64),
+    image: &Path,
+    bytes: u64,
     directory: &Path,
     build: Build,
     commands: &[&str],
@@ -171,8 +172,8 @@ pub fn make_disk(
         .cores(1)
         // A standalone machine would bootstrap its own store on the disk.
         .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
-        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
-        .virtio(Device::new("disk0", Role::Disk(image.into())));
+        .virtio(Device::user_network())
+        .virtio(Device::disk(image));
     shape.build = build;
     let mut session = Session::boot(&shape)?;
     cluster::lay_out(&mut session)?;

@@ -226,10 +226,7 @@ pub fn pack(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     pack.current_dir(root)
         .args(["-c", &script, "sh"])
         .arg(&archive);
-    let output = process::output(&mut pack, Deadline::after(RESPONSE_TIMEOUT))?;
-    if !output.success {
-        bail!("cannot pack the initramfs: {}", output.stderr.trim());
-    }
+    process::checked_output(&mut pack, RESPONSE_TIMEOUT)?;
     Ok(archive)
 }
 
@@ -391,27 +388,17 @@ fn all_modules() -> impl Iterator<Item = &'static &'static str> {
 }
 
 fn cache_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
+    let files = workspace::files_below(unpacked);
     for name in names {
         let file = format!("{name}.ko");
-        let Some(found) = find_below(unpacked, &file) else {
+        let Some(found) = files.iter().find(|it| it.ends_with(&file)) else {
             bail!("the kernel's package has no {file} in it");
         };
         let cached = module(version, name);
         cached.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::copy(&found, &cached).context("cannot store a driver")?;
+        fs::copy(found, &cached).context("cannot store a driver")?;
     }
     Ok(())
-}
-
-fn find_below(directory: &Path, name: &str) -> Option<PathBuf> {
-    let entries = fs::read_dir(directory).ok()?.flatten();
-    entries.map(|entry| entry.path()).find_map(|path| {
-        if path.is_dir() {
-            find_below(&path, name)
-        } else {
-            (path.file_name()? == name).then_some(path)
-        }
-    })
 }
 
 /// Resolves a kernel metapackage to the package containing the kernel.

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use crate::deadline::Deadline;
 
@@ -30,6 +30,19 @@ pub struct CommandOutput {
 /// Runs a short command and captures its output; kills it at the deadline.
 pub fn output(command: &mut Command, deadline: Deadline) -> anyhow::Result<CommandOutput> {
     output_with_input(command, &[], deadline)
+}
+
+/// Runs a command that must succeed, and returns its stdout.
+pub fn checked_output(command: &mut Command, timeout: Duration) -> anyhow::Result<String> {
+    let shown = format_command(command.get_program(), command.get_args());
+    let output = output(command, Deadline::after(timeout)).context(shown.clone())?;
+    ensure!(
+        output.success,
+        "{shown}: {}{}",
+        output.stdout,
+        output.stderr.trim()
+    );
+    Ok(output.stdout)
 }
 
 /// Like `output`, with data on stdin. The data must fit in a pipe, so that writing never blocks.

@@ -13,7 +13,7 @@ use rayos_tests::panic_report::PanicReport;
 use rayos_tests::{poll, report};
 use serde_json::Value;
 use xtask::deadline::Deadline;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape, forward};
 
 const TOKEN: &str = "correct-horse-battery";
@@ -28,7 +28,7 @@ struct HttpServer {
 
 impl HttpServer {
     fn boot(setting: &str) -> anyhow::Result<HttpServer> {
-        let device = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
+        let device = Device::user_network();
         let shape = Shape::new(Boot::Pvh)
             .display(Display::Absent)
             .setting("api=open")

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use xtask::deadline::Deadline;
+use anyhow::Context;
 use xtask::workspace::Scratch;
 use xtask::{flash, process};
 
@@ -21,15 +21,10 @@ struct LoopDevice {
 
 impl LoopDevice {
     /// Fails with the reason if this host cannot create a loop device.
-    fn new() -> Result<LoopDevice, String> {
-        let scratch = Scratch::new().map_err(|error| error.to_string())?;
+    fn new() -> anyhow::Result<LoopDevice> {
+        let scratch = Scratch::new()?;
         let file = scratch.path().join("stick");
-        fs::write(&file, "").map_err(|error| error.to_string())?;
-        fs::File::options()
-            .write(true)
-            .open(&file)
-            .and_then(|file| file.set_len(DEVICE_BYTES))
-            .map_err(|error| error.to_string())?;
+        fs::File::create(&file)?.set_len(DEVICE_BYTES)?;
         let device = tool("losetup", &["--find", "--show", &file.to_string_lossy()])?;
         Ok(LoopDevice {
             device: PathBuf::from(device.trim()),
@@ -75,18 +70,9 @@ impl Drop for LoopDevice {
     }
 }
 
-fn tool(name: &str, arguments: &[&str]) -> Result<String, String> {
-    let program = process::find_program(name).ok_or(format!("{name} is not installed"))?;
-    let output = process::output(
-        Command::new(program).args(arguments),
-        Deadline::after(TOOL_WITHIN),
-    )
-    .map_err(|error| error.to_string())?;
-    if output.success {
-        Ok(output.stdout)
-    } else {
-        Err(format!("{name}: {}", output.stderr.trim()))
-    }
+fn tool(name: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let program = process::find_program(name).context(format!("{name} is not installed"))?;
+    process::checked_output(Command::new(program).args(arguments), TOOL_WITHIN)
 }
 
 /// Creates a loop device, or records the test as skipped and returns `None`.

@@ -57,7 +57,6 @@ mod interop {
     use std::net::{IpAddr, Ipv4Addr};
     use std::path::PathBuf;
 
-    use xtask::deadline::Deadline;
     use xtask::kernel::{self, Build};
     use xtask::qemu::devices::{Device, Role};
     use xtask::{image, process, workspace};
@@ -140,14 +139,8 @@ mod interop {
         command
             .arg(workspace::root().join("tests/clients/libvirt/drive.sh"))
             .arg(directory);
-        let output = process::output(&mut command, Deadline::after(WITHIN)).unwrap();
-        let is_named = output.stdout.contains("RayOS") && output.stdout.contains(": node7");
-        assert!(
-            output.success && is_named,
-            "{}{}",
-            output.stdout,
-            output.stderr
-        );
-        println!("{}", output.stdout);
+        let output = process::checked_output(&mut command, WITHIN).unwrap();
+        println!("{output}");
+        assert!(output.contains("RayOS") && output.contains(": node7"));
     }
 }

@@ -260,7 +260,8 @@ echo load is over
             .concat(),
         )?;
         guest::make_disk(
-            (&image(&disks, 1)?, 4 << 30),
+            &image(&disks, 1)?,
+            4 << 30,
             disks.path(),
             plan.machine.build,
             &[],

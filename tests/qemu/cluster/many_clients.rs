@@ -13,7 +13,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
 use rayos_tests::{form, poll};
 use rustix::net::{AddressFamily, SocketType};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 use super::client;
 
@@ -42,7 +42,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(DISK_MEBIBYTES << 20)?;
     let shape = lab.shape().memory_mib(mebibytes).setting("store=open");
-    let disk = Device::new("disk0", Role::Disk(image));
+    let disk = Device::disk(image);
     let mut guest = Guest::boot(&shape.virtio(disk))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;

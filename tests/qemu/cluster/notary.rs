@@ -252,7 +252,6 @@ fn honest_nodes_agree_with_two_of_seven_colluding() -> anyhow::Result<()> {
 mod interop {
     use std::process::Command;
 
-    use xtask::deadline::Deadline;
     use xtask::process;
 
     use super::*;
@@ -269,8 +268,6 @@ mod interop {
         let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
         command.args("-u ak.pem -m quote.msg -s quote.sig -g sha256 -q".split(' '));
         command.arg(nonce.trim());
-        let output = process::output(&mut command, Deadline::after(WITHIN))?;
-        ensure!(output.success, "{output:?}");
-        Ok(())
+        process::checked_output(&mut command, WITHIN).map(drop)
     }
 }

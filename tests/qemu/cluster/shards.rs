@@ -208,7 +208,7 @@ mod interop {
         let shape = shape
             .cores(1)
             .memory_mib(128)
-            .virtio(Device::new("disk0", Role::Disk(disk)))
+            .virtio(Device::disk(disk))
             .virtio(Device::new("entropy0", Role::Entropy));
         let settings = format!(
             "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab-0123456789abcdef0123 founders=2 store=open"

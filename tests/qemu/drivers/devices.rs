@@ -45,7 +45,7 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(&noise, 100 * SECTOR).unwrap();
 
-    let device = Device::new("disk0", Role::Disk(path.clone()));
+    let device = Device::disk(path.clone());
     let mut guest = Guest::boot_plain(&shape().virtio(device)).unwrap();
     let report = guest.ask("disk read disk0 100 8").unwrap();
     let rows = report.column("bytes", "bytes").unwrap();

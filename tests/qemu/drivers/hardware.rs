@@ -12,7 +12,7 @@ use rayos_tests::lab::{GUEST, Lab, host};
 use rayos_tests::{form, poll, screen};
 use serde_json::json;
 use xtask::image::update;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
 use xtask::session::{Line, Session};
@@ -26,10 +26,7 @@ const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
     let path = scratch.path().join(model.name);
     File::create(&path)?.set_len(768 << 20)?;
-    Ok((
-        path.clone(),
-        Device::new("disk0", Role::Disk(path)).model(model),
-    ))
+    Ok((path.clone(), Device::disk(path).model(model)))
 }
 
 /// Repeats a command until its output contains `text`.
@@ -279,7 +276,7 @@ mod interop {
     fn installs(boot: Boot, model: Model) -> Result<()> {
         let scratch = Scratch::new()?;
         let (path, device) = disk(&scratch, model)?;
-        let card = Device::network("net0", Backend::User, HARDWARE_ADDRESS).model(Model::E1000E);
+        let card = Device::user_network().model(Model::E1000E);
         let pc = Shape::new(boot)
             .medium(Medium::UsbStorage)
             .virtio(card)

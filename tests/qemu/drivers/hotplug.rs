@@ -196,7 +196,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
 /// All devices except the network card, which has its own tests.
 fn others(disk: &std::path::Path) -> Vec<Device> {
     vec![
-        Device::new("disk0", Role::Disk(disk.to_path_buf())),
+        Device::disk(disk),
         Device::new("gpu0", Role::Display),
         Device::new("keyboard0", Role::Keyboard),
         Device::new("console0", Role::Console),
@@ -271,7 +271,7 @@ fn files_are_there_again_when_their_disk_is_back() {
     let scratch = Scratch::new().unwrap();
     let image = scratch.path().join("disk.img");
     std::fs::write(&image, vec![0; 24 << 20]).unwrap();
-    let device = Device::new("disk0", Role::Disk(image));
+    let device = Device::disk(image);
     let shape = Shape::new(Boot::Pvh).virtio(device.clone());
     let mut guest = Guest::boot_plain(&shape).unwrap();
     guest.format_disk().unwrap();

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::serve_once::serve_once_at;
 
 const MESH_PORT: u16 = 8000;
@@ -84,7 +84,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
 fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(512 << 20)?;
-    let disk = Device::new("disk0", Role::Disk(image));
+    let disk = Device::disk(image);
     let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
     guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;

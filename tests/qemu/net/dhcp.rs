@@ -10,7 +10,7 @@ use rayos_tests::lab::dhcp_server::{DhcpServer, FIRST, LAST};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{HOST, Lab};
 use rayos_tests::poll;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape};
 
 /// Longer than the one-minute retransmission interval of a renewal.
@@ -90,7 +90,7 @@ fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32) -> DhcpServer {
 
 #[test]
 fn qemu_s_own_server_gives_a_lease() {
-    let network = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
+    let network = Device::user_network();
     let shape = Shape::new(Boot::Pvh).virtio(network);
     let mut guest = Guest::boot_plain(&shape).unwrap();
     assert_eq!(

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, shell};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 #[test]
 fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
-    let mut guest = Guest::boot(&lab.shape().virtio(Device::new("disk0", Role::Disk(image))))?;
+    let mut guest = Guest::boot(&lab.shape().virtio(Device::disk(image)))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;
     guest.ask("mesh register localhost 127.0.0.1:80")?;

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::deadline::Deadline;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Platform, Shape};
 use xtask::workspace::Scratch;
 
@@ -16,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 const BOOTS: u64 = 3;
 
 fn disk(image: &Path) -> Device {
-    Device::new("disk0", Role::Disk(image.to_path_buf()))
+    Device::disk(image)
 }
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {

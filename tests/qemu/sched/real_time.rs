@@ -9,7 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
@@ -210,7 +210,7 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
     let scratch = Scratch::new()?;
     let image = scratch.path().join("disk.img");
     std::fs::File::create(&image)?.set_len(256 << 20)?;
-    let mut guest = Guest::boot_plain(&shape(1).virtio(Device::new("disk0", Role::Disk(image))))?;
+    let mut guest = Guest::boot_plain(&shape(1).virtio(Device::disk(image)))?;
     ensure!(guest.ask("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
     guest.ask("rt create reader --tenant 1 --budget 1ms")?;
     for (tenant, is_real_time) in [(2, false), (1, true)] {

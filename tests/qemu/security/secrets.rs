@@ -12,7 +12,7 @@ use rayos_tests::poll;
 use rayos_tests::report;
 use rayos_tests::tpm::set_owner_password;
 use xtask::deadline::Deadline;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
 use xtask::session::Session;
 use xtask::workspace::Scratch;
@@ -51,7 +51,7 @@ fn shape(state: &Scratch, shell: &str) -> Shape {
     let [token, owner] = SECRETS;
     Shape::new(Boot::Pvh)
         .tpm(TpmInterface::Tis, state.path())
-        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
+        .virtio(Device::user_network())
         .setting(&format!(
             "token={token} tpm-owner={owner} api=open debug=1 panic=halt"
         ))

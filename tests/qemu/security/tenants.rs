@@ -10,7 +10,7 @@ use rayos_tests::lab::dhcp_server::DhcpServer;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use serde_json::Value;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
@@ -229,7 +229,7 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
 fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
     let path = scratch.path().join("disk.img");
     std::fs::File::create(&path)?.set_len(DISK_BYTES)?;
-    let disk = Device::new("disk0", Role::Disk(path));
+    let disk = Device::disk(path);
     let shape = Shape::new(Boot::Pvh).cores(1).display(Display::Absent);
     Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
 }

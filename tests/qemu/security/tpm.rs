@@ -12,7 +12,7 @@ use rayos_tests::{form, poll};
 use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::kernel;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
 use xtask::session::Session;
 use xtask::workspace::Scratch;
@@ -216,7 +216,7 @@ fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String
 
 #[test]
 fn without_a_tpm_every_interface_reports_not_attested() {
-    let network = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
+    let network = Device::user_network();
     let shape = Shape::new(Boot::Pvh).virtio(network).setting("api=open");
     let mut session = Session::boot(&shape).unwrap();
     let table = session.run("tpm status").unwrap().output;

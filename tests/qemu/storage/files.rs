@@ -9,7 +9,7 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::prng::Prng;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::serve_once::serve_once;
 use xtask::workspace::Scratch;
@@ -29,8 +29,8 @@ fn boot(image: &Path) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
         .cores(1)
         .display(Display::Absent)
-        .virtio(Device::new("disk0", Role::Disk(image.to_path_buf())))
-        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS));
+        .virtio(Device::disk(image))
+        .virtio(Device::user_network());
     Guest::boot_plain(&shape)
 }
 

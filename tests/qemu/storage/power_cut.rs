@@ -14,7 +14,7 @@ use rayos_tests::cut_state::read;
 use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::session::Failure;
@@ -163,7 +163,7 @@ fn run_cuts(
     fs::File::create(&image)?.set_len(MEBIBYTES << 20)?;
     let disk = Device {
         model,
-        ..Device::new("disk0", Role::Disk(image.clone()))
+        ..Device::disk(image.clone())
     };
     prepare(&disk)?;
     let mut prng = Prng::new(seed);

@@ -98,7 +98,7 @@ impl TreeCopy {
 
     /// Runs cargo in the copy, reusing built dependencies without overwriting the real tree's binaries.
     fn cargo(&self, arguments: &[&str], variables: &[(&str, &str)]) {
-        let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let mut command = workspace::cargo();
         command
             .current_dir(&self.root)
             .args(["--offline", "--locked", "--quiet"])
@@ -112,14 +112,7 @@ impl TreeCopy {
             .env("CARGO_BUILD_BUILD_DIR", workspace::target())
             .env_remove("RAYOS_REWRITE")
             .envs(variables.iter().copied());
-        let output = process::output(&mut command, Deadline::after(BUILD_WITHIN)).unwrap();
-        assert!(
-            output.success,
-            "cargo {} in the copy:\n{}\n{}",
-            arguments.join(" "),
-            output.stdout,
-            output.stderr
-        );
+        process::checked_output(&mut command, BUILD_WITHIN).unwrap();
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::compile;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Display, Shape};
 use xtask::serve_once::serve_once_at;
 use xtask::workspace::Scratch;
@@ -69,7 +69,7 @@ impl Node {
             .display(Display::Absent)
             .memory_mib(512)
             .setting(&format!("token={TOKEN}"))
-            .virtio(Device::new("disk0", Role::Disk(disk)));
+            .virtio(Device::disk(disk));
         let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
         guest.format_disk()?;

@@ -14,7 +14,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, CommandOutput};
@@ -112,14 +112,10 @@ impl Lab {
 
     /// Like `tool`, but returns an error if the tool fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-        let output = self.tool(program, arguments)?;
-        ensure!(
-            output.success,
-            "{program} {arguments:?} fails: {}{}",
-            output.stdout,
-            output.stderr
-        );
-        Ok(output.stdout)
+        process::checked_output(
+            self.namespace.command(program)?.args(arguments),
+            TOOL_WITHIN,
+        )
     }
 
     /// Runs `work` in the namespace; sockets that it creates stay there.

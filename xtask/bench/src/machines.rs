@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use xtask::guest::{self, DISK_BYTES, System};
 use xtask::kernel::Build;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::workspace::Scratch;
 use xtask::{linux, process, qemu};
 
@@ -113,7 +113,7 @@ impl Host {
         guest::make(System::Debian, &root)?;
         let shape = shape(&namespace)
             .memory_mib(768)
-            .virtio(Device::new("disk0", Role::Disk(image.clone())));
+            .virtio(Device::disk(image.clone()));
         let mut machine = if is_rayos {
             let commands = [
                 "storage create data block 128M",
@@ -123,7 +123,7 @@ impl Host {
                 "scalability rule add g limit network-in none",
                 "scalability rule add g limit network-out none",
             ];
-            guest::make_disk((&image, DISK_BYTES), &root, Build::Release, &commands)?;
+            guest::make_disk(&image, DISK_BYTES, &root, Build::Release, &commands)?;
             let mut machine = Guest::boot_rayos(shape)?;
             machine.run_rayos("ls", TIMEOUT)?;
             machine

@@ -6,11 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use xtask::deadline::Deadline;
+use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::workspace::{self, Scratch};
 
 use super::comparison::Bench;
@@ -181,7 +180,7 @@ fn boot_rayos() -> anyhow::Result<Proxy> {
     let shape = shape(&namespace)
         .memory_mib(MEMORY_MIB)
         .setting(&format!("ip={GUEST}/{PREFIX}"))
-        .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())));
+        .virtio(Device::disk(image.path()));
     let backend = Backend::start(&namespace)?;
     let mut guest = Guest::boot_rayos(shape)?;
     guest.lay_out()?;
@@ -223,9 +222,7 @@ fn certificate() -> anyhow::Result<String> {
     openssl.args(
         "req -x509 -noenc -subj /CN=linux -newkey ec -pkeyopt group:P-256 -keyout -".split(' '),
     );
-    let output = process::output(&mut openssl, Deadline::after(COMMAND_TIMEOUT))?;
-    ensure!(output.success, "openssl: {}", output.stderr);
-    Ok(output.stdout)
+    process::checked_output(&mut openssl, COMMAND_TIMEOUT)
 }
 
 impl Proxy {

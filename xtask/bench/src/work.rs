@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use xtask::kernel::{self, Build};
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::shape_options::COUNT_INSTRUCTIONS;
 use xtask::workspace;
 
@@ -207,7 +207,7 @@ impl Machine {
         let image = Image::make(&workspace::cache().join("bench-disks"), &name, mib)?;
         let shape = shape(&namespace)
             .setting(&format!("ip={GUEST}/{PREFIX} {offers} {settings}"))
-            .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())))
+            .virtio(Device::disk(image.path()))
             .device(&COUNT_INSTRUCTIONS);
         let mut guest = Guest::boot_kernel(shape, kernel)?;
         match kind {

@@ -12,8 +12,8 @@ use super::finding::Finding;
 use super::source::Tree;
 use xtask::deadline::Deadline;
 use xtask::outcome::Unusable;
-use xtask::progress;
 use xtask::toolchain::{self, Search};
+use xtask::{progress, workspace};
 
 pub const NAME: &str = "clippy";
 
@@ -36,7 +36,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
 
 /// Everything that runs on the host: the kernel's library as well, xtask, the simulator, all tests.
 fn host(root: &Path) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or("cargo".into()));
+    let mut cargo = workspace::cargo();
     cargo
         .current_dir(root)
         .args(["clippy", "--workspace", "--all-targets"]);

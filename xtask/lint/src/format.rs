@@ -1,7 +1,6 @@
 //! Rule `format`: the source is as rustfmt writes it.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,7 +8,7 @@ use anyhow::{Context, bail};
 use super::finding::Finding;
 use super::source::Tree;
 use xtask::deadline::Deadline;
-use xtask::process;
+use xtask::{process, workspace};
 
 pub const NAME: &str = "format";
 
@@ -28,7 +27,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
 }
 
 fn check_workspace(root: &Path, manifest: &str) -> anyhow::Result<Vec<Finding>> {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or("cargo".into()));
+    let mut cargo = workspace::cargo();
     cargo
         .current_dir(root)
         .args(["fmt", "--all", "--check", "--manifest-path", manifest]);

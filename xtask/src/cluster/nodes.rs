@@ -65,6 +65,15 @@ impl Plan {
         }
     }
 
+    /// A cluster that all its nodes found together; `settings` apply to each.
+    pub fn of_founders(nodes: u8, settings: &str) -> Plan {
+        let mut plan = Plan::new(nodes);
+        plan.machine = plan
+            .machine
+            .setting(format!("founders={nodes} {settings}").trim_end());
+        plan
+    }
+
     /// Adds settings to the command line of one node.
     pub fn setting(mut self, node: u8, setting: &str) -> Plan {
         self.own_settings.push((node, setting.to_string()));
@@ -82,7 +91,7 @@ impl Plan {
             .clone()
             .virtio(Device::network("net0", Backend::User, &address(0)))
             .virtio(Device::network("net1", lan, &address(1)))
-            .virtio(Device::new("disk0", Role::Disk(disk.image.clone())))
+            .virtio(Device::disk(disk.image.clone()))
             .virtio(Device::new("entropy0", Role::Entropy))
             .setting(&format!("node={node}"));
         shape.held.push(disk.lock);
@@ -249,6 +258,12 @@ impl Cluster {
     pub fn cut(&self, from: u8, to: u8) -> anyhow::Result<()> {
         self.switch.cut(self.index(from)?, self.index(to)?);
         Ok(())
+    }
+
+    /// Blocks all traffic between a node and the others.
+    pub fn isolate(&self, node: u8) -> anyhow::Result<()> {
+        let mut others = self.numbers().filter(|other| *other != node);
+        others.try_for_each(|other| self.cut(node, other).and(self.cut(other, node)))
     }
 
     fn node(&mut self, number: u8) -> anyhow::Result<&mut Node> {

@@ -74,6 +74,16 @@ impl Device {
         )
     }
 
+    /// A machine's first disk.
+    pub fn disk(image: impl Into<PathBuf>) -> Self {
+        Device::new("disk0", Role::Disk(image.into()))
+    }
+
+    /// A machine's first card, on QEMU's user network.
+    pub fn user_network() -> Self {
+        Device::network("net0", Backend::User, HARDWARE_ADDRESS)
+    }
+
     pub fn model(mut self, model: Model) -> Self {
         self.model = Some(model);
         self

@@ -135,7 +135,8 @@ fn with_guest(mut options: ShapeOptions, directory: &Path) -> anyhow::Result<Sha
     ];
     let disk = persistent_disk::take(&workspace::cache().join("guest-disks"))?;
     guest::make_disk(
-        (&disk.image, guest::DISK_BYTES),
+        &disk.image,
+        guest::DISK_BYTES,
         directory,
         options.shape().build,
         &commands,

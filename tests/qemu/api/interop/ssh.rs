@@ -9,9 +9,8 @@ use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, shell};
 use rayos_tests::{form, poll};
-use xtask::deadline::Deadline;
 use xtask::process;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
@@ -42,7 +41,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         .shape()
         .memory_mib(64)
         .setting(&format!("ssh-key={}", key.trim()));
-    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
+    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;
     let status = guest.ask("ssh")?;
@@ -72,15 +71,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         pip.args(
             "-m pip install --quiet --no-compile ansible-core ssh-audit==3.9.0 --target".split(' '),
         );
-        let output = process::output(
-            pip.arg(files.join("tools")),
-            Deadline::after(INSTALLED_WITHIN),
-        )?;
-        ensure!(
-            output.success,
-            "cannot install Ansible and ssh-audit: {}",
-            output.stderr
-        );
+        process::checked_output(pip.arg(files.join("tools")), INSTALLED_WITHIN)?;
         ["outside", "speed"].into_iter().try_for_each(run)?;
     } else {
         form::record_skipped(

@@ -10,7 +10,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const PROGRAMS: &str = "clients/mesh";
 /// The interpreter that has the distribution's packages.
@@ -98,7 +98,7 @@ fn large_text() -> String {
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
-    let disk = Device::new("disk0", Role::Disk(image));
+    let disk = Device::disk(image);
     let shape = lab.shape().setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot(&shape.memory_mib(256).virtio(disk))?;
     guest.expect_reachable(lab, IpAddr::V4(GUEST))?;

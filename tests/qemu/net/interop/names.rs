@@ -9,7 +9,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::poll;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(120);
 const KEY: &str = "2b7e151628aed2a6abf7158809cf4f3c";
@@ -54,7 +54,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
     )?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
-    let mut shape = lab.shape().virtio(Device::new("disk0", Role::Disk(image)));
+    let mut shape = lab.shape().virtio(Device::disk(image));
     for setting in format!("ntp={HOST} ntp-key=7:{KEY} dns={HOST} dns-tls=dns.test").split(' ') {
         shape = shape.setting(setting);
     }

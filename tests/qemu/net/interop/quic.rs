@@ -11,7 +11,7 @@ use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX, shell};
 use rayos_tests::poll;
 use xtask::examples;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const AIOQUIC: &str = "aioquic==1.9.3";
 const WITHIN: Duration = Duration::from_secs(180);
@@ -75,7 +75,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         .shape()
         .memory_mib(256)
         .setting("token=correct-horse-battery");
-    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
+    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;
     instance.expect("listening", WITHIN)?;

@@ -11,7 +11,7 @@ use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::{form, poll};
 use xtask::deadline::Deadline;
 use xtask::process;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         .shape()
         .memory_mib(64)
         .setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
+    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.format_disk()?;
     server.expect("listening", WITHIN)?;

@@ -16,7 +16,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::guest::{self, DISK_BYTES, System};
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::devices::{Backend, Device, Role};
 use xtask::qemu::{Boot, Display, Qmp, Shape};
 use xtask::workspace::Scratch;
 
@@ -48,7 +48,7 @@ fn shape() -> Shape {
     Shape::new(Boot::Pvh)
         .display(Display::Absent)
         .memory_mib(512)
-        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
+        .virtio(Device::user_network())
 }
 
 fn with_screen(shape: Shape) -> Shape {
@@ -66,8 +66,8 @@ impl Node {
         let scratch = Scratch::new()?;
         let image = scratch.path().join("disk.img");
         guest::make(system, scratch.path())?;
-        guest::make_disk((&image, bytes), scratch.path(), shape.build, &[])?;
-        let shape = shape.virtio(Device::new("disk0", Role::Disk(image)));
+        guest::make_disk(&image, bytes, scratch.path(), shape.build, &[])?;
+        let shape = shape.virtio(Device::disk(image));
         let mut shell = Guest::boot_plain(&shape)?;
         shell.expect_files()?;
         Ok(Self {

@@ -10,7 +10,7 @@ use rayos_tests::lab::containers::{Node, compiled};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
 use xtask::compile;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
@@ -53,8 +53,8 @@ fn run() -> anyhow::Result<()> {
     let shape = Shape::new(Boot::Pvh)
         .display(Display::Absent)
         .setting(&format!("native={}", digests.join(",")))
-        .virtio(Device::new("disk0", Role::Disk(image)))
-        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS));
+        .virtio(Device::disk(image))
+        .virtio(Device::user_network());
     let mut guest = Guest::boot_plain(&shape)?;
     guest.format_disk()?;
     for (name, code) in &codes {

@@ -13,7 +13,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use serde_json::{Value, json};
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -266,7 +266,7 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     let disk = path(&lab, "disk.img");
     File::create(&disk)?.set_len(64 << 20)?;
     let shape = lab.shape().setting("token=correct-horse");
-    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(disk.into()))))?;
+    let mut guest = Guest::boot(&shape.virtio(Device::disk(disk)))?;
     guest.format_disk()?;
     log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;

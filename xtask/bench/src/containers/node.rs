@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use xtask::examples::run_checked;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::{compile, workspace};
 
 use super::programs;
@@ -68,7 +68,7 @@ impl Node {
             .memory_mib(memory_mib)
             .setting(&format!("ip={GUEST}/{PREFIX} {token} {settings}"))
             .setting(&compile::trust_all(&codes))
-            .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())));
+            .virtio(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(shape)?;
         guest.lay_out()?;
         for ((name, _), code) in modules.iter().zip(&codes) {

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace;
@@ -105,5 +105,5 @@ fn shape(image: &Path) -> Shape {
     Shape::new(Boot::Pvh)
         .cores(1)
         .memory_mib(MEMORY_MIB)
-        .virtio(Device::new("disk0", Role::Disk(image.to_path_buf())))
+        .virtio(Device::disk(image))
 }

@@ -1,7 +1,7 @@
 //! `bench allocators`: records the calls of a node's heap, and has `crates/allocators` replay them.
 
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -53,7 +53,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         }
         save(&mut node.guest, trace)?;
     }
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = workspace::cargo();
     cargo
         .current_dir(workspace::root().join("crates/allocators"))
         .env("CARGO_TARGET_DIR", target);

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
-use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::process;
 use xtask::workspace::{self, Scratch};
@@ -106,12 +105,5 @@ fn compile_services(program: &Path) -> anyhow::Result<()> {
         ])
         .arg(program)
         .arg(source);
-    let output = process::output(&mut rustc, Deadline::after(RESPONSE_TIMEOUT))?;
-    if !output.success {
-        bail!(
-            "the guest's services do not compile: {}",
-            output.stderr.trim()
-        );
-    }
-    Ok(())
+    process::checked_output(&mut rustc, RESPONSE_TIMEOUT).map(drop)
 }

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
-use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::process;
 use xtask::workspace::Scratch;
@@ -84,13 +83,5 @@ pub fn format(image: &Path) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     // Discarding would leave holes in the image, which the guest would have to fill.
     command.args(["-q", "-F", "-E", "nodiscard"]).arg(image);
-    let output = process::output(&mut command, Deadline::after(FORMAT_TIMEOUT))?;
-    if !output.success {
-        bail!(
-            "cannot format {}: {}",
-            image.display(),
-            output.stderr.trim()
-        );
-    }
-    Ok(())
+    process::checked_output(&mut command, FORMAT_TIMEOUT).map(drop)
 }

@@ -8,7 +8,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use xtask::deadline::Deadline;
 use xtask::workspace::Scratch;
 use xtask::{doctor, linux, process};
 
@@ -34,8 +33,7 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
         std::os::unix::fs::chown(scratch.path(), Some(NOBODY), None)?;
         command.uid(NOBODY);
     }
-    let output = process::output(&mut command, Deadline::after(Duration::from_secs(60)))?;
-    ensure!(output.success, "initdb fails: {}", output.stderr);
+    process::checked_output(&mut command, Duration::from_secs(60))?;
     std::fs::write(data.join("pg_hba.conf"), "host all all all trust\n")?;
     // Clear the generated configuration: it names the host's time zone, which the guest lacks.
     std::fs::write(data.join("postgresql.conf"), "")?;

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use xtask::deadline::Deadline;
+use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
 use xtask::qemu::Shape;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::workspace;
 
 use super::linux_guest;
@@ -91,7 +90,7 @@ fn boot(
 ) -> anyhow::Result<Server> {
     let namespace = network()?;
     let image = Image::make(&workspace::cache().join("bench-disks"), name, DISK_MIB)?;
-    let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
+    let disk = Device::disk(image.path());
     let shape = shape(&namespace).memory_mib(MEMORY_MIB).virtio(disk);
     let mut guest = start(shape, image.path())?;
     namespace.within(|| writers::wait_until_served(Dialect::Redis, (GUEST, PORT).into()))??;
@@ -129,12 +128,9 @@ pub fn redis_benchmark(
         .args(["-t", &name.to_lowercase(), "-r", "5000", "--csv"])
         .args(["-P", &pipeline.to_string()])
         .args(["-n", &requests.to_string()]);
-    let output = process::output(&mut command, Deadline::after(LOAD_TIMEOUT))?;
-    if !output.success {
-        bail!("redis-benchmark fails: {}", output.stderr.trim());
-    }
-    parse(&output.stdout, name)
-        .with_context(|| format!("redis-benchmark measured nothing: {}", output.stdout.trim()))
+    let output = process::checked_output(&mut command, LOAD_TIMEOUT)?;
+    parse(&output, name)
+        .with_context(|| format!("redis-benchmark measured nothing: {}", output.trim()))
 }
 
 /// A line is `"SET","12345.67"`, then milliseconds: mean, min, P50, P95, P99 and max.

@@ -14,7 +14,7 @@ use xtask::examples::run_checked;
 use xtask::linux;
 use xtask::namespace::Namespace;
 use xtask::qemu::Shape;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::workspace::{self, Scratch};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
@@ -157,7 +157,7 @@ impl RealTimeGuest {
     fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
         let namespace = network()?;
         let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
-        let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
+        let disk = Device::disk(image.path());
         let mut guest = boot(shape(&namespace).virtio(disk))?;
         guest.pause()?;
         Ok(Rc::new(RefCell::new(Self {
