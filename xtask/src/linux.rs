@@ -138,7 +138,7 @@ pub struct Guest {
 
 impl Guest {
     pub fn prepare() -> anyhow::Result<Guest> {
-        Guest::with(|_| make_initramfs())
+        Guest::with(|version| make_initramfs("initramfs", version, &[], &[], INIT, |_| Ok(())))
     }
 
     /// Creates a guest whose initramfs is built by `make`, which receives the kernel version.
@@ -156,14 +156,28 @@ impl Guest {
     }
 }
 
-/// Packs busybox and the first process into an archive, uncompressed: the guest need not unpack it first.
-fn make_initramfs() -> anyhow::Result<PathBuf> {
+/// Packs busybox, host programs, kernel modules and the files that `fill` adds into an uncompressed archive.
+///
+/// `init` is the script of the first process; its line `MODULES` loads the modules.
+pub fn make_initramfs(
+    name: &str,
+    version: &str,
+    programs: &[&str],
+    modules: &[&str],
+    init: &str,
+    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<PathBuf> {
     let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
-    let bin = scratch.path().join("bin");
-    fs::create_dir(&bin)?;
-    fs::copy(BUSYBOX, bin.join("busybox")).context("cannot copy busybox")?;
-    write_program(&scratch.path().join("init"), INIT)?;
-    pack(scratch.path(), "initramfs")
+    let root = scratch.path();
+    copy_file(root, Path::new(BUSYBOX))?;
+    for program in programs {
+        copy_with_libraries(root, Path::new(program))?;
+    }
+    copy_modules(root, version, modules)?;
+    fill(root)?;
+    let init = init.replace("MODULES", &load_modules(modules));
+    write_program(&root.join("init"), &init)?;
+    pack(root, name)
 }
 
 /// Writes a script that can be run.

@@ -102,8 +102,5 @@ fn until(name: &str, shape: Shape, kernel: PathBuf, text: &'static str) -> Conte
             .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;
         Ok(Sample::time(started.elapsed(), command_line))
     };
-    Contender {
-        name: name.to_string(),
-        measure: Box::new(measure),
-    }
+    Contender::new(name, measure)
 }

@@ -1,11 +1,14 @@
 //! Runs a benchmark: two systems take turns, and their medians are compared.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
 use xtask::table::Table;
 
+use super::guest::Guest;
 use super::host::Host;
 use super::quantity::{RatioTarget, Unit};
 use super::statistics::Samples;
@@ -34,6 +37,34 @@ impl Sample {
 pub struct Contender {
     pub name: String,
     pub measure: Box<dyn FnMut() -> anyhow::Result<Sample>>,
+}
+
+impl Contender {
+    pub fn new(name: &str, measure: impl FnMut() -> anyhow::Result<Sample> + 'static) -> Self {
+        Contender {
+            name: name.to_string(),
+            measure: Box::new(measure),
+        }
+    }
+
+    /// A contender whose guest runs only while it is measured.
+    pub fn of_guest<T: AsMut<Guest> + 'static>(
+        name: &str,
+        system: &Rc<RefCell<T>>,
+        measure: impl Fn(&mut T) -> anyhow::Result<f64> + 'static,
+    ) -> Self {
+        let system = system.clone();
+        Contender::new(name, move || {
+            let system = &mut *system.borrow_mut();
+            system.as_mut().resume()?;
+            let value = measure(system);
+            system.as_mut().pause()?;
+            Ok(Sample {
+                value: value?,
+                command_line: system.as_mut().command_line().to_string(),
+            })
+        })
+    }
 }
 
 /// Our system and a peer, doing the same work under the same conditions.
@@ -147,9 +178,7 @@ impl Outcome {
     fn ratio(&self) -> f64 {
         self.ours.samples.median() / self.peer.samples.median()
     }
-}
 
-impl Outcome {
     fn as_json(&self) -> Value {
         let contender = |measured: &Measured| {
             let samples = &measured.samples;
@@ -260,8 +289,6 @@ impl Results {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::RefCell;
-    use std::rc::Rc;
 
     /// A contender that cycles through the given times and records each run.
     fn contender(name: &str, milliseconds: &[u64], turns: &Rc<RefCell<Vec<String>>>) -> Contender {
@@ -275,10 +302,7 @@ mod tests {
             let time = Duration::from_millis(milliseconds[(index - 1) % milliseconds.len()]);
             Ok(Sample::time(time, format!("run {noted}")))
         };
-        Contender {
-            name,
-            measure: Box::new(measure),
-        }
+        Contender::new(&name, measure)
     }
 
     fn bench(turns: &Rc<RefCell<Vec<String>>>) -> Bench {

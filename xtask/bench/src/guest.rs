@@ -44,9 +44,7 @@ impl Guest {
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut session = Session::over(Line::to_machine(machine)?);
-        session
-            .wait_until_ready(BOOT_TIMEOUT)
-            .map_err(|failure| anyhow!("{failure}"))?;
+        session.wait_until_ready(BOOT_TIMEOUT)?;
         Ok(Guest {
             console: Console::RayOs(session),
             command_line,
@@ -102,9 +100,7 @@ impl Guest {
         let Console::RayOs(session) = &mut self.console else {
             bail!("the guest is no RayOS");
         };
-        let answer = session
-            .run_within(line, timeout)
-            .map_err(|failure| anyhow!("{failure}"))?;
+        let answer = session.run_within(line, timeout)?;
         let document: Value = serde_json::from_str(&answer.output)?;
         match document["error"].as_str() {
             Some(error) => bail!("{line}: {error}"),
@@ -122,10 +118,8 @@ impl Guest {
         let Console::Linux(terminal) = &mut self.console else {
             bail!("the guest is no Linux");
         };
-        terminal
-            .send(format!("{line}\n").as_bytes(), COMMAND_TIMEOUT)
-            .and_then(|()| terminal.expect(end, timeout))
-            .map_err(|failure| anyhow!("{failure}"))
+        terminal.send(format!("{line}\n").as_bytes(), COMMAND_TIMEOUT)?;
+        Ok(terminal.expect(end, timeout)?)
     }
 
     /// Partitions RayOS's blank disk.

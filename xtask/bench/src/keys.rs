@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Shape};
@@ -40,10 +40,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let consoles = Rc::new(RefCell::new(Consoles::boot()?));
     let contender = |name: &str, is_busy: bool, column: &'static str| {
         let consoles = consoles.clone();
-        Contender {
-            name: name.to_string(),
-            measure: Box::new(move || consoles.borrow_mut().measure(is_busy, column)),
-        }
+        Contender::new(name, move || consoles.borrow_mut().measure(is_busy, column))
     };
     let values = [("P50", "p50_ns"), ("P99", "p99_ns")];
     let comparisons = values.map(|(name, column)| Comparison {
@@ -68,9 +65,8 @@ impl Consoles {
         let shape = Shape::new(Boot::Pvh)
             .cores(2)
             .virtio(Device::new("console0", Role::Console));
-        let failed = |failure| anyhow!("{failure}");
-        let mut serial = Terminal::boot(&shape, BOOT_TIMEOUT).map_err(failed)?;
-        serial.expect(PROMPT, BOOT_TIMEOUT).map_err(failed)?;
+        let mut serial = Terminal::boot(&shape, BOOT_TIMEOUT)?;
+        serial.expect(PROMPT, BOOT_TIMEOUT)?;
         let machine = serial.machine().context("there is no machine")?;
         let command_line = machine.command_line().to_string();
         let console = UnixStream::connect(machine.scratch().join("console0"))?;
@@ -106,19 +102,16 @@ impl Consoles {
 
     /// Types each key as soon as the previous one is echoed.
     fn type_keys(&mut self) -> anyhow::Result<()> {
-        let failed = |failure| anyhow!("{failure}");
         for key in KEYS_TYPED.chars().cycle().take(KEYS) {
             let key = key.to_string();
             self.serial
                 .send(key.as_bytes(), RESPONSE_TIMEOUT)
-                .and_then(|()| self.serial.expect(&key, RESPONSE_TIMEOUT))
-                .map_err(failed)?;
+                .and_then(|()| self.serial.expect(&key, RESPONSE_TIMEOUT))?;
             if KEYS_TYPED.ends_with(&key) {
                 // Discard the typed line with Ctrl-C.
                 self.serial
                     .send(b"\x03", RESPONSE_TIMEOUT)
-                    .and_then(|()| self.serial.expect(PROMPT, RESPONSE_TIMEOUT))
-                    .map_err(failed)?;
+                    .and_then(|()| self.serial.expect(PROMPT, RESPONSE_TIMEOUT))?;
             }
         }
         Ok(())

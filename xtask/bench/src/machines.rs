@@ -84,9 +84,8 @@ pub fn bench() -> anyhow::Result<Bench> {
         ),
     ];
     let comparisons = loads.map(|(conditions, load, (unit, promise))| {
-        let contender = |name: &str, host: Rc<RefCell<Host>>| Contender {
-            name: name.into(),
-            measure: Box::new(move || host.borrow_mut().measure(load)),
+        let contender = |name: &str, host: Rc<RefCell<Host>>| {
+            Contender::new(name, move || host.borrow_mut().measure(load))
         };
         Comparison {
             conditions: conditions.into(),

@@ -9,16 +9,16 @@ use std::time::Duration;
 use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
-use xtask::qemu::devices::Device;
-use xtask::workspace::{self, Scratch};
+use xtask::qemu::Shape;
+use xtask::workspace::Scratch;
 
 use super::comparison::Bench;
 use super::disk::image::Image;
 use super::guest::Guest;
-use super::net::guest::{GUEST, HOST, PREFIX, network, shape};
+use super::net::guest::{GUEST, HOST, PREFIX, TapGuest};
 use super::net::linux_guest::{self, MARKER, NGINX};
 use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
-use super::quantity::{RatioTarget, Unit};
+use super::quantity::RatioTarget;
 use super::runs::{Metric, NO_WORSE, NamedSystem, Report, SystemUnderTest, compare};
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
@@ -34,12 +34,7 @@ const REQUESTS_OF_NGINX: u16 = 8001;
 const TLS: u16 = 8443;
 const TLS_OF_NGINX: u16 = 8444;
 
-const CONNECTION_RATE: &[Metric] = &[Metric {
-    name: "rate",
-    unit: Unit::PerSecond("connections"),
-    promise: RatioTarget::AtLeast(1.0),
-    of: |report| report.per_second,
-}];
+const CONNECTION_RATE: &[Metric] = &[Metric::rate("connections", RatioTarget::AtLeast(1.0))];
 
 /// Configuration of the backend server on the host.
 const BACKEND_CONF: &str = "worker_processes 1;
@@ -115,10 +110,8 @@ enum Load {
 
 /// A guest between the client and the server, which are both on its network.
 struct Proxy {
-    guest: Guest,
-    namespace: Namespace,
-    _backend: Backend,
-    _image: Option<Image>,
+    tap: TapGuest,
+    _backend: Option<Backend>,
 }
 
 /// The proxy's backend server.
@@ -129,7 +122,9 @@ struct Backend {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let share = |proxy| Rc::new(RefCell::new(proxy));
-    let (rayos, linux) = (share(boot_rayos()?), share(boot_linux()?));
+    let image = Image::in_cache("mesh.img", DISK_MIB)?;
+    let rayos = share(Proxy::boot(Some(image), boot_rayos)?);
+    let linux = share(Proxy::boot(None, boot_linux)?);
     let tcp = [("HAProxy", CONNECTIONS)];
     let http = [("HAProxy", REQUESTS), ("nginx", REQUESTS_OF_NGINX)];
     let https = [("HAProxy", TLS), ("nginx", TLS_OF_NGINX)];
@@ -170,19 +165,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-fn boot_rayos() -> anyhow::Result<Proxy> {
-    let namespace = network()?;
-    let image = Image::make(
-        &workspace::cache().join("bench-disks"),
-        "mesh.img",
-        DISK_MIB,
-    )?;
-    let shape = shape(&namespace)
-        .memory_mib(MEMORY_MIB)
-        .setting(&format!("ip={GUEST}/{PREFIX}"))
-        .virtio(Device::disk(image.path()));
-    let backend = Backend::start(&namespace)?;
-    let mut guest = Guest::boot_rayos(shape)?;
+fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
+    let mut guest = Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX}")))?;
     guest.lay_out()?;
     for line in [
         &format!("lb create proxy {CONNECTIONS}"),
@@ -193,11 +177,10 @@ fn boot_rayos() -> anyhow::Result<Proxy> {
     ] {
         guest.run_rayos(line, COMMAND_TIMEOUT)?;
     }
-    Proxy::new(guest, namespace, backend, Some(image))
+    Ok(guest)
 }
 
-fn boot_linux() -> anyhow::Result<Proxy> {
-    let namespace = network()?;
+fn boot_linux(shape: Shape) -> anyhow::Result<Guest> {
     let linux = linux_guest::with_servers("proxies", &[HAPROXY, NGINX], SERVERS, |root| {
         let host = HOST.to_string();
         fs::write(
@@ -208,12 +191,8 @@ fn boot_linux() -> anyhow::Result<Proxy> {
         fs::write(root.join("tls.pem"), certificate()?)?;
         Ok(())
     })?;
-    let shape = shape(&namespace)
-        .memory_mib(MEMORY_MIB)
-        .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
-    let backend = Backend::start(&namespace)?;
-    let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
-    Proxy::new(guest, namespace, backend, None)
+    let shape = shape.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
+    Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)
 }
 
 /// A certificate and its key, of the kind that a node issues itself.
@@ -226,19 +205,17 @@ fn certificate() -> anyhow::Result<String> {
 }
 
 impl Proxy {
-    fn new(
-        mut guest: Guest,
-        namespace: Namespace,
-        backend: Backend,
+    /// Starts the backend first, so that the guest's health checks find it.
+    fn boot(
         image: Option<Image>,
-    ) -> anyhow::Result<Proxy> {
-        guest.pause()?;
-        Ok(Proxy {
-            guest,
-            namespace,
-            _backend: backend,
-            _image: image,
-        })
+        boot: fn(Shape) -> anyhow::Result<Guest>,
+    ) -> anyhow::Result<Self> {
+        let mut _backend = None;
+        let tap = TapGuest::boot(image, |shape, namespace| {
+            _backend = Some(Backend::start(namespace)?);
+            boot(shape.memory_mib(MEMORY_MIB))
+        })?;
+        Ok(Proxy { tap, _backend })
     }
 }
 
@@ -262,23 +239,23 @@ impl Backend {
 
 impl SystemUnderTest<Scenario> for Proxy {
     fn measure(&mut self, scenario: &Scenario) -> anyhow::Result<Report> {
-        let port = match self.guest.is_rayos() {
+        let port = match self.tap.guest.is_rayos() {
             true => scenario.rayos,
             false => scenario.linux,
         };
-        self.guest.resume()?;
+        self.tap.guest.resume()?;
         let https = format!("https://{GUEST}:{port}/");
         let report = match scenario.load {
-            Load::Requests => measure_http(&self.namespace, GUEST, port),
-            Load::TlsRequests => measure_url(&self.namespace, &https),
-            Load::Handshakes => measure_handshakes(&self.namespace, &https),
+            Load::Requests => measure_http(&self.tap.namespace, GUEST, port),
+            Load::TlsRequests => measure_url(&self.tap.namespace, &https),
+            Load::Handshakes => measure_handshakes(&self.tap.namespace, &https),
         };
-        self.guest.pause()?;
+        self.tap.guest.pause()?;
         report
     }
 
     fn command_line(&self) -> String {
-        self.guest.command_line().to_string()
+        self.tap.guest.command_line().to_string()
     }
 }
 

@@ -33,26 +33,35 @@ pub struct Metric {
     pub of: fn(&Report) -> f64,
 }
 
+impl Metric {
+    pub const fn rate(of_what: &'static str, promise: RatioTarget) -> Metric {
+        Metric {
+            name: "rate",
+            unit: Unit::PerSecond(of_what),
+            promise,
+            of: |report| report.per_second,
+        }
+    }
+
+    pub const fn latency(
+        name: &'static str,
+        of: fn(&Report) -> f64,
+        promise: RatioTarget,
+    ) -> Metric {
+        Metric {
+            name,
+            unit: Unit::Time,
+            promise,
+            of,
+        }
+    }
+}
+
 /// Throughput and latency at least as good as the peer's.
 pub const NO_WORSE: &[Metric] = &[
-    Metric {
-        name: "rate",
-        unit: Unit::PerSecond("requests"),
-        promise: RatioTarget::AtLeast(1.0),
-        of: |report| report.per_second,
-    },
-    Metric {
-        name: "P50",
-        unit: Unit::Time,
-        promise: RatioTarget::AtMost(1.0),
-        of: |report| report.p50,
-    },
-    Metric {
-        name: "P99",
-        unit: Unit::Time,
-        promise: RatioTarget::AtMost(1.0),
-        of: |report| report.p99,
-    },
+    Metric::rate("requests", RatioTarget::AtLeast(1.0)),
+    Metric::latency("P50", |it| it.p50, RatioTarget::AtMost(1.0)),
+    Metric::latency("P99", |it| it.p99, RatioTarget::AtMost(1.0)),
 ];
 
 /// Compares several metrics of the same runs: the first comparison measures, and the others reuse its report.
@@ -104,10 +113,7 @@ impl<L: Copy + 'static> Runs<L> {
                 command_line: server.command_line(),
             })
         };
-        Contender {
-            name,
-            measure: Box::new(measure),
-        }
+        Contender::new(&name, measure)
     }
 }
 

@@ -11,16 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::kernel::{self, Build};
-use xtask::namespace::Namespace;
-use xtask::qemu::devices::Device;
 use xtask::shape_options::COUNT_INSTRUCTIONS;
-use xtask::workspace;
 
-use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::disk::load::{self as disk_load, SECONDS};
 use super::guest::{Guest, cell, table};
-use super::net::guest::{GUEST, PREFIX, network, shape};
+use super::net::guest::{GUEST, PREFIX, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP};
 use super::quantity::{RatioTarget, Unit};
 use super::raft::single;
@@ -50,7 +47,7 @@ struct Load {
     unit: &'static str,
     promise: RatioTarget,
     /// Runs the load and returns the number of units done.
-    run: fn(&mut Machine) -> anyhow::Result<f64>,
+    run: fn(&mut TapGuest) -> anyhow::Result<f64>,
 }
 
 const LOADS: &[Load] = &[
@@ -120,7 +117,7 @@ const LOADS: &[Load] = &[
 
 const fn store_load(
     conditions: &'static str,
-    run: fn(&mut Machine) -> anyhow::Result<f64>,
+    run: fn(&mut TapGuest) -> anyhow::Result<f64>,
 ) -> Load {
     Load {
         on: Kind::Store,
@@ -129,13 +126,6 @@ const fn store_load(
         promise: NO_MORE,
         run,
     }
-}
-
-/// A guest with its network and its disk, which outlive it.
-struct Machine {
-    guest: Guest,
-    namespace: Namespace,
-    _image: Image,
 }
 
 /// `against` is another executable, or settings for this one.
@@ -155,8 +145,8 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
     ];
     for kind in [Kind::Plain, Kind::Store] {
         let share = |machine| Rc::new(RefCell::new(machine));
-        let ours = share(Machine::boot(kind, &kernel, "", "ours")?);
-        let peer = share(Machine::boot(kind, &other, settings, "peer")?);
+        let ours = share(boot(kind, &kernel, "", "ours")?);
+        let peer = share(boot(kind, &other, settings, "peer")?);
         if kind == Kind::Store && !peer.borrow_mut().has_store()? {
             notes.push("The other kernel has no store.".to_string());
             continue;
@@ -177,37 +167,23 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
     })
 }
 
-fn contender(name: &str, machine: &Rc<RefCell<Machine>>, load: &'static Load) -> Contender {
-    let machine = machine.clone();
-    Contender {
-        name: name.to_string(),
-        measure: Box::new(move || {
-            let mut machine = machine.borrow_mut();
-            machine.guest.resume()?;
-            let before = machine.instructions()?;
-            let count = (load.run)(&mut machine)?;
-            let after = machine.instructions()?;
-            machine.guest.pause()?;
-            Ok(Sample {
-                value: (after - before) / count,
-                command_line: machine.guest.command_line().to_string(),
-            })
-        }),
-    }
+fn contender(name: &str, machine: &Rc<RefCell<TapGuest>>, load: &'static Load) -> Contender {
+    Contender::of_guest(name, machine, |machine| {
+        let before = machine.instructions()?;
+        let count = (load.run)(machine)?;
+        Ok((machine.instructions()? - before) / count)
+    })
 }
 
-impl Machine {
-    fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<Machine> {
-        let namespace = network()?;
-        let (offers, mib) = match kind {
-            Kind::Plain => ("services=discard,echo,chargen", DISK_MIB),
-            Kind::Store => ("store=open", STORE_DISK_MIB),
-        };
-        let name = format!("work-{name}-{mib}.img");
-        let image = Image::make(&workspace::cache().join("bench-disks"), &name, mib)?;
-        let shape = shape(&namespace)
+fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<TapGuest> {
+    let (offers, mib) = match kind {
+        Kind::Plain => ("services=discard,echo,chargen", DISK_MIB),
+        Kind::Store => ("store=open", STORE_DISK_MIB),
+    };
+    let name = format!("work-{name}-{mib}.img");
+    TapGuest::boot(Some(Image::in_cache(&name, mib)?), |shape, _| {
+        let shape = shape
             .setting(&format!("ip={GUEST}/{PREFIX} {offers} {settings}"))
-            .virtio(Device::disk(image.path()))
             .device(&COUNT_INSTRUCTIONS);
         let mut guest = Guest::boot_kernel(shape, kernel)?;
         match kind {
@@ -215,14 +191,11 @@ impl Machine {
             Kind::Store => guest.lay_out()?,
         }
         wait_until_measured(&mut guest)?;
-        guest.pause()?;
-        Ok(Machine {
-            guest,
-            namespace,
-            _image: image,
-        })
-    }
+        Ok(guest)
+    })
+}
 
+impl TapGuest {
     /// Instructions since boot on all cores, excluding idle threads.
     fn instructions(&mut self) -> anyhow::Result<f64> {
         let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;

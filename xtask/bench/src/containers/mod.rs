@@ -42,7 +42,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     let modules = programs::modules(scratch.path())?;
     let rayos = Rc::new(RefCell::new(Node::boot_rayos(
         &modules,
-        (node::MEMORY_MIB, node::DISK_MIB),
+        node::MEMORY_MIB,
+        node::DISK_MIB,
         "",
     )?));
     let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
@@ -60,11 +61,10 @@ pub fn bench() -> anyhow::Result<Bench> {
         })
     });
     let mut comparisons = Vec::new();
-    let mut add = |conditions: &str, measure: Measure, unit, promise, others: &[&Rc<System>]| {
+    let mut add = |conditions: &str, measure: Measure, unit, promise| {
         // RayOS is measured once per run, and that result is compared with each peer.
         let latest = Rc::new(Cell::new(None));
-        let others = others.iter().map(|peer| (*peer, RatioTarget::Nothing));
-        for (peer, promise) in [(&wasmtime, promise)].into_iter().chain(others) {
+        for (peer, promise) in [(&wasmtime, promise), (&native, RatioTarget::Nothing)] {
             comparisons.push(Comparison {
                 conditions: conditions.to_string(),
                 ours: contender(
@@ -78,34 +78,20 @@ pub fn bench() -> anyhow::Result<Bench> {
             });
         }
     };
-    let (rate, others) = (Unit::PerSecond("requests"), &[&native]);
+    let rate = Unit::PerSecond("requests");
     add(
         "cold start",
         cold_start,
         Unit::Time,
         RatioTarget::AtMost(0.2),
-        others,
     );
-    add(
-        "HTTP handler",
-        requests,
-        rate,
-        RatioTarget::AtLeast(2.0),
-        others,
-    );
-    add(
-        "start of 128",
-        start_many,
-        Unit::Time,
-        RatioTarget::Nothing,
-        others,
-    );
+    add("HTTP handler", requests, rate, RatioTarget::AtLeast(2.0));
+    add("start of 128", start_many, Unit::Time, RatioTarget::Nothing);
     add(
         "memory of each",
         bytes_each,
         Unit::Bytes,
         RatioTarget::Nothing,
-        others,
     );
     let mut notes = vec![format!(
         "Modules are compiled beforehand. RayOS and Wasmtime (the library of {}, in a minimal server) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
@@ -118,7 +104,6 @@ pub fn bench() -> anyhow::Result<Bench> {
             measure,
             Unit::PerSecond("iterations"),
             RatioTarget::AtLeast(0.95),
-            others,
         );
     } else {
         notes.push("CoreMark was not run: RAYOS_COREMARK names no folder with its sources.".into());

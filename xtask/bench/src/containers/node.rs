@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use xtask::compile;
 use xtask::examples::run_checked;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::Device;
-use xtask::{compile, workspace};
 
 use super::programs;
 use crate::disk::image::Image;
@@ -47,15 +47,21 @@ pub struct Node {
     _image: Option<Image>,
 }
 
+impl AsMut<Guest> for Node {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
+    }
+}
+
 impl Node {
     pub fn boot_rayos(
         modules: &[(&str, PathBuf)],
-        (memory_mib, disk_mib): (u32, usize),
+        memory_mib: u32,
+        disk_mib: usize,
         settings: &str,
     ) -> anyhow::Result<(Node, Namespace)> {
         let namespace = network()?;
-        let disks = workspace::cache().join("bench-disks");
-        let image = Image::make(&disks, "containers.img", disk_mib)?;
+        let image = Image::in_cache("containers.img", disk_mib)?;
         let mut codes = Vec::new();
         for (_, module) in modules {
             codes.push(compile::program(module, &module.with_extension("native"))?);

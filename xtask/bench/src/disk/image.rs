@@ -5,6 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use xtask::workspace;
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -17,6 +18,11 @@ impl Image {
         write(directory, &path, mebibytes)
             .with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Image(path))
+    }
+
+    /// Like `make`, in xtask's cache directory.
+    pub fn in_cache(name: &str, mebibytes: usize) -> anyhow::Result<Image> {
+        Image::make(&workspace::cache().join("bench-disks"), name, mebibytes)
     }
 
     pub fn path(&self) -> &Path {

@@ -11,13 +11,12 @@ use std::rc::Rc;
 use xtask::qemu::devices::Device;
 use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Shape};
-use xtask::workspace;
 
-use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
 use super::quantity::{RatioTarget, Unit};
 use image::Image;
-use load::{LOADS, Load, SECONDS};
+use load::{LOADS, SECONDS};
 
 /// fio needs 80 MB of libraries.
 const MEMORY_MIB: u32 = 512;
@@ -26,13 +25,12 @@ const DISK_MIB: usize = 258;
 const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let scratch = workspace::cache().join("bench-disks");
-    let ours = Image::make(&scratch, "rayos.img", DISK_MIB)?;
+    let ours = Image::in_cache("rayos.img", DISK_MIB)?;
     let mut rayos = Guest::boot_rayos(shape(ours.path()))?;
     load::check_rayos(&mut rayos)?;
     rayos.pause()?;
     let guest = linux_guest::prepare()?;
-    let theirs = Image::make(&scratch, "linux.img", DISK_MIB)?;
+    let theirs = Image::in_cache("linux.img", DISK_MIB)?;
     let mut linux = Guest::boot_linux(
         shape(theirs.path()),
         &guest.kernel,
@@ -40,12 +38,13 @@ pub fn bench() -> anyhow::Result<Bench> {
         linux_guest::MARKER,
     )?;
     linux.pause()?;
-    let rayos = DiskGuest::new("RayOS".to_string(), rayos, ours);
-    let linux = DiskGuest::new(format!("Linux {}, fio", guest.version), linux, theirs);
+    let share = |guest, _image| Rc::new(RefCell::new(DiskGuest { guest, _image }));
+    let (rayos, linux) = (share(rayos, ours), share(linux, theirs));
+    let name = format!("Linux {}, fio", guest.version);
     let comparisons = LOADS.iter().map(|load| Comparison {
         conditions: load.conditions(),
-        ours: rayos.contender(load),
-        peer: linux.contender(load),
+        ours: Contender::of_guest("RayOS", &rayos, |it| load.requests_per_s(&mut it.guest)),
+        peer: Contender::of_guest(&name, &linux, |it| load.requests_per_s(&mut it.guest)),
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });
@@ -60,44 +59,15 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-/// A guest with its disk.
-#[derive(Clone)]
+/// A guest with its disk, which outlives it.
 struct DiskGuest {
-    name: String,
-    guest: Rc<RefCell<Guest>>,
-    /// Removed when the last contender is gone.
-    image: Rc<Image>,
+    guest: Guest,
+    _image: Image,
 }
 
-impl DiskGuest {
-    fn new(name: String, guest: Guest, image: Image) -> Self {
-        DiskGuest {
-            name,
-            guest: Rc::new(RefCell::new(guest)),
-            image: Rc::new(image),
-        }
-    }
-
-    fn contender(&self, load: &'static Load) -> Contender {
-        let party = self.clone();
-        Contender {
-            name: self.name.clone(),
-            measure: Box::new(move || party.measure(load)),
-        }
-    }
-
-    fn measure(&self, load: &Load) -> anyhow::Result<Sample> {
-        let mut guest = self.guest.borrow_mut();
-        guest.resume()?;
-        let value = load.requests_per_s(&mut guest);
-        guest.pause()?;
-        let command_line = guest.command_line().to_string();
-        // The image must outlive the guest that has it open.
-        debug_assert!(self.image.path().exists());
-        Ok(Sample {
-            value: value?,
-            command_line,
-        })
+impl AsMut<Guest> for DiskGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
     }
 }
 

@@ -10,6 +10,7 @@ use anyhow::Context;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::quantity::{RatioTarget, Unit};
+use forwarder::ForwardingMode::{Bridge, Flowtable, Limit, OwnCore, Switch, SwitchWithRules, Xdp};
 use forwarder::{Forwarder, ForwardingMode, TIMEOUT};
 use traffic::{Load, Traffic};
 
@@ -56,7 +57,7 @@ impl Testbed {
             rates[way as usize] = self.run(way, load, |traffic| traffic.packets_per_second())?;
         }
         self.rates = Some(rates);
-        self.rate(ForwardingMode::Switch)
+        self.rate(Switch)
     }
 
     fn rate(&self, way: ForwardingMode) -> anyhow::Result<f64> {
@@ -71,18 +72,13 @@ impl Testbed {
                 best
             })
         };
-        ForwardingMode::LINUX
-            .into_iter()
-            .try_fold(ForwardingMode::Bridge, better)
+        ForwardingMode::LINUX.into_iter().try_fold(Bridge, better)
     }
 
     fn target(&self) -> anyhow::Result<f64> {
         let linux = self.rate(self.best_linux()?)?;
         // If Linux is faster than `ForwardingMode::Limit`, use its rate as the upper bound.
-        Ok(f64::min(
-            2.0 * linux,
-            0.8 * self.rate(ForwardingMode::Limit)?.max(linux),
-        ))
+        Ok(f64::min(2.0 * linux, 0.8 * self.rate(Limit)?.max(linux)))
     }
 
     fn latency(&mut self, way: ForwardingMode) -> anyhow::Result<f64> {
@@ -91,7 +87,7 @@ impl Testbed {
     }
 
     fn shape(&mut self, rate: &str) -> anyhow::Result<()> {
-        let guest = &mut self.forwarders[ForwardingMode::Switch as usize].guest;
+        let guest = &mut self.forwarders[Switch as usize].guest;
         guest.resume()?;
         guest.run_rayos(&format!("netio shape eth1 --rate {rate}"), TIMEOUT)?;
         guest.pause()
@@ -103,7 +99,7 @@ impl Testbed {
             flows: 1,
             ..LATENCY_LOAD
         };
-        let result = self.run(ForwardingMode::Switch, load, |traffic| {
+        let result = self.run(Switch, load, |traffic| {
             traffic.latency(PROBES_PER_SECOND, flood_per_second)
         });
         self.shape("none").and(result)
@@ -112,7 +108,8 @@ impl Testbed {
 
 fn contender(
     testbed: &Rc<RefCell<Testbed>>,
-    (name, way): (&str, ForwardingMode),
+    name: &str,
+    way: ForwardingMode,
     value: impl Fn(&mut Testbed) -> anyhow::Result<f64> + 'static,
 ) -> Contender {
     let testbed = testbed.clone();
@@ -127,51 +124,22 @@ fn contender(
             command_line,
         })
     };
-    Contender {
-        name: name.to_string(),
-        measure: Box::new(measure),
-    }
+    Contender::new(name, measure)
 }
 
 /// The first comparison of a load measures all guests; the others reuse its results.
 fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
     let conditions = format!("{} bytes, {} flows", load.frame_bytes, load.flows);
-    let rate = |way: ForwardingMode| contender(testbed, (way.name(), way), move |it| it.rate(way));
-    let first = contender(testbed, ("RayOS", ForwardingMode::Switch), move |it| {
-        it.measure_all(load)
-    });
-    let target = || {
-        contender(testbed, ("the target", ForwardingMode::Limit), |it| {
-            it.target()
-        })
-    };
+    let rate = |way: ForwardingMode| contender(testbed, way.name(), way, move |it| it.rate(way));
+    let first = contender(testbed, "RayOS", Switch, move |it| it.measure_all(load));
+    let target = || contender(testbed, "the target", Limit, |it| it.target());
     let pairs = [
-        (first, rate(ForwardingMode::Bridge), RatioTarget::Nothing),
-        (
-            rate(ForwardingMode::SwitchWithRules),
-            rate(ForwardingMode::Flowtable),
-            RatioTarget::Nothing,
-        ),
-        (
-            rate(ForwardingMode::Switch),
-            rate(ForwardingMode::Xdp),
-            RatioTarget::Nothing,
-        ),
-        (
-            rate(ForwardingMode::OwnCore),
-            rate(ForwardingMode::Switch),
-            RatioTarget::Nothing,
-        ),
-        (
-            rate(ForwardingMode::Switch),
-            rate(ForwardingMode::Limit),
-            RatioTarget::AtLeast(0.8),
-        ),
-        (
-            rate(ForwardingMode::SwitchWithRules),
-            target(),
-            RatioTarget::AtLeast(1.0),
-        ),
+        (first, rate(Bridge), RatioTarget::Nothing),
+        (rate(SwitchWithRules), rate(Flowtable), RatioTarget::Nothing),
+        (rate(Switch), rate(Xdp), RatioTarget::Nothing),
+        (rate(OwnCore), rate(Switch), RatioTarget::Nothing),
+        (rate(Switch), rate(Limit), RatioTarget::AtLeast(0.8)),
+        (rate(SwitchWithRules), target(), RatioTarget::AtLeast(1.0)),
     ];
     let unit = Unit::PerSecond("packets");
     let mut all = Vec::from(pairs.map(|(ours, peer, promise)| Comparison {
@@ -182,11 +150,11 @@ fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
         promise,
     }));
     if (load.frame_bytes, load.flows) == (LATENCY_LOAD.frame_bytes, LATENCY_LOAD.flows) {
-        let ours = ForwardingMode::SwitchWithRules;
+        let ours = SwitchWithRules;
         all.push(Comparison {
             conditions: format!("{conditions}, P99 at half the rate of the best Linux"),
-            ours: contender(testbed, (ours.name(), ours), move |it| it.latency(ours)),
-            peer: contender(testbed, ("the best Linux", ForwardingMode::Xdp), |it| {
+            ours: contender(testbed, ours.name(), ours, move |it| it.latency(ours)),
+            peer: contender(testbed, "the best Linux", Xdp, |it| {
                 it.latency(it.best_linux()?)
             }),
             unit: Unit::Time,
@@ -210,14 +178,10 @@ pub fn bench() -> anyhow::Result<Bench> {
         .flat_map(|(frame_bytes, flows)| compare(&testbed, Load { frame_bytes, flows }));
     let classes = Comparison {
         conditions: "P99 of the highest class at a port of 20 Mbit/s".to_string(),
-        ours: contender(
-            &testbed,
-            ("beside 40 Mbit/s of the lowest", ForwardingMode::Switch),
-            |it| it.latency_beside(FLOOD_PER_SECOND),
-        ),
-        peer: contender(&testbed, ("alone", ForwardingMode::Switch), |it| {
-            it.latency_beside(0.0)
+        ours: contender(&testbed, "beside 40 Mbit/s of the lowest", Switch, |it| {
+            it.latency_beside(FLOOD_PER_SECOND)
         }),
+        peer: contender(&testbed, "alone", Switch, |it| it.latency_beside(0.0)),
         unit: Unit::Time,
         promise: RatioTarget::AtMost(1.2),
     };

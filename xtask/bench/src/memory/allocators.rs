@@ -37,7 +37,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         } else {
             (&modules[..], DISK_MIB)
         };
-        let (mut node, network) = Node::boot_rayos(modules, (256, disk_mib), SETTINGS)?;
+        let (mut node, network) = Node::boot_rayos(modules, 256, disk_mib, SETTINGS)?;
         node.guest.resume()?;
         if modules.is_empty() {
             let deadline = Deadline::after(Duration::from_secs(20));

@@ -14,7 +14,7 @@ use xtask::linux::{self, MARKER, ZRAM_MODULES};
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::{self, Scratch};
 
-use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::comparison::{Bench, Comparison, Contender};
 use super::containers::node::{DISK_MIB, Node};
 use super::guest::{Guest, table};
 use super::quantity::{RatioTarget, Unit};
@@ -43,7 +43,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     let linux = Node::paused(boot_linux()?, None)?;
     let (rayos, _network) = Node::boot_rayos(
         &modules,
-        (MEMORY_MIB, DISK_MIB),
+        MEMORY_MIB,
+        DISK_MIB,
         "compress=fast overcommit=400",
     )?;
     let nodes = [("RayOS", rayos), ("Linux", linux)]
@@ -52,19 +53,9 @@ pub fn bench() -> anyhow::Result<Bench> {
         start(&mut node.borrow_mut().guest)?;
     }
     let compare = |conditions: &str, measure: Measure, unit| {
-        let [ours, peer] = nodes.clone().map(|(name, node)| Contender {
-            name: name.into(),
-            measure: Box::new(move || {
-                let guest = &mut node.borrow_mut().guest;
-                guest.resume()?;
-                let value = measure(guest);
-                guest.pause()?;
-                Ok(Sample {
-                    value: value?,
-                    command_line: guest.command_line().into(),
-                })
-            }),
-        });
+        let [ours, peer] = nodes
+            .each_ref()
+            .map(|(name, node)| Contender::of_guest(name, node, move |it| measure(&mut it.guest)));
         Comparison {
             conditions: conditions.into(),
             ours,
@@ -86,27 +77,17 @@ pub fn bench() -> anyhow::Result<Bench> {
 }
 
 fn boot_linux() -> anyhow::Result<Guest> {
-    let (scratch, (kernel, version)) = (Scratch::new()?, linux::zram_kernel()?);
-    let root = scratch.path();
-    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
-    linux::copy_modules(root, &version, ZRAM_MODULES)?;
-    linux::write_program(
-        &root.join("init"),
-        &INIT.replace("MODULES", &linux::load_modules(ZRAM_MODULES)),
-    )?;
-    let mut cc = Command::new("cc");
-    run_checked(
+    let (kernel, version) = linux::zram_kernel()?;
+    let fill = |root: &Path| {
+        let mut cc = Command::new("cc");
         cc.current_dir(workspace::root())
-            .args(["-O2", "-static", PAGES_SOURCE, "-o"])
-            .arg(root.join("bin/pages")),
-    )?;
+            .args(["-O2", "-static", PAGES_SOURCE, "-o"]);
+        run_checked(cc.arg(root.join("bin/pages")))
+    };
+    let initramfs =
+        linux::make_initramfs("initramfs-zram", &version, &[], ZRAM_MODULES, INIT, fill)?;
     let shape = Shape::new(Boot::Pvh).cores(1).memory_mib(MEMORY_MIB);
-    Guest::boot_linux(
-        shape,
-        &kernel,
-        &linux::pack(root, "initramfs-zram")?,
-        MARKER,
-    )
+    Guest::boot_linux(shape, &kernel, &initramfs, MARKER)
 }
 
 /// Runs the `rayos` or `linux` command, depending on the guest, once per program. `#` is replaced by the program's

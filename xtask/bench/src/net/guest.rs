@@ -5,14 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use xtask::linux;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape};
 
-use super::linux_guest;
 use super::load;
-use crate::guest::{self, cell, table};
+use crate::disk::image::Image;
+use crate::guest::{Guest, cell, table};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -21,76 +20,49 @@ pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 pub const PREFIX: u8 = 24;
 const TAP: &str = "tap0";
 
-pub struct Guest {
-    /// Dropped before the network that it is on.
-    inner: guest::Guest,
+/// A guest with its network and its disk, which outlive it.
+pub struct TapGuest {
+    pub guest: Guest,
     pub namespace: Namespace,
-    is_limit: bool,
+    _image: Option<Image>,
 }
 
-impl Guest {
-    pub fn boot_rayos() -> anyhow::Result<Guest> {
+impl AsMut<Guest> for TapGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
+    }
+}
+
+impl TapGuest {
+    /// Creates a network, has `boot` start a machine on it, and pauses the machine.
+    pub fn boot(
+        image: Option<Image>,
+        boot: impl FnOnce(Shape, &Namespace) -> anyhow::Result<Guest>,
+    ) -> anyhow::Result<TapGuest> {
         let namespace = network()?;
-        let shape = shape(&namespace).setting(&format!(
-            "ip={GUEST}/{PREFIX} services=discard,echo,chargen"
-        ));
-        Ok(Guest {
-            inner: guest::Guest::boot_rayos(shape)?,
+        let disk = image.iter().map(|it| Device::disk(it.path()));
+        let mut guest = boot(disk.fold(shape(&namespace), Shape::virtio), &namespace)?;
+        guest.pause()?;
+        Ok(TapGuest {
+            guest,
             namespace,
-            is_limit: false,
+            _image: image,
         })
     }
 
     /// Boots a RayOS that recycles receive buffers unread and never replies.
-    pub fn boot_limit() -> anyhow::Result<Guest> {
-        let namespace = network()?;
-        let mut inner = guest::Guest::boot_rayos(shape(&namespace).setting("ip=off"))?;
-        inner.run_rayos(
-            "network create ring --direct --uplink eth0",
-            COMMAND_TIMEOUT,
-        )?;
-        inner.pause()?;
-        namespace.ip(&format!(
-            "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
-        ))?;
-        Ok(Guest {
-            inner,
-            namespace,
-            is_limit: true,
+    pub fn boot_limit() -> anyhow::Result<TapGuest> {
+        TapGuest::boot(None, |shape, namespace| {
+            let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
+            guest.run_rayos(
+                "network create ring --direct --uplink eth0",
+                COMMAND_TIMEOUT,
+            )?;
+            namespace.ip(&format!(
+                "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
+            ))?;
+            Ok(guest)
         })
-    }
-
-    /// Boots Linux with nginx serving a page of `page_bytes` bytes.
-    pub fn boot_linux(linux: &linux::Guest, page_bytes: usize) -> anyhow::Result<Guest> {
-        let namespace = network()?;
-        let shape = shape(&namespace).setting(&format!(
-            "net.ifnames=0 address={GUEST}/{PREFIX} page_bytes={page_bytes}"
-        ));
-        let marker = linux_guest::MARKER;
-        Ok(Guest {
-            inner: guest::Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, marker)?,
-            namespace,
-            is_limit: false,
-        })
-    }
-
-    pub fn command_line(&self) -> &str {
-        self.inner.command_line()
-    }
-
-    /// Resumes the guest for the duration of `work`.
-    pub fn while_running<T>(
-        &mut self,
-        work: impl FnOnce(&mut Guest) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
-        self.inner.resume()?;
-        let result = work(self);
-        self.inner.pause()?;
-        result
-    }
-
-    pub fn pause(&mut self) -> anyhow::Result<()> {
-        self.inner.pause()
     }
 
     /// Runs `work` in the guest's network namespace.
@@ -101,18 +73,19 @@ impl Guest {
         self.namespace.within(work)?
     }
 
+    /// How many frames RayOS's data path has taken.
+    pub fn received_frames(&mut self) -> anyhow::Result<u64> {
+        let document = self.guest.run_rayos("netio", COMMAND_TIMEOUT)?;
+        let count = table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
+        count.with_context(|| format!("`netio` counts no frames: {document}"))
+    }
+
     /// How many datagrams its discard service has taken.
     pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
-        if !self.inner.is_rayos() {
+        if !self.guest.is_rayos() {
             return self.namespace.within(|| load::query_discard_count(GUEST))?;
         }
-        if self.is_limit {
-            let document = self.inner.run_rayos("netio", COMMAND_TIMEOUT)?;
-            let count =
-                table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
-            return count.with_context(|| format!("`netio` counts no frames: {document}"));
-        }
-        let document = self.inner.run_rayos("net services", COMMAND_TIMEOUT)?;
+        let document = self.guest.run_rayos("net services", COMMAND_TIMEOUT)?;
         let count = table(&document, "services")
             .and_then(|table| cell(table, ("service", "discard"), "datagrams")?.as_u64());
         count.with_context(|| format!("`net services` counts no datagrams: {document}"))

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Context;
-
 use xtask::linux;
 use xtask::process;
-use xtask::workspace::{self, Scratch};
+use xtask::workspace;
 
 pub const NGINX: &str = "/usr/sbin/nginx";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,7 +21,7 @@ const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /dev /tmp /var/log/nginx /var/lib/nginx /run
 /bin/busybox mount -t proc none /proc
 /bin/busybox mount -t devtmpfs none /dev
-for module in MODULES; do /bin/busybox insmod /modules/$module.ko; done
+MODULES
 /bin/busybox ip link set lo up
 /bin/busybox ip addr add $address dev eth0
 /bin/busybox ip link set eth0 up
@@ -67,25 +65,18 @@ pub fn with_servers(
     commands: &str,
     fill: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<linux::Guest> {
-    linux::Guest::with(|version| {
-        let scratch = Scratch::new().context("cannot create a temporary directory")?;
-        let root = scratch.path();
-        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
-        for program in programs {
-            linux::copy_with_libraries(root, Path::new(program))?;
-        }
+    let modules = linux::with_hardware(linux::NETWORK_MODULES);
+    let name = format!("initramfs-{name}");
+    let init = INIT.replace("SERVERS", commands);
+    let fill = |root: &Path| {
         // The servers look up user names, which requires `/etc/passwd` and `/etc/group`.
         fs::create_dir_all(root.join("etc"))?;
         fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
         fs::write(root.join("etc/group"), "root:x:0:\n")?;
-        fill(root)?;
-        let modules = linux::with_hardware(linux::NETWORK_MODULES);
-        linux::copy_modules(root, version, &modules)?;
-        let init = INIT
-            .replace("MODULES", &modules.join(" "))
-            .replace("SERVERS", commands);
-        linux::write_program(&root.join("init"), &init)?;
-        linux::pack(root, &format!("initramfs-{name}"))
+        fill(root)
+    };
+    linux::Guest::with(|version| {
+        linux::make_initramfs(&name, version, programs, &modules, &init, fill)
     })
 }
 

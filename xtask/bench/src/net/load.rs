@@ -9,7 +9,7 @@ use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process;
 
-use super::guest::{GUEST, Guest};
+use super::guest::{GUEST, TapGuest};
 use super::services;
 use crate::runs::Report;
 use crate::statistics::Samples;
@@ -96,10 +96,13 @@ pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
 }
 
 /// Datagrams per second that reach a guest program under overload.
-pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
-    let before = guest.discarded_datagrams()?;
+pub fn flood(
+    guest: &mut TapGuest,
+    count: fn(&mut TapGuest) -> anyhow::Result<u64>,
+) -> anyhow::Result<f64> {
+    let before = count(guest)?;
     let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
-    let arrived = guest.discarded_datagrams()?.saturating_sub(before);
+    let arrived = count(guest)?.saturating_sub(before);
     // Allow a 1 % excess: the `boot_limit` guest counts all frames, including the host's background traffic.
     ensure!(
         arrived <= sent + sent / 100,

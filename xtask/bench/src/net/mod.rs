@@ -10,16 +10,17 @@ use std::rc::Rc;
 
 use xtask::qemu::model::Model;
 
-use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::comparison::{Bench, Comparison, Contender};
+use super::guest::Guest;
 use super::quantity::{RatioTarget, Unit};
-use guest::{GUEST, Guest};
+use guest::{GUEST, PREFIX, TapGuest};
 
 /// One measurement of a guest.
 struct Task {
     conditions: &'static str,
     unit: Unit,
     promise: RatioTarget,
-    measure: fn(&mut Guest) -> anyhow::Result<f64>,
+    measure: fn(&mut TapGuest) -> anyhow::Result<f64>,
 }
 
 const FASTER: RatioTarget = RatioTarget::AtLeast(2.0);
@@ -30,7 +31,7 @@ const FLOOD: Task = Task {
     conditions: "UDP into the guest, flooded",
     unit: Unit::PerSecond("packets"),
     promise: FASTER,
-    measure: |guest| load::flood(guest),
+    measure: |guest| load::flood(guest, TapGuest::discarded_datagrams),
 };
 
 const TASKS: &[Task] = &[
@@ -80,27 +81,26 @@ const TASKS: &[Task] = &[
 ];
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let mut rayos = Guest::boot_rayos()?;
-    let page_bytes = rayos.within(|| load::page_bytes(GUEST))?;
-    rayos.pause()?;
-    let guest = linux_guest::prepare()?;
-    let linux = Guest::boot_linux(&guest, page_bytes)?;
-    Ok(compare(
-        ("RayOS", rayos),
-        (&format!("Linux {}", guest.version), linux),
-        Guest::boot_limit()?,
-        page_bytes,
-    ))
-}
-
-fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: usize) -> Bench {
-    let share = |(name, guest): (&str, Guest)| (name.to_string(), Rc::new(RefCell::new(guest)));
-    let (ours, peer) = (share(ours), share(peer));
+    let mut page_bytes = 0;
+    let ours = TapGuest::boot(None, |shape, namespace| {
+        let settings = format!("ip={GUEST}/{PREFIX} services=discard,echo,chargen");
+        let guest = Guest::boot_rayos(shape.setting(&settings))?;
+        page_bytes = namespace.within(|| load::page_bytes(GUEST))??;
+        Ok(guest)
+    })?;
+    let linux = linux_guest::prepare()?;
+    let peer = TapGuest::boot(None, |shape, _| {
+        let settings = format!("net.ifnames=0 address={GUEST}/{PREFIX} page_bytes={page_bytes}");
+        let shape = shape.setting(&settings);
+        Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
+    })?;
+    let guests = [ours, peer, TapGuest::boot_limit()?];
+    let [ours, peer, limit] = guests.map(|it| Rc::new(RefCell::new(it)));
     let card = Model::chosen_card();
     let comparisons = TASKS.iter().map(|task| Comparison {
         conditions: task.conditions.to_string(),
-        ours: contender(&ours, task),
-        peer: contender(&peer, task),
+        ours: Contender::of_guest("RayOS", &ours, task.measure),
+        peer: Contender::of_guest(&format!("Linux {}", linux.version), &peer, task.measure),
         unit: task.unit,
         // With an emulated hardware card, emulation dominates the cost for both systems.
         promise: match (card, task.promise) {
@@ -111,13 +111,15 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: u
     });
     let with_limit = Comparison {
         conditions: FLOOD.conditions.to_string(),
-        ours: contender(&ours, &FLOOD),
-        peer: contender(&share(("the limit", limit)), &FLOOD),
+        ours: Contender::of_guest("RayOS", &ours, FLOOD.measure),
+        peer: Contender::of_guest("the limit", &limit, |it| {
+            load::flood(it, TapGuest::received_frames)
+        }),
         unit: FLOOD.unit,
         promise: RatioTarget::AtLeast(0.8),
     };
     let device = card.map_or("virtio-net-pci", |it| it.device);
-    Bench {
+    Ok(Bench {
         name: "net",
         notes: vec![
             format!(
@@ -128,20 +130,5 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: u
             ),
         ],
         comparisons: comparisons.chain([with_limit]).collect(),
-    }
-}
-
-fn contender((name, guest): &(String, Rc<RefCell<Guest>>), task: &'static Task) -> Contender {
-    let guest = guest.clone();
-    Contender {
-        name: name.clone(),
-        measure: Box::new(move || {
-            let mut guest = guest.borrow_mut();
-            let value = guest.while_running(|guest| (task.measure)(guest))?;
-            Ok(Sample {
-                value,
-                command_line: guest.command_line().to_string(),
-            })
-        }),
-    }
+    })
 }

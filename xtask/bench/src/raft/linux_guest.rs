@@ -1,6 +1,6 @@
 //! The Linux guest with one server program, a network, and its data on an ext4 disk.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use anyhow::Context;
 
 use xtask::linux;
 use xtask::process;
-use xtask::workspace::Scratch;
 
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,7 +20,7 @@ const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mount -t proc none /proc
 /bin/busybox mount -t sysfs none /sys
 /bin/busybox mount -t devtmpfs none /dev
-for module in MODULES; do /bin/busybox insmod /modules/$module.ko; done
+MODULES
 /bin/busybox mount -t ext4 /dev/vda /data
 /bin/busybox ip link set lo up
 for device in eth0 eth1; do
@@ -37,44 +36,23 @@ echo "the server ended with $?"
 /bin/busybox sleep 1000000
 "#;
 
-/// `name` is the archive's name; `command` is a shell command to run in the guest.
-pub fn prepare(name: &str, program: &Path, command: &str) -> anyhow::Result<linux::Guest> {
-    prepare_with(name, program, command, &|_| Ok(()))
-}
-
 /// A callback that prepares a directory or file.
 pub type Step<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
 
-/// `add` puts more files below the guest's root.
-pub fn prepare_with(
+/// `name` is the archive's name; `command` starts `program` in the guest; `add` puts more files below its root.
+pub fn prepare(
     name: &str,
-    program: &Path,
+    program: &str,
     command: &str,
     add: Step<'_>,
 ) -> anyhow::Result<linux::Guest> {
-    linux::Guest::with(|version| make_initramfs(version, name, program, command, add))
-}
-
-fn make_initramfs(
-    version: &str,
-    name: &str,
-    program: &Path,
-    command: &str,
-    add: Step<'_>,
-) -> anyhow::Result<PathBuf> {
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
-    let root = scratch.path();
-    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
-    linux::copy_with_libraries(root, program)?;
-    add(root)?;
     // The kernel itself has ext4.
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
-    linux::copy_modules(root, version, &modules)?;
-    let init = INIT
-        .replace("MODULES", &modules.join(" "))
-        .replace("COMMAND", command);
-    linux::write_program(&root.join("init"), &init)?;
-    linux::pack(root, &format!("initramfs-{name}"))
+    let name = format!("initramfs-{name}");
+    let init = INIT.replace("COMMAND", command);
+    linux::Guest::with(|version| {
+        linux::make_initramfs(&name, version, &[program], &modules, &init, add)
+    })
 }
 
 /// Makes the file system that the guest mounts.

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use super::{DISK_MIB, MEMORY_MIB, Metric, NamedSystem, Report, SystemUnderTest, 
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
 use crate::guest::Guest;
-use crate::quantity::{RatioTarget, Unit};
+use crate::quantity::RatioTarget;
 
 pub const NOTE: &str = "Three nodes: each system has three guests on a switch in this program, and their clients reach them through QEMU's user network. Clients are spread over the nodes; each has a connection and writes values of 256 bytes, one after the other. etcd is asked by gRPC, as its own clients do it. The guests that are not measured stand still.";
 
@@ -38,18 +37,8 @@ type Clients = usize;
 const LOADS: &[Clients] = &[1, 64];
 
 const VALUES: &[Metric] = &[
-    Metric {
-        name: "rate",
-        unit: Unit::PerSecond("writes"),
-        promise: RatioTarget::AtLeast(3.0),
-        of: |report| report.per_second,
-    },
-    Metric {
-        name: "P99",
-        unit: Unit::Time,
-        promise: RatioTarget::AtMost(0.333),
-        of: |report| report.p99,
-    },
+    Metric::rate("writes", RatioTarget::AtLeast(3.0)),
+    Metric::latency("P99", |it| it.p99, RatioTarget::AtMost(0.333)),
 ];
 
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
@@ -98,15 +87,16 @@ pub fn boot_etcd(
     dialect: Dialect,
     plan: Planner,
 ) -> anyhow::Result<(xtask::linux::Guest, Members)> {
-    let linux = linux_guest::prepare("etcd", Path::new(SERVER), SERVE)?;
-    let members = boot_linux(&linux, MEMBERS, (dialect, ETCD_PORT), plan)?;
+    let linux = linux_guest::prepare("etcd", SERVER, SERVE, &|_| Ok(()))?;
+    let members = boot_linux(&linux, MEMBERS, dialect, ETCD_PORT, plan)?;
     Ok((linux, members))
 }
 
 pub fn boot_linux(
     linux: &xtask::linux::Guest,
     nodes: u8,
-    (dialect, port): (Dialect, u16),
+    dialect: Dialect,
+    port: u16,
     plan: Planner,
 ) -> anyhow::Result<Members> {
     let settings = "net.ifnames=0 eth0=10.0.2.15/24";
@@ -244,7 +234,8 @@ impl Members {
     pub fn load(
         &mut self,
         dialect: Dialect,
-        (clients, span): (Clients, Duration),
+        clients: Clients,
+        span: Duration,
         shards: usize,
     ) -> anyhow::Result<Report> {
         self.each(|machine| machine.qmp().resume(Deadline::after(QMP_TIMEOUT)))?;
@@ -258,7 +249,7 @@ impl Members {
 
 impl SystemUnderTest<Clients> for Members {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
-        self.load(self.dialect, (*clients, WRITES_FOR), 1)
+        self.load(self.dialect, *clients, WRITES_FOR, 1)
     }
 
     fn command_line(&self) -> String {

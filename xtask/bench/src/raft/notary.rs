@@ -12,7 +12,7 @@ use super::members::{Disks, plan};
 use super::writers::{self, Dialect};
 use super::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::comparison::Bench;
-use crate::quantity::{RatioTarget, Unit};
+use crate::quantity::RatioTarget;
 
 const NOTE: &str = "Four guests on a switch in this program run both at the same time, and only one of them is asked. Clients are spread over the nodes; each has a connection and sends commands by HTTP, one after the other: `bft append` and `kv set`, both with 256 bytes.";
 
@@ -27,24 +27,9 @@ type Clients = usize;
 const LOADS: &[Clients] = &[1, 16];
 
 const VALUES: &[Metric] = &[
-    Metric {
-        name: "rate",
-        unit: Unit::PerSecond("writes"),
-        promise: RatioTarget::AtLeast(0.1),
-        of: |report| report.per_second,
-    },
-    Metric {
-        name: "P50",
-        unit: Unit::Time,
-        promise: RatioTarget::AtMost(10.0),
-        of: |report| report.p50,
-    },
-    Metric {
-        name: "P99",
-        unit: Unit::Time,
-        promise: RatioTarget::AtMost(10.0),
-        of: |report| report.p99,
-    },
+    Metric::rate("writes", RatioTarget::AtLeast(0.1)),
+    Metric::latency("P50", |it| it.p50, RatioTarget::AtMost(10.0)),
+    Metric::latency("P99", |it| it.p99, RatioTarget::AtMost(10.0)),
 ];
 
 struct Nodes {

@@ -38,9 +38,9 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
     // Clear the generated configuration: it names the host's time zone, which the guest lacks.
     std::fs::write(data.join("postgresql.conf"), "")?;
     let shared = Path::new("/usr/share").join(home.strip_prefix("/usr/lib")?);
-    linux_guest::prepare_with(
+    linux_guest::prepare(
         "postgres",
-        &server,
+        &server.to_string_lossy(),
         &START.replace("SERVER", &server.to_string_lossy()),
         &|root| {
             linux::copy_file(root, &shared.join("timezonesets/Default"))?;

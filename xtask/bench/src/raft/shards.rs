@@ -8,23 +8,14 @@ use super::members::{Members, boot_etcd, boot_linux, boot_rayos, sparse_plan};
 use super::writers::Dialect;
 use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
 use crate::comparison::Bench;
-use crate::quantity::{RatioTarget, Unit};
+use crate::quantity::RatioTarget;
 
 const NOTE: &str = "16 clients are spread over the nodes. A write stores 256 bytes; a transaction stores two such values atomically, under keys that no other client uses. All disks are sparse files. The guests that are not measured stand still. More nodes can only be faster on a host with a core for each.";
 const CLIENTS: usize = 16;
 const WRITES_FOR: Duration = Duration::from_millis(2500);
 
-const fn rate(promise: RatioTarget) -> Metric {
-    Metric {
-        name: "rate",
-        unit: Unit::PerSecond("commits"),
-        promise,
-        of: |report| report.per_second,
-    }
-}
-
-const SHOWN: &[Metric] = &[rate(RatioTarget::Nothing)];
-const AHEAD: &[Metric] = &[rate(RatioTarget::AtLeast(1.0))];
+const SHOWN: &[Metric] = &[Metric::rate("commits", RatioTarget::Nothing)];
+const AHEAD: &[Metric] = &[Metric::rate("commits", RatioTarget::AtLeast(1.0))];
 
 /// A cluster and its clients' protocol. The load parameter is the number of shards.
 struct Workload(Rc<RefCell<Members>>, Dialect);
@@ -41,7 +32,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     let postgres = boot_linux(
         &postgres::guest()?,
         1,
-        (Dialect::PostgresPairs, postgres::PORT),
+        Dialect::PostgresPairs,
+        postgres::PORT,
         sparse_plan,
     )?;
     let postgres = party("PostgreSQL", &shared(postgres), Dialect::PostgresPairs);
@@ -74,7 +66,7 @@ impl SystemUnderTest<usize> for Workload {
     fn measure(&mut self, shards: &usize) -> anyhow::Result<Report> {
         self.0
             .borrow_mut()
-            .load(self.1, (CLIENTS, WRITES_FOR), *shards)
+            .load(self.1, CLIENTS, WRITES_FOR, *shards)
     }
 
     fn command_line(&self) -> String {

@@ -9,8 +9,6 @@ use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
 use xtask::qemu::Shape;
-use xtask::qemu::devices::Device;
-use xtask::workspace;
 
 use super::linux_guest;
 use super::writers::{self, Dialect};
@@ -18,7 +16,7 @@ use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare}
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
 use crate::guest::Guest;
-use crate::net::guest::{GUEST, PREFIX, network, shape};
+use crate::net::guest::{GUEST, PREFIX, TapGuest};
 use crate::runs::NO_WORSE;
 
 pub const NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
@@ -53,13 +51,6 @@ const fn load(command: &'static str, pipeline: u32, requests: u32) -> Load {
     }
 }
 
-/// A guest with its disk and its network, which outlive it.
-struct Server {
-    guest: Guest,
-    namespace: Namespace,
-    _image: Image,
-}
-
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     let rayos = boot("raft-rayos.img", |shape, _| {
         let shape = shape.setting(&format!("ip={GUEST}/{PREFIX} store=open"));
@@ -67,7 +58,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
         guest.lay_out()?;
         Ok(guest)
     })?;
-    let linux = linux_guest::prepare("redis", Path::new(SERVER), SERVE)?;
+    let linux = linux_guest::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
     let redis = boot("raft-redis.img", |shape, image| {
         linux_guest::format(image)?;
         let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX}"));
@@ -87,22 +78,17 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
 fn boot(
     name: &str,
     start: impl FnOnce(Shape, &Path) -> anyhow::Result<Guest>,
-) -> anyhow::Result<Server> {
-    let namespace = network()?;
-    let image = Image::make(&workspace::cache().join("bench-disks"), name, DISK_MIB)?;
-    let disk = Device::disk(image.path());
-    let shape = shape(&namespace).memory_mib(MEMORY_MIB).virtio(disk);
-    let mut guest = start(shape, image.path())?;
-    namespace.within(|| writers::wait_until_served(Dialect::Redis, (GUEST, PORT).into()))??;
-    guest.pause()?;
-    Ok(Server {
-        guest,
-        namespace,
-        _image: image,
+) -> anyhow::Result<TapGuest> {
+    let image = Image::in_cache(name, DISK_MIB)?;
+    let path = image.path().to_path_buf();
+    TapGuest::boot(Some(image), |shape, namespace| {
+        let guest = start(shape.memory_mib(MEMORY_MIB), &path)?;
+        namespace.within(|| writers::wait_until_served(Dialect::Redis, (GUEST, PORT).into()))??;
+        Ok(guest)
     })
 }
 
-impl SystemUnderTest<Load> for Server {
+impl SystemUnderTest<Load> for TapGuest {
     fn measure(&mut self, load: &Load) -> anyhow::Result<Report> {
         self.guest.resume()?;
         let report = redis_benchmark(&self.namespace, load.command, load.pipeline, load.requests);

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,9 +15,9 @@ use xtask::linux;
 use xtask::namespace::Namespace;
 use xtask::qemu::Shape;
 use xtask::qemu::devices::Device;
-use xtask::workspace::{self, Scratch};
+use xtask::workspace;
 
-use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::guest::{Guest, cell, table};
 use super::net::guest::{GUEST, PREFIX, network, shape};
@@ -90,10 +90,13 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         let shape = shape.device(&clock).setting(&settings);
         Guest::boot_linux(shape, &kernel, &initramfs, READY)
     })?;
+    let contender = |name: &str, guest, measure: Measure| {
+        Contender::of_guest(name, guest, move |it| measure(it))
+    };
     let compare = |conditions: &str, unit, promise, measure: Measure| Comparison {
         conditions: conditions.to_string(),
-        ours: contender("RayOS".to_string(), ours.clone(), measure.clone()),
-        peer: contender(format!("Linux {version}"), peer.clone(), measure),
+        ours: contender("RayOS", &ours, measure.clone()),
+        peer: contender(&format!("Linux {version}"), &peer, measure),
         unit,
         promise,
     };
@@ -139,24 +142,16 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
 
 type Measure = Rc<dyn Fn(&mut RealTimeGuest) -> Result<f64>>;
 
-fn contender(name: String, party: Rc<RefCell<RealTimeGuest>>, measure: Measure) -> Contender {
-    let measure = Box::new(move || {
-        let mut party = party.borrow_mut();
-        party.guest.resume()?;
-        let value = measure(&mut party);
-        party.guest.pause()?;
-        Ok(Sample {
-            value: value?,
-            command_line: party.guest.command_line().to_string(),
-        })
-    });
-    Contender { name, measure }
+impl AsMut<Guest> for RealTimeGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
+    }
 }
 
 impl RealTimeGuest {
     fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
         let namespace = network()?;
-        let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
+        let image = Image::in_cache(disk, 18)?;
         let disk = Device::disk(image.path());
         let mut guest = boot(shape(&namespace).virtio(disk))?;
         guest.pause()?;
@@ -261,20 +256,11 @@ fn after(text: &str, label: &str) -> Result<f64> {
 }
 
 fn make_initramfs(version: &str, modules: &[&str]) -> Result<PathBuf> {
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
-    let root = scratch.path();
-    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
-    linux::copy_with_libraries(root, Path::new("/usr/bin/cyclictest"))?;
-    linux::copy_modules(root, version, modules)?;
     let source = workspace::root().join("xtask/bench/src/real_time/guest.c");
-    run_checked(
-        Command::new("cc")
-            .args(["-O2", "-funroll-loops", "-static", "-pthread", "-o"])
-            .args([root.join("guest"), source]),
-    )?;
-    linux::write_program(
-        &root.join("init"),
-        &INIT.replace("MODULES", &linux::load_modules(modules)),
-    )?;
-    linux::pack(root, "initramfs-rt")
+    let programs = ["/usr/bin/cyclictest"];
+    linux::make_initramfs("initramfs-rt", version, &programs, modules, INIT, |root| {
+        let mut cc = Command::new("cc");
+        cc.args(["-O2", "-funroll-loops", "-static", "-pthread", "-o"]);
+        run_checked(cc.args([root.join("guest"), source]))
+    })
 }
