@@ -10,6 +10,9 @@ use anyhow::{Context, bail, ensure};
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
+use crate::lab::server::Server;
+use crate::lab::{GUEST, Lab, shell};
+
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 const FILES: [&str; 3] = ["package.json", "package-lock.json", "look.mjs"];
 
@@ -96,4 +99,26 @@ pub fn install() -> anyhow::Result<PathBuf> {
         ensure!(status.success(), "npm ci: {}", process::describe(status));
     }
     Ok(to)
+}
+
+/// Opens a page in a Chromium that trusts the lab's `ca.pem`, and checks the result that the page logs.
+pub fn expect_result(lab: &Lab, arguments: &[&str], result: &str) -> anyhow::Result<()> {
+    shell(lab, "mkdir -p .pki/nssdb")?;
+    shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
+    let home = format!("HOME={}", lab.scratch().path().display());
+    let rules = format!("--host-resolver-rules=MAP *.mesh {GUEST}");
+    let common = [
+        &home,
+        "chromium",
+        "--headless",
+        "--no-sandbox",
+        "--no-proxy-server",
+        "--enable-logging=stderr",
+        &rules,
+    ];
+    let mut browser = Server::start(lab, "chromium", "env", [&common, arguments].concat())?;
+    browser.expect("\"result: ", Duration::from_secs(180))?;
+    let count = browser.count(&format!("result: {result}"));
+    ensure!(count == 1, "{}", browser.log());
+    Ok(())
 }

@@ -25,6 +25,19 @@ pub fn record_skipped(what_and_why: &str) {
     .expect("cannot record a skipped case");
 }
 
+/// Returns `long` in a long run; otherwise `short`, recording what that skips.
+pub fn pick<T>(short: T, long: T, skipped: &str) -> T {
+    if skips(skipped) { short } else { long }
+}
+
+/// Whether this is a short run, in which case it records what is skipped.
+pub fn skips(what_and_why: &str) -> bool {
+    if !is_long() {
+        record_skipped(what_and_why);
+    }
+    !is_long()
+}
+
 /// Returns the long form's cases in a long run; otherwise the short form's, recording the rest as skipped.
 pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
     if is_long() {

@@ -1,13 +1,25 @@
 //! Parses a command's JSON output into the blocks that external programs rely on.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value};
 use xtask::qemu::Shape;
 use xtask::session::Session;
 
+use crate::poll;
+
 /// Boots a machine whose shell answers in JSON.
 pub fn boot(shape: &Shape) -> anyhow::Result<Session> {
     Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
+}
+
+/// Waits for a DHCP lease. A connection to a forwarded port before that stalls in QEMU's backoff.
+pub fn wait_for_lease(session: &mut Session) -> anyhow::Result<()> {
+    poll::until("an address", Duration::from_secs(120), || {
+        let leases = Report::ask(session, "dhcp leases | json")?;
+        Ok((!leases.column("leases", "address")?.is_empty()).then_some(()))
+    })
 }
 
 /// The JSON output of one command.
@@ -90,6 +102,19 @@ impl Report {
             );
         }
         Ok(rows.iter().map(|row| &row[index]).collect())
+    }
+
+    /// The value of `column` in the first row whose `key` column is `name`.
+    pub fn cell(&self, title: &str, key: &str, name: &str, column: &str) -> anyhow::Result<&Value> {
+        let row = self.column(title, key)?.iter().position(|it| *it == name);
+        let row = row.with_context(|| format!("{title} has no {key} {name}: {self:?}"))?;
+        Ok(self.column(title, column)?[row])
+    }
+
+    /// A field that is a string.
+    pub fn text(&self, title: &str, key: &str) -> anyhow::Result<String> {
+        let text = self.fields(title)?.get(key).and_then(Value::as_str);
+        Ok(text.context(format!("{title} has no text {key}"))?.into())
     }
 
     /// The lines of a text.

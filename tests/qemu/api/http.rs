@@ -37,11 +37,7 @@ impl HttpServer {
         let mut guest = Guest::boot_plain(&shape)?;
         let machine = guest.session.machine().context("no machine")?;
         let forward = forward::open_free(machine, &shape, 80, Deadline::after(WITHIN))?;
-        poll::until("an address", WITHIN, || {
-            let report = guest.ask("dhcp leases")?;
-            let leases = report.column("leases", "address")?;
-            Ok((!leases.is_empty()).then_some(()))
-        })?;
+        report::wait_for_lease(&mut guest.session)?;
         let port = forward.host_port;
         Ok(HttpServer { guest, port })
     }
@@ -377,13 +373,8 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         stream.set_nonblocking(true).unwrap();
         slow.push(stream);
     }
-    let count = match form::is_long() {
-        true => 1000,
-        false => 200,
-    };
-    if !form::is_long() {
-        form::record_skipped("200 of 1,000 connections; `cargo xtask test --long` opens all");
-    }
+    let skipped = "200 of 1,000 connections; `cargo xtask test --long` opens all";
+    let count = form::pick(200, 1000, skipped);
     for _ in 0..count {
         assert_eq!(server.get("/").unwrap().status, 200);
     }

@@ -57,14 +57,6 @@ pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     })
 }
 
-/// Waits for a node's DHCP lease. A connection to a forwarded port before that stalls in QEMU's backoff.
-pub fn wait_for_address(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
-    poll::until("an address", TIMEOUT, || {
-        let report = Report::parse(&cluster.run(node, "dhcp leases | json")?.output)?;
-        Ok((!report.column("leases", "address")?.is_empty()).then_some(()))
-    })
-}
-
 /// The ID of the latest trace of a `SET` on a node; an election has traces, too.
 pub fn trace_of_set(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
     let report = Report::parse(&run(cluster.session(node)?, "trace spans | json")?)?;

@@ -22,7 +22,7 @@ fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>
     Ok(index.and_then(|index| Some(states[index].as_str()?.to_string())))
 }
 
-fn expect_state(cluster: &mut Cluster, (at, of): (u8, u8), wanted: &str) -> anyhow::Result<()> {
+fn expect_state(cluster: &mut Cluster, at: u8, of: u8, wanted: &str) -> anyhow::Result<()> {
     let what = format!("node {of} is {wanted} at node {at}");
     poll::until(&what, SEEN_WITHIN, || {
         let state = state(cluster, at, of)?;
@@ -33,7 +33,7 @@ fn expect_state(cluster: &mut Cluster, (at, of): (u8, u8), wanted: &str) -> anyh
 fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Result<()> {
     for at in nodes {
         for of in nodes.iter().filter(|of| *of != at) {
-            expect_state(cluster, (*at, *of), wanted)?;
+            expect_state(cluster, *at, *of, wanted)?;
         }
     }
     Ok(())
@@ -66,10 +66,10 @@ fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<(
     run(cluster, 2, "kv set greeting hello")?;
     let line = run(cluster, 2, "raft token")?;
     run(cluster, node, line.trim())?;
-    expect_state(cluster, (1, node), "joined")?;
+    expect_state(cluster, 1, node, "joined")?;
     cluster.crash(node)?;
     cluster.start(&[node])?;
-    expect_state(cluster, (1, node), "joined")?;
+    expect_state(cluster, 1, node, "joined")?;
     let answer = run(cluster, node, "kv get greeting")?;
     ensure!(answer.trim() == "hello", "{answer}");
     Ok(())
@@ -100,8 +100,7 @@ fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()>
 
 #[test]
 fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
-    let mut plan = Plan::new(3);
-    plan.machine = plan.machine.setting("founders=3");
+    let mut plan = Plan::of_founders(3, "");
     plan.faults = NetworkFaults {
         lost_percent: 5.0,
         doubled_percent: 5.0,
@@ -149,9 +148,7 @@ mod interop {
 
     #[test]
     fn the_dashboard_and_prometheus_show_a_dead_node_and_its_return() -> anyhow::Result<()> {
-        let mut plan = Plan::new(3);
-        plan.machine = plan.machine.setting("founders=3 api=open");
-        let cluster = &mut Cluster::boot(&plan)?;
+        let cluster = &mut Cluster::boot(&Plan::of_founders(3, "api=open"))?;
         expect_all(cluster, &[1, 2, 3], "joined")?;
         let leader = leader(cluster)?;
         let witness = leader % 3 + 1;

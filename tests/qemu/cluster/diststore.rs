@@ -207,8 +207,7 @@ mod interop {
 
     #[test]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
-        if !form::is_long() {
-            form::record_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
+        if form::skips("it takes minutes; `cargo xtask test --interop --long` runs it") {
             return Ok(());
         }
         let mut site = Site::with_objects(4, 12)?;
@@ -271,8 +270,7 @@ echo load is over
 
     #[test]
     fn linux_verifies_its_disk_while_a_node_is_killed() -> Result<()> {
-        if !form::is_long() {
-            form::record_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
+        if form::skips("it takes minutes; `cargo xtask test --interop --long` runs it") {
             return Ok(());
         }
         let mut plan = Plan::new(3);

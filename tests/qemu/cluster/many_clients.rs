@@ -1,8 +1,7 @@
 //! Thousands of Redis clients send at once: all are served, and so is a bystander at another address.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -10,10 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::lab::host::connect_from;
+use rayos_tests::lab::{HOST, Lab};
 use rayos_tests::{form, poll};
-use rustix::net::{AddressFamily, SocketType};
-use xtask::qemu::devices::Device;
 
 use super::client;
 
@@ -31,30 +29,19 @@ const DONE: &str = "+OK\r\n";
 #[test]
 fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     // In both forms there are more clients than TCP buffer chunks.
-    let (clients, mebibytes) = match form::is_long() {
-        true => (10_000, 1024),
-        false => (400, 64),
-    };
-    if !form::is_long() {
-        form::record_skipped("400 of 10,000 clients; `cargo xtask test --long` lets all speak");
-    }
+    let skipped = "400 of 10,000 clients; `cargo xtask test --long` lets all speak";
+    let (clients, mebibytes) = form::pick((400, 64), (10_000, 1024), skipped);
     let lab = Lab::new()?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(DISK_MEBIBYTES << 20)?;
     let shape = lab.shape().memory_mib(mebibytes).setting("store=open");
-    let disk = Device::disk(image);
-    let mut guest = Guest::boot(&shape.virtio(disk))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(&lab, shape, DISK_MEBIBYTES)?;
     client::run(&mut guest.session, "kv set crowd nobody")?;
-    let address = format!("{BURST_SOURCE}/{PREFIX} dev {BRIDGE}");
-    lab.namespace().ip(&format!("addr add {address}"))?;
+    lab.add_address(BURST_SOURCE)?;
     // A switch would buffer this many short frames; by default a tap drops all after the first thousand.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
 
     let is_over = AtomicBool::new(false);
     let (baseline, bystander, latencies) = lab.within(|| {
-        let mut stream = connect(HOST)?;
+        let mut stream = connect_from(HOST, PORT)?;
         let baseline: anyhow::Result<Vec<_>> =
             (0..BASELINE_WRITES).map(|_| set(&mut stream)).collect();
         thread::scope(|scope| {
@@ -85,16 +72,6 @@ fn describe(mut latencies: Vec<Duration>) -> String {
     format!("half waited for {median:.1?} at most, 90 % for {p90:.1?}, the last for {max:.1?}")
 }
 
-/// Connects from one of the lab's addresses.
-fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
-    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
-    rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
-    let stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(SERVED_WITHIN))?;
-    rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, PORT))?;
-    Ok(stream)
-}
-
 fn expect_done(stream: &mut TcpStream) -> anyhow::Result<()> {
     poll::until("a write", SERVED_WITHIN, || {
         let mut reply = String::new();
@@ -123,7 +100,7 @@ fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
     let run_clients = || -> anyhow::Result<Vec<Duration>> {
         let connected = (0..clients / THREADS).map(|number| {
             let mut stream =
-                connect(BURST_SOURCE).with_context(|| format!("connection {number}"))?;
+                connect_from(BURST_SOURCE, PORT).with_context(|| format!("connection {number}"))?;
             let sent = SET.len() / 2 * (number % 2);
             stream.write_all(&SET[..sent])?;
             Ok((stream, sent))

@@ -25,9 +25,7 @@ struct Rig {
 
 impl Rig {
     fn boot(nodes: u8) -> anyhow::Result<Rig> {
-        let mut plan = Plan::new(nodes);
-        let settings = format!("founders={nodes} debug=1");
-        plan.machine = plan.machine.setting(&settings);
+        let mut plan = Plan::of_founders(nodes, "debug=1");
         // In a four-node cluster, each node verifies signatures on a second core; with seven nodes, each has a single
         // core.
         plan.machine = plan.machine.cores(if nodes == 4 { 2 } else { 1 });
@@ -242,8 +240,7 @@ fn honest_nodes_agree_with_one_of_four_byzantine() -> anyhow::Result<()> {
 
 #[test]
 fn honest_nodes_agree_with_two_of_seven_colluding() -> anyhow::Result<()> {
-    if !form::is_long() {
-        form::record_skipped("seven nodes take minutes; `cargo xtask test --long` runs them");
+    if form::skips("seven nodes take minutes; `cargo xtask test --long` runs them") {
         return Ok(());
     }
     run_all_faults(7)

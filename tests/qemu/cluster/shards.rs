@@ -10,11 +10,10 @@ use anyhow::anyhow;
 use rayos_base::prng::Prng;
 use rayos_base::task::poll_once;
 use rayos_sim::transactions::{Connection, Reply, Workload};
+use rayos_tests::report::wait_for_lease;
 use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, Plan};
 use xtask::session::Session;
-
-use super::client::wait_for_address;
 
 const CLIENTS: u64 = 3;
 const CLIENTS_LONG: u64 = 6;
@@ -74,7 +73,7 @@ impl Rig {
     fn start(&self, cluster: &mut Cluster, nodes: &[u8]) -> anyhow::Result<()> {
         cluster.start(nodes)?;
         for (node, port) in cluster.numbers().zip(&self.ports) {
-            wait_for_address(cluster, node)?;
+            wait_for_lease(cluster.session(node)?)?;
             port.store(cluster.port(node, 6379).unwrap_or(0), Relaxed);
         }
         Ok(())
@@ -98,10 +97,7 @@ impl Rig {
         cluster.set_clock(one, ["2041-01-01", "2021-01-01"][usize::from(round % 2)])?;
         self.start(cluster, &[one])?;
         run_admin(cluster.session(one)?, "shard resize 3")?;
-        for node in all.iter().filter(|node| **node != other) {
-            cluster.cut(other, *node)?;
-            cluster.cut(*node, other)?;
-        }
+        cluster.isolate(other)?;
         self.progress("in a partition")?;
         cluster.switch().heal();
         self.progress("after the partition")?;
@@ -123,10 +119,8 @@ fn run_admin(session: &mut Session, line: &str) -> anyhow::Result<()> {
 }
 
 fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
-    let (password, mut plan) = (format!("password-of-shards-on-{nodes}"), Plan::new(nodes));
-    plan.machine = plan
-        .machine
-        .setting(&format!("founders={nodes} store-password={password}"));
+    let password = format!("password-of-shards-on-{nodes}");
+    let plan = Plan::of_founders(nodes, &format!("store-password={password}"));
     let cluster = &mut Cluster::boot(&plan)?;
     let ports = cluster.numbers().map(|_| AtomicU16::new(0)).collect();
     let rig = &Rig {

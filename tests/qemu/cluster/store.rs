@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rayos_sim::history::{Action, Answer, Operation, is_linearizable};
-use rayos_tests::report::Report;
+use rayos_tests::report::{Report, wait_for_lease};
 use rayos_tests::{form, poll};
 use redis::{Commands, Connection, RedisError};
 use xtask::cluster::{Cluster, Plan};
@@ -55,7 +55,7 @@ impl Rig {
 
     fn refresh_ports(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         for node in cluster.numbers() {
-            client::wait_for_address(cluster, node)?;
+            wait_for_lease(cluster.session(node)?)?;
         }
         let ports = cluster
             .numbers()
@@ -220,10 +220,7 @@ fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
 /// Injects faults under client load: repeated leader crashes, a partitioned leader, and a power cut on all nodes.
 fn try_cluster(nodes: u8, crashes: u32) -> anyhow::Result<()> {
     let password = format!("password-of-{nodes}-nodes");
-    let mut plan = Plan::new(nodes);
-    plan.machine = plan
-        .machine
-        .setting(&format!("founders={nodes} store-password={password}"));
+    let plan = Plan::of_founders(nodes, &format!("store-password={password}"));
     let mut cluster = Cluster::boot(&plan)?;
     check_trace(&mut cluster)?;
     let rig = Rig::new(password);
@@ -257,10 +254,7 @@ fn inject_faults(cluster: &mut Cluster, rig: &Rig, crashes: u32) -> anyhow::Resu
         rig.refresh_ports(cluster)?;
     }
     let leader = leader(cluster)?;
-    for other in all.iter().filter(|node| **node != leader) {
-        cluster.cut(leader, *other)?;
-        cluster.cut(*other, leader)?;
-    }
+    cluster.isolate(leader)?;
     rig.until_written(rig.now())?;
     cluster.switch().heal();
     rig.until_written(rig.now())?;
@@ -286,9 +280,8 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
 /// Long values are the worst case for fragmented memory.
 #[test]
 fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()> {
-    let mut plan = Plan::new(1);
-    let machine = plan.machine.memory_mib(128);
-    plan.machine = machine.setting("founders=1 store-password=password-of-a-small-node");
+    let mut plan = Plan::of_founders(1, "store-password=password-of-a-small-node");
+    plan.machine = plan.machine.memory_mib(128);
     let mut cluster = Cluster::boot(&plan)?;
     let rig = Rig::new("password-of-a-small-node".to_string());
     rig.refresh_ports(&mut cluster)?;

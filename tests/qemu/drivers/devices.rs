@@ -5,10 +5,11 @@
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{poll, screen};
 use xtask::qemu::devices::{Device, Role};
@@ -16,14 +17,7 @@ use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
 const SECTOR: u64 = 512;
-const DISK_BYTES: u64 = 4 << 20;
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
-
-fn disk_in(scratch: &Scratch) -> anyhow::Result<PathBuf> {
-    let path = scratch.path().join("disk.img");
-    std::fs::File::create(&path)?.set_len(DISK_BYTES)?;
-    Ok(path)
-}
 
 fn shape() -> Shape {
     Shape::new(Boot::Pvh).display(Display::Absent)
@@ -38,7 +32,7 @@ fn sector_of(path: &Path, sector: u64) -> anyhow::Result<Vec<u8>> {
 #[test]
 fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     let scratch = Scratch::new().unwrap();
-    let path = disk_in(&scratch).unwrap();
+    let path = blank_image(&scratch, 4).unwrap();
     let noise: Vec<u8> = (0..8 * SECTOR)
         .map(|index| (index * 131 % 251) as u8)
         .collect();
@@ -61,11 +55,9 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
         .unwrap();
     guest.ask("disk zero disk0 100 1 force").unwrap();
     guest.ask("disk flush disk0").unwrap();
-    let (ok, output) = guest.attempt("disk read disk0 8192").unwrap();
-    assert!(
-        !ok && output.contains("disk0 has sectors 0 to 8191"),
-        "{output}"
-    );
+    guest
+        .expect_error("disk read disk0 8192", "disk0 has sectors 0 to 8191")
+        .unwrap();
     guest.check_health().unwrap();
     // Dropping the session kills QEMU.
     drop(guest);
@@ -74,20 +66,13 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     assert_eq!(sector_of(&path, 101).unwrap(), noise[512..1024]);
 }
 
-fn entropy_sources(guest: &mut Guest) -> anyhow::Result<String> {
-    let report = guest.ask("status")?;
-    let sources = report.fields("system")?["entropy"].as_str();
-    Ok(sources.context("no entropy sources")?.to_string())
-}
-
 #[test]
 fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
     let device = Device::new("entropy0", Role::Entropy);
     let mut guest = Guest::boot_plain(&shape().virtio(device))?;
     poll::until("a seed from the device", SEEN_WITHIN, || {
-        Ok(entropy_sources(&mut guest)?
-            .contains("virtio-rng")
-            .then_some(()))
+        let sources = guest.ask("status")?.text("system", "entropy")?;
+        Ok(sources.contains("virtio-rng").then_some(()))
     })?;
     guest.check_health()
 }
@@ -99,7 +84,7 @@ fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Res
             .processor("qemu64")
             .setting("ssh-key=SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg");
         let mut guest = Guest::boot_plain(&shape)?;
-        assert_eq!(entropy_sources(&mut guest)?, "jitter");
+        assert_eq!(guest.ask("status")?.text("system", "entropy")?, "jitter");
         poll::until("an SSH host key", SEEN_WITHIN, || {
             let report = guest.ask("ssh status")?;
             Ok(report.fields("server")?.get("host_key").cloned())

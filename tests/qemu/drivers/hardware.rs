@@ -18,7 +18,7 @@ use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
 use xtask::session::{Line, Session};
 use xtask::workspace::Scratch;
 
-use crate::drivers::hotplug::{address_of, qmp, soon};
+use crate::drivers::hotplug::{address_of, soon};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
@@ -27,17 +27,6 @@ fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
     let path = scratch.path().join(model.name);
     File::create(&path)?.set_len(768 << 20)?;
     Ok((path.clone(), Device::disk(path).model(model)))
-}
-
-/// Repeats a command until its output contains `text`.
-fn expect(guest: &mut Guest, command: &str, text: &str) -> Result<String> {
-    let mut output = String::new();
-    let seen = poll::until(text, WITHIN, || {
-        output = guest.attempt(command)?.1;
-        Ok(output.contains(text).then_some(()))
-    });
-    seen.with_context(|| format!("{command}: {output}\n{:?}", guest.attempt("log warn")))?;
-    Ok(output)
 }
 
 fn has_no_errors(guest: &mut Guest) -> Result<()> {
@@ -69,10 +58,12 @@ fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
 /// After a reset with requests in flight, QEMU 7.2 now and then never frees its NVMe controller. Then it sends no
 /// `DEVICE_DELETED` and keeps the drive, which only `share-rw` lets the next controller use.
 fn unplug_disk(guest: &mut Guest) -> Result<()> {
-    qmp(guest).execute("device_del", json!({ "id": "disk0" }), soon())?;
+    guest
+        .qmp()
+        .execute("device_del", json!({ "id": "disk0" }), soon())?;
     poll::until("the machine to release disk0", WITHIN, || {
         let path = json!({ "path": "/machine/peripheral" });
-        let devices = qmp(guest).execute("qom-list", path, soon())?;
+        let devices = guest.qmp().execute("qom-list", path, soon())?;
         let mut devices = devices.as_array().context("no list")?.iter();
         Ok(devices.all(|it| it["name"] != "disk0").then_some(()))
     })
@@ -84,7 +75,7 @@ fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBu
     let device = device.with("share-rw=on");
     fs::write(&path, vec![0x5a; 40 << 20])?;
     let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
-    expect(&mut guest, "device list", "disk0")?;
+    guest.wait_for_output("device list", "disk0")?;
     guest.ask("disk zero disk0 1 81918 force")?;
     let mut wanted = vec![0; 40 << 20];
     wanted[..512].fill(0x5a);
@@ -110,10 +101,10 @@ fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBu
     // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
     if [Model::NVME, Model::USB].contains(&model) {
         unplug_disk(&mut guest)?;
-        expect(&mut guest, "ls", "no disk is formatted")?;
-        qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
+        guest.wait_for_output("ls", "no disk is formatted")?;
+        guest.plug(&device)?;
     }
-    expect(&mut guest, "cat kept.txt", "from before")?;
+    guest.wait_for_output("cat kept.txt", "from before")?;
     has_no_errors(&mut guest)?;
     press_power_button(guest)?;
     Ok(path)
@@ -147,13 +138,13 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
         shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
     }
     let mut guest = Guest::boot_plain(&shape)?;
-    expect(&mut guest, "log warn", "no virtio device at 0xfeb00400")?;
-    expect(&mut guest, "status", "10.0.2.15")?;
+    guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
+    guest.wait_for_output("status", "10.0.2.15")?;
     guest.format_disk()?;
     guest.ask("put kept.txt from before")?;
     guest.ask("device reset mmio0")?;
     guest.ask("put second.txt from afterwards")?;
-    expect(&mut guest, "cat kept.txt", "from before")?;
+    guest.wait_for_output("cat kept.txt", "from before")?;
     let stats = guest.ask("device stats")?;
     let interrupts = stats.column("devices", "interrupts")?;
     ensure!(
@@ -164,8 +155,8 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
 }
 
 fn press_power_button(mut guest: Guest) -> Result<()> {
-    qmp(&mut guest).execute("system_powerdown", json!({}), soon())?;
-    let reason = qmp(&mut guest).shutdown_reason(soon());
+    guest.qmp().execute("system_powerdown", json!({}), soon())?;
+    let reason = guest.qmp().shutdown_reason(soon());
     ensure!(reason.as_deref() == Some("guest-shutdown"), "{reason:?}");
     Ok(())
 }
@@ -188,7 +179,7 @@ fn a_bad_sector_fails_its_own_request_and_no_other() {
             device += ",bus=controller.0";
         }
         let mut guest = Guest::boot_plain(&shape.device(&["-device", &device]))?;
-        expect(&mut guest, "disk read disk0 5000", "failed at sector 5000")?;
+        guest.wait_for_output("disk read disk0 5000", "failed at sector 5000")?;
         guest.ask("disk read disk0 5001")?;
         has_no_errors(&mut guest)?;
         press_power_button(guest)
@@ -201,7 +192,7 @@ fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
         let lab = Lab::new()?;
         let device = lab.network_device().model(model);
         let mut guest = Guest::boot(&lab.shape_with(device.clone()))?;
-        expect(&mut guest, "device list", "eth0")?;
+        guest.wait_for_output("device list", "eth0")?;
         guest.expect_reachable(&lab, ADDRESS)?;
         let mut bytes = vec![0; 100_000];
         rayos_base::prng::Prng::new(1).fill(&mut bytes);
@@ -212,16 +203,16 @@ fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
         guest.ask(&format!("device reset {card}"))?;
         host::echo(&lab, ADDRESS, b"after a reset")?;
         has_no_errors(&mut guest)?;
-        qmp(&mut guest).unplug("net0", soon())?;
-        expect(&mut guest, "device list", "eth0 was unplugged")?;
-        qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
+        guest.unplug("net0")?;
+        guest.wait_for_output("device list", "eth0 was unplugged")?;
+        guest.plug(&device)?;
         guest.expect_reachable(&lab, ADDRESS)?;
         has_no_errors(&mut guest)
     });
 }
 
 #[test]
-fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() {
+fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() -> Result<()> {
     let mut shape = Shape::new(Boot::Pvh).device(&[
         "-blockdev",
         "null-co,node-name=null,size=3298534883328,read-zeroes=on",
@@ -237,27 +228,25 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() {
     ] {
         shape = shape.device(&["-device", device]);
     }
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let mut guest = Guest::boot_plain(&shape)?;
     for text in [
         "no driver for class 030102",
         ".8.3 46f4:0001 USB disk",
         ".8.4 0627:0001 USB keyboard",
     ] {
-        expect(&mut guest, "device report", text).unwrap();
+        guest.wait_for_output("device report", text)?;
     }
-    guest.ask("disk read disk0 6000000000").unwrap();
+    guest.ask("disk read disk0 6000000000")?;
 
-    guest.ask("device load start 1 block 1MB 60").unwrap();
-    qmp(&mut guest).unplug("hub", soon()).unwrap();
-    expect(&mut guest, "log warn", "USB hub was unplugged").unwrap();
-    expect(&mut guest, "disk read disk0 0", "there is no disk").unwrap();
+    guest.ask("device load start 1 block 1MB 60")?;
+    guest.unplug("hub")?;
+    guest.wait_for_output("log warn", "USB hub was unplugged")?;
+    guest.wait_for_output("disk read disk0 0", "there is no disk")?;
 
     let keyboard = json!({"driver": "usb-kbd", "port": "1.5"});
-    qmp(&mut guest)
-        .execute("device_add", keyboard, soon())
-        .unwrap();
-    expect(&mut guest, "device report", ".5 0627:0001 USB keyboard").unwrap();
-    guest.check_health().unwrap();
+    guest.qmp().execute("device_add", keyboard, soon())?;
+    guest.wait_for_output("device report", ".5 0627:0001 USB keyboard")?;
+    guest.check_health()
 }
 
 mod interop {
@@ -287,9 +276,9 @@ mod interop {
             .virtio(device.clone())
             .device(&["-device", "usb-kbd"]);
         let mut guest = Guest::boot_plain(&first)?;
-        expect(&mut guest, "dhcp status", "10.0.2.15")?;
-        expect(&mut guest, "uptime", "\"started\":\"20")?;
-        let plan = expect(&mut guest, "install disk0", "run: ")?;
+        guest.wait_for_output("dhcp status", "10.0.2.15")?;
+        guest.wait_for_output("uptime", "\"started\":\"20")?;
+        let plan = guest.wait_for_output("install disk0", "run: ")?;
         let command = plan
             .split("run: ")
             .nth(1)
@@ -318,7 +307,7 @@ mod interop {
         // The setting for JSON output was copied from the stick.
         let pc = pc.virtio(device.with("bootindex=1"));
         let mut guest = boot_installed(&pc)?;
-        expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
+        guest.wait_for_output("cat hardware.txt", "8086:10d3 class 020000")?;
         has_no_errors(&mut guest)?;
         updates(guest, &pc)
     }
@@ -333,7 +322,7 @@ mod interop {
     /// Transfers a package to the node over the network; returns the output of `update install`.
     fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
         let (port, _) = xtask::serve_once::serve_once(package)?;
-        expect(guest, "dhcp status", "10.0.2.15")?;
+        guest.wait_for_output("dhcp status", "10.0.2.15")?;
         guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
         Ok(guest.attempt("update install new")?.1)
     }
@@ -360,7 +349,7 @@ mod interop {
         // Each reboot in this test is a power cut.
         drop(guest);
         let mut guest = boot_installed(pc)?;
-        expect(&mut guest, "log info", "good is ready")?;
+        guest.wait_for_output("log info", "good is ready")?;
         // The entry point, in the ELF header.
         kernel[24..32].fill(0);
         let output = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
@@ -371,8 +360,10 @@ mod interop {
             .context("the bad kernel was not tried")?;
         ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
         let mut guest = boot_installed(pc)?;
-        expect(&mut guest, "update status", "rolled back")?;
-        expect(&mut guest, "help update", "UPDATE the kernel").map(drop)
+        guest.wait_for_output("update status", "rolled back")?;
+        guest
+            .wait_for_output("help update", "UPDATE the kernel")
+            .map(drop)
     }
 
     #[test]

@@ -12,20 +12,15 @@ use rayos_tests::poll;
 use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Platform, Qmp, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
-/// A slot's indicator blinks for five seconds before it is powered off.
-const UNPLUGGED_WITHIN: Duration = Duration::from_secs(60);
+const QMP_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
-pub fn qmp(guest: &mut Guest) -> &mut Qmp {
-    guest.session.machine().expect("a machine").qmp()
-}
-
 pub fn soon() -> Deadline {
-    Deadline::after(UNPLUGGED_WITHIN)
+    Deadline::after(QMP_WITHIN)
 }
 
 /// Number of devices in `device list` that are not gone.
@@ -62,19 +57,16 @@ fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
 fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
     let before = device_count(&mut guest).unwrap();
 
-    qmp(&mut guest).unplug("net0", soon()).unwrap();
+    guest.unplug("net0").unwrap();
     expect_devices(&mut guest, before - 1).unwrap();
     expect_removal_listed(&mut guest).unwrap();
     let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
     assert!(!ok, "{output}");
 
-    qmp(&mut guest)
-        .plug(&device, Platform::Q35, soon())
-        .unwrap();
+    guest.plug(&device).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     host::echo(&lab, ADDRESS, b"back again").unwrap();
     guest.check_health().unwrap();
@@ -87,10 +79,8 @@ fn a_device_can_be_replugged_many_times() {
     let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
     for _ in 0..3 {
         guest.expect_reachable(&lab, ADDRESS).unwrap();
-        qmp(&mut guest).unplug("net0", soon()).unwrap();
-        qmp(&mut guest)
-            .plug(&device, Platform::Q35, soon())
-            .unwrap();
+        guest.unplug("net0").unwrap();
+        guest.plug(&device).unwrap();
     }
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     guest.check_health().unwrap();
@@ -99,8 +89,7 @@ fn a_device_can_be_replugged_many_times() {
 #[test]
 fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 19).unwrap();
     stream.read_exact(&mut [0]).unwrap();
     let mut rest = stream.try_clone().unwrap();
@@ -110,7 +99,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
         Ok((sent > Some(100_000)).then_some(()))
     })
     .unwrap();
-    qmp(&mut guest).unplug("net0", soon()).unwrap();
+    guest.unplug("net0").unwrap();
     stream.shutdown(Shutdown::Read).unwrap();
     reader.join().unwrap().unwrap();
     guest.check_health().unwrap();
@@ -127,11 +116,10 @@ fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
 #[test]
 fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
-    qmp(&mut guest).set_link("net0", false, soon()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    guest.qmp().set_link("net0", false, soon()).unwrap();
     expect_ping(&mut guest, false).unwrap();
-    qmp(&mut guest).set_link("net0", true, soon()).unwrap();
+    guest.qmp().set_link("net0", true, soon()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
     guest.check_health().unwrap();
@@ -140,13 +128,8 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
 /// The bus address of the device that has this value in that column.
 pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
     let report = guest.ask("device list")?;
-    let row = report
-        .column("devices", column)?
-        .iter()
-        .position(|it| **it == value);
-    let row = row.with_context(|| format!("no device has the {column} {value}"))?;
-    let addresses = report.column("devices", "address")?;
-    Ok(addresses[row].as_str().unwrap_or_default().to_string())
+    let address = report.cell("devices", column, value, "address")?;
+    Ok(address.as_str().unwrap_or_default().to_string())
 }
 
 fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
@@ -157,8 +140,7 @@ fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
 fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
     let card = address_of(&mut guest, "name", "eth0").unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
     let mut free = None;
@@ -168,10 +150,8 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
         let (is_answered, _) = guest.attempt("net ping 10.77.0.200 1").unwrap();
         assert!(!is_answered);
         if round % 5 == 2 {
-            qmp(&mut guest).unplug("net0", soon()).unwrap();
-            qmp(&mut guest)
-                .plug(&device, Platform::Q35, soon())
-                .unwrap();
+            guest.unplug("net0").unwrap();
+            guest.plug(&device).unwrap();
         } else {
             guest.ask(&format!("device reset {card}")).unwrap();
         }
@@ -219,13 +199,11 @@ fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
         let report = guest.ask("device list")?;
-        let addresses = report.column("devices", "address")?;
-        let states = report.column("devices", "state")?;
-        let reasons = report.column("devices", "reason")?;
-        let row = addresses.iter().position(|known| **known == address);
-        let row = row.context("the device is not listed any more")?;
-        let is_reported = reasons[row].as_str().is_some_and(|it| it.contains("reset"));
-        Ok((is_reported && *states[row] == "driven").then_some(()))
+        let cell = |column| report.cell("devices", "address", &address, column);
+        let is_reported = cell("reason")?
+            .as_str()
+            .is_some_and(|it| it.contains("reset"));
+        Ok((is_reported && cell("state")? == "driven").then_some(()))
     })
 }
 
@@ -234,11 +212,11 @@ fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
     let mut guest = Guest::boot_plain(&shape)?;
     let before = device_count(&mut guest)?;
     reset_device(&mut guest)?;
-    qmp(&mut guest).unplug(&device.name, soon())?;
+    guest.unplug(&device.name)?;
     expect_devices(&mut guest, before - 1)?;
     expect_removal_listed(&mut guest)?;
     guest.check_health()?;
-    qmp(&mut guest).plug(device, Platform::Q35, soon())?;
+    guest.plug(device)?;
     expect_devices(&mut guest, before)?;
     guest.check_health()
 }
@@ -277,19 +255,16 @@ fn files_are_there_again_when_their_disk_is_back() {
     guest.format_disk().unwrap();
     guest.ask("put kept.txt from before").unwrap();
     for round in 0..3 {
-        qmp(&mut guest).unplug("disk0", soon()).unwrap();
+        guest.unplug("disk0").unwrap();
         poll::until("a disk that is gone", NOTICED_WITHIN, || {
             let (is_ok, output) = guest.attempt("put new.txt x")?;
             Ok((!is_ok && output.contains("no disk is formatted")).then_some(()))
         })
         .unwrap();
         assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
-        qmp(&mut guest)
-            .plug(&device, Platform::Q35, soon())
-            .unwrap();
+        guest.plug(&device).unwrap();
         guest.expect_files().unwrap();
-        let (is_ok, output) = guest.attempt("cat kept.txt").unwrap();
-        assert!(is_ok && output.contains("from before"), "{output}");
+        guest.expect_output("cat kept.txt", "from before").unwrap();
         guest.ask("put new.txt x").unwrap();
     }
     guest.check_health().unwrap();

@@ -26,12 +26,7 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
             memory.number("heap", "heap_high_water_bytes")?
                 > memory.number("heap", "heap_share_bytes")?
         );
-        ensure!(
-            guest
-                .attempt(&format!("mem bench {machine}"))?
-                .1
-                .contains("not enough free memory")
-        );
+        guest.expect_error(&format!("mem bench {machine}"), "not enough free memory")?;
     }
     Ok(())
 }

@@ -1,15 +1,13 @@
 //! The mesh and a UDP load balancer on a real network, with misbehaving clients and servers.
 
-use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::Device;
 use xtask::serve_once::serve_once_at;
 
 const MESH_PORT: u16 = 8000;
@@ -18,13 +16,8 @@ const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: c
 
 #[test]
 fn the_mesh_serves_despite_idle_slow_and_silent_peers() -> anyhow::Result<()> {
-    let (idle, slow, mebibytes) = match form::is_long() {
-        true => (10_000, 2_000, 1024),
-        false => (400, 250, 128),
-    };
-    if !form::is_long() {
-        form::record_skipped("400 of 10,000 idle clients; `cargo xtask test --long` connects all");
-    }
+    let skipped = "400 of 10,000 idle clients; `cargo xtask test --long` connects all";
+    let (idle, slow, mebibytes) = form::pick((400, 250, 128), (10_000, 2_000, 1024), skipped);
     let lab = Lab::new()?;
     let mut guest = boot(&lab, mebibytes)?;
     guest.ask("mesh register localhost 127.0.0.1:80")?;
@@ -82,13 +75,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
 }
 
 fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(512 << 20)?;
-    let disk = Device::disk(image);
-    let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
-    guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
-    Ok(guest)
+    Guest::boot_with_disk(lab, lab.shape().memory_mib(mebibytes), 512)
 }
 
 fn send(text: &str) -> anyhow::Result<TcpStream> {

@@ -3,7 +3,7 @@
 //! QEMU counts instructions (`-icount`): a nanosecond of the guest's busy time is one instruction, on any host.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::thread;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use rayos_base::prng::Prng;
 use rayos_socket::checksum::InternetChecksum;
 use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::host::connect_from;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
@@ -35,8 +36,7 @@ const UNREAD: usize = 40;
 fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     let shape = lab.shape().cores(1).memory_mib(1024);
-    let mut guest = Guest::boot(&shape.device(&COUNT_INSTRUCTIONS))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    let mut guest = Guest::boot_in(&lab, &shape.device(&COUNT_INSTRUCTIONS))?;
     let address = format!("{ATTACKER}/{PREFIX} dev {BRIDGE}");
     lab.namespace().ip(&format!("addr add {address}"))?;
     // Frames that the tap drops would be retransmitted during a measurement.
@@ -102,23 +102,12 @@ fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow
 }
 
 fn get_page() -> anyhow::Result<()> {
-    let mut stream = connect(HOST)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    let mut stream = connect_from(HOST, PORT)?;
     write!(stream, "{GET}Connection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     ensure!(answer.starts_with("HTTP/1.1 200 "), "{answer:.60}");
     Ok(())
-}
-
-/// Connects from one of the lab's addresses.
-fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
-    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
-    rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
-    let stream = TcpStream::from(socket);
-    stream.set_write_timeout(Some(WITHIN))?;
-    rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, PORT))?;
-    Ok(stream)
 }
 
 /// Opens the attacker's connections: some send nothing, some stall mid-request, and some never read their responses.
@@ -139,8 +128,8 @@ fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
 }
 
 fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
-    let mut stream =
-        connect(ATTACKER).with_context(|| format!("connection {number} of the attacker"))?;
+    let mut stream = connect_from(ATTACKER, PORT)
+        .with_context(|| format!("connection {number} of the attacker"))?;
     let request = match number % 3 {
         0 => String::new(),
         1 => GET.to_string(),

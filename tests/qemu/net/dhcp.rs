@@ -234,10 +234,9 @@ fn an_address_in_use_by_another_host_is_declined() {
 
 #[test]
 fn without_any_server_there_is_a_link_local_address() {
-    if !form::is_long() {
-        form::record_skipped(
-            "the link-local address, which takes half a minute; `cargo xtask test --long` waits",
-        );
+    if form::skips(
+        "the link-local address, which takes half a minute; `cargo xtask test --long` waits",
+    ) {
         return;
     }
     let lab = Lab::new().unwrap();
@@ -256,21 +255,12 @@ mod interop {
 
     use super::*;
 
-    /// Starts chrony, which serves the host's time without adjusting its clock.
-    fn time_server(lab: &Lab) -> anyhow::Result<Server> {
-        let pid = lab.scratch().path().join("chronyd.pid");
-        let pid = format!("pidfile {}", pid.display());
-        let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
-        let arguments = ["-d", "-x", "-u", "root"].into_iter().chain(settings);
-        Server::start(lab, "chronyd", "chronyd", arguments)
-    }
-
     #[test]
     fn the_time_server_of_a_lease_sets_the_clock() {
         let lab = Lab::new().unwrap();
         let options = ["--dhcp-option=option:ntp-server,10.77.0.1"];
         let _dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
-        let _chrony = time_server(&lab).unwrap();
+        let _chrony = Server::chrony(&lab, &[]).unwrap();
         let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
         poll::until("the time of chrony", LEASED_WITHIN, || {
             let date = guest.ask("date")?;

@@ -172,12 +172,8 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
         Ok((site.forwarded()? != before).then_some(()))
     })?;
     site.expect_flow(5001)?;
-    ensure!(
-        site.node
-            .attempt("netio dedicate 3")?
-            .1
-            .contains("enough queues")
-    );
+    site.node
+        .expect_error("netio dedicate 3", "enough queues")?;
     site.node.ask("netio dedicate 0")?;
     site.expect_streams()?;
     site.node.check_health()

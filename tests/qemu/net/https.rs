@@ -1,24 +1,17 @@
 //! TLS, HTTP/2 and HTTP/3 on the real kernel, with curl and the node itself as clients.
 
-use std::fs::{self, File};
-use std::net::IpAddr;
+use std::fs;
 
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, shell};
-use xtask::qemu::devices::Device;
 
 #[test]
 fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
-    let mut guest = Guest::boot(&lab.shape().virtio(Device::disk(image)))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(&lab, lab.shape(), 64)?;
     guest.ask("mesh register localhost 127.0.0.1:80")?;
-    let root = guest.ask("tls authority")?.lines("")?.join("\n");
-    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    guest.save_authority(&lab)?;
 
     let curl = format!("curl -fsS --cacert ca.pem --connect-to ::{GUEST} -w '%{{http_version}}'");
     let page = shell(&lab, &format!("{curl} https://localhost/"))?;

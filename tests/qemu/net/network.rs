@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rayos_base::prng::Prng;
+use rayos_socket::checksum::checksum;
 use rayos_tests::form;
 use rayos_tests::lab::dhcp_server::DhcpServer;
 use rayos_tests::lab::guest::Guest;
@@ -21,11 +22,8 @@ const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
 const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
-    if form::is_long() {
-        return long;
-    }
-    form::record_skipped("a hundredth of the bytes; `cargo xtask test --long` moves all of them");
-    long / 100
+    let skipped = "a hundredth of the bytes; `cargo xtask test --long` moves all of them";
+    form::pick(long / 100, long, skipped)
 }
 
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
@@ -45,8 +43,7 @@ const BAD: Impairments = Impairments {
 #[test]
 fn pings_are_answered_both_ways() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
     for size in 0..5 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
@@ -82,8 +79,7 @@ fn slaac_address() -> IpAddr {
 fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
     let device = lab.network_device().with("host_mtu=9000");
-    let mut guest = Guest::boot(&lab.shape_with(device)).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device)).unwrap();
     // Larger than a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
@@ -160,15 +156,10 @@ const LINGERING_LIMITS: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TE
 
 #[test]
 fn a_thousand_connections_leave_every_pool_as_it_was() {
-    let count = if form::is_long() { 1000 } else { 200 };
-    if !form::is_long() {
-        form::record_skipped(
-            "800 of 1,000 connections and the minute until they are forgotten; `cargo xtask test --long` opens all of them",
-        );
-    }
+    let skipped = "800 of 1,000 connections and the minute until they are forgotten; `cargo xtask test --long` opens all of them";
+    let count = form::pick(200, 1000, skipped);
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
     // The first connection triggers one-off allocations.
     host::echo(&lab, ADDRESS, b"first").unwrap();
     let mut before = guest.usage().unwrap();
@@ -205,8 +196,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
 #[test]
 fn a_port_that_nobody_listens_on_is_not_opened() {
     let lab = Lab::new().unwrap();
-    let guest = Guest::boot(&lab.shape()).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let _guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
     let stream = host::start_connect(&lab, HOST, 23).unwrap();
     // Frames are handled in order, so an answer to the SYN would arrive before the echo.
     host::echo(&lab, ADDRESS, b"after the SYN").unwrap();
@@ -248,14 +238,8 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
     if kind == [8, 0] && payload.len() >= 20 && !prng.one_in(4) {
         payload[9] = [1, 6, 17, 2][prng.below(4) as usize];
         payload[10..12].fill(0);
-        let words = payload[..20].chunks(2);
-        let mut sum: u32 = words
-            .map(|it| u32::from(it[0]) << 8 | u32::from(it[1]))
-            .sum();
-        while sum > 0xffff {
-            sum = (sum & 0xffff) + (sum >> 16);
-        }
-        payload[10..12].copy_from_slice(&(!(sum as u16)).to_be_bytes());
+        let sum = checksum(&payload[..20]);
+        payload[10..12].copy_from_slice(&sum.to_be_bytes());
     }
     frame.extend(payload);
     frame
@@ -263,16 +247,11 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
 
 #[test]
 fn hostile_frames_break_nothing() {
-    let count = if form::is_long() { 100_000 } else { 5_000 };
-    if !form::is_long() {
-        form::record_skipped(
-            "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them",
-        );
-    }
+    let skipped = "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them";
+    let count = form::pick(5_000, 100_000, skipped);
     let lab = Lab::new().unwrap();
     let (shape, wire) = lab.shape_behind_wire(Impairments::default()).unwrap();
-    let mut guest = Guest::boot(&shape).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    let mut guest = Guest::boot_in(&lab, &shape).unwrap();
     let mut prng = Prng::new(99);
     for number in 0..count {
         let mut frame = hostile_frame(&mut prng);

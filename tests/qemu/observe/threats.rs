@@ -1,14 +1,12 @@
 //! A port scan and a token-guessing attack against the real kernel in the lab.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX, host};
+use rayos_tests::lab::{GUEST, HOST, Lab, host};
 use rayos_tests::poll;
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, SocketType};
 
 const TOKEN: &str = "correct-horse";
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
@@ -32,11 +30,9 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     let shape = lab
         .shape()
         .setting(&format!("token={TOKEN} threat=respond"));
-    let mut guest = Guest::boot(&shape).unwrap();
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST)).unwrap();
+    let mut guest = Guest::boot_in(&lab, &shape).unwrap();
     for address in [ATTACKER, DECOY] {
-        let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
-        lab.namespace().ip(&line).unwrap();
+        lab.add_address(address).unwrap();
     }
     scan(&lab);
     for round in 0..10 {
@@ -78,13 +74,8 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
 /// Sends a request from one of the lab's addresses; returns the start of the status line.
 fn status(lab: &Lab, source: Ipv4Addr, token: &str) -> anyhow::Result<String> {
     lab.within(|| {
-        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
-        rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
-        for timeout in [Timeout::Send, Timeout::Recv] {
-            set_socket_timeout(&socket, timeout, Some(WITHIN))?;
-        }
-        rustix::net::connect(&socket, &SocketAddrV4::new(GUEST, 80))?;
-        let mut stream = TcpStream::from(socket);
+        let mut stream = host::connect_from(source, 80)?;
+        stream.set_read_timeout(Some(WITHIN))?;
         let head = format!("Host: {GUEST}\r\nAuthorization: Bearer {token}");
         stream.write_all(format!("GET /api/v1/version HTTP/1.1\r\n{head}\r\n\r\n").as_bytes())?;
         let mut start = [0; 12];

@@ -84,8 +84,7 @@ fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
 
 #[test]
 fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
-    let mut plan = Plan::new(3);
-    plan.machine = plan.machine.setting("founders=3");
+    let mut plan = Plan::of_founders(3, "");
     // The election timeout becomes 1.8 s, so the host may resume one node later than the others.
     plan.faults.delay = Duration::from_millis(150);
     let mut cluster = Cluster::boot(&plan).unwrap();

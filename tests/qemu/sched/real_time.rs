@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_base::prng::Prng;
+use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
@@ -26,16 +27,9 @@ fn boot_counting() -> Result<Guest> {
     Ok(guest)
 }
 
-/// The value of `column` in the row whose `key` column is `name`.
-fn number(report: &Report, table: &str, (key, name): (&str, &str), column: &str) -> Result<u64> {
-    let row = report.column(table, key)?.iter().position(|it| *it == name);
-    let values = report.column(table, column)?;
-    row.and_then(|row| values[row].as_u64())
-        .with_context(|| format!("no {column} of {name}: {report:?}"))
-}
-
 fn measured(report: &Report, name: &str, column: &str) -> Result<u64> {
-    number(report, "measured", ("name", name), column)
+    let value = report.cell("measured", "name", name, column)?;
+    value.as_u64().context("not a number")
 }
 
 /// Waits until a task's counter reaches `min`.
@@ -57,9 +51,7 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
         guest.ask(&format!("rt create {name} {options}"))?;
     }
     for miss in misses {
-        poll::until(miss, WITHIN, || {
-            Ok(guest.attempt("rt misses")?.1.contains(miss).then_some(()))
-        })?;
+        guest.wait_for_output("rt misses", miss)?;
     }
     let report = wait_for_counter(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
     for (name, _) in tasks.iter().rev() {
@@ -151,10 +143,10 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<(
 #[test]
 fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
     let mut guest = Guest::boot_plain(&shape(2))?;
-    let expect_watchdog = |guest: &mut Guest, core| {
+    let expect_watchdog = |guest: &mut Guest, core: u64| {
         poll::until("the watchdog's move", WITHIN, || {
             let threads = guest.ask("threads")?;
-            Ok((number(&threads, "threads", ("name", "watchdog"), "core")? == core).then_some(()))
+            Ok((threads.cell("threads", "name", "watchdog", "core")? == core).then_some(()))
         })
     };
     guest.ask("selftest preemption 2")?;
@@ -195,12 +187,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
     for index in 0..32 {
         guest.ask(&format!("rt create t{index} --service"))?;
     }
-    ensure!(
-        guest
-            .attempt("rt create more --service")?
-            .1
-            .contains("too many")
-    );
+    guest.expect_error("rt create more --service", "too many")?;
     Ok(())
 }
 
@@ -208,8 +195,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
 #[test]
 fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
     let scratch = Scratch::new()?;
-    let image = scratch.path().join("disk.img");
-    std::fs::File::create(&image)?.set_len(256 << 20)?;
+    let image = blank_image(&scratch, 256)?;
     let mut guest = Guest::boot_plain(&shape(1).virtio(Device::disk(image)))?;
     ensure!(guest.ask("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
     guest.ask("rt create reader --tenant 1 --budget 1ms")?;
@@ -224,7 +210,8 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
         })?;
         guest.ask(&format!("device load stop {tenant}"))?;
         let stats = guest.ask("io stats")?;
-        let urgent = number(&stats, "latency", ("kind", "real-time"), "count").ok();
+        let urgent = stats.cell("latency", "kind", "real-time", "count");
+        let urgent = urgent.ok().and_then(|it| it.as_u64());
         ensure!(
             if is_real_time {
                 urgent >= Some(done)

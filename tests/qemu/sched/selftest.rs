@@ -99,12 +99,9 @@ fn no_wake_up_between_cores_is_lost() {
 
 #[test]
 fn pre_empted_threads_keep_their_registers_and_stacks() {
-    let seconds: u64 = if form::is_long() { 600 } else { 1 };
-    if !form::is_long() {
-        form::record_skipped(
-            "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them",
-        );
-    }
+    let skipped =
+        "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them";
+    let seconds: u64 = form::pick(1, 600, skipped);
     let mut session = boot(4).unwrap();
     preempt(&mut session, seconds, 10_000.max(100 * seconds)).unwrap();
     assert!(Report::ask(&mut session, "version").is_ok());

@@ -8,7 +8,6 @@ use anyhow::{Context, ensure};
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::{Action, ArgumentKind, Command};
 use rayos_tests::panic_report::PanicReport;
-use rayos_tests::poll;
 use rayos_tests::report;
 use rayos_tests::tpm::set_owner_password;
 use xtask::deadline::Deadline;
@@ -133,11 +132,7 @@ fn request_all_paths(
 ) -> anyhow::Result<()> {
     let machine = session.machine().context("no machine")?;
     let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
-    poll::until("an address", WITHIN, || {
-        let leases = session.run("dhcp leases")?;
-        let leases = report::Report::parse(&leases.output)?;
-        Ok((!leases.column("leases", "address")?.is_empty()).then_some(()))
-    })?;
+    report::wait_for_lease(session)?;
     for path in [
         "/",
         "/main.js",

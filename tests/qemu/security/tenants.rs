@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use rayos_tests::lab::Lab;
 use rayos_tests::lab::dhcp_server::DhcpServer;
 use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{Lab, blank_image};
 use rayos_tests::poll;
 use serde_json::Value;
 use xtask::qemu::devices::Device;
@@ -20,7 +20,6 @@ const MODEST: u64 = 2;
 const SECONDS: u64 = 3600;
 const LEASED_WITHIN: Duration = Duration::from_secs(60);
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
-const DISK_BYTES: u64 = 4 << 20;
 
 /// A load as `device load` shows it.
 #[derive(Debug)]
@@ -71,11 +70,8 @@ fn stop_when(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) 
 /// Usage and denial count of a tenant's quota, from `device quota`.
 fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
     let report = guest.ask(&format!("device quota {tenant}")).unwrap();
-    let names = report.column("quotas", "quota").unwrap();
-    let row = names.iter().position(|known| **known == name).unwrap();
-    let used = report.column("quotas", "used").unwrap()[row].clone();
-    let denied = report.column("quotas", "denied").unwrap()[row];
-    (used, denied.as_u64().unwrap())
+    let cell = |column| report.cell("quotas", "quota", name, column).unwrap();
+    (cell("used").clone(), cell("denied").as_u64().unwrap())
 }
 
 /// Runs 200 operations of the modest load during the flood, most of which must be refused. Returns both loads.
@@ -227,19 +223,9 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
 }
 
 fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
-    let path = scratch.path().join("disk.img");
-    std::fs::File::create(&path)?.set_len(DISK_BYTES)?;
-    let disk = Device::disk(path);
+    let disk = Device::disk(blank_image(scratch, 4)?);
     let shape = Shape::new(Boot::Pvh).cores(1).display(Display::Absent);
     Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
-}
-
-/// Number of completed operations of a tenant's load.
-fn done(guest: &mut Guest, tenant: u64) -> u64 {
-    let load = format!("device load | where tenant={tenant}");
-    let report = guest.ask(&load).unwrap();
-    let done = report.column("loads", "done").unwrap()[0];
-    done.as_u64().unwrap()
 }
 
 /// Number of operations denied for lack of a capability.
@@ -255,24 +241,24 @@ fn a_reader_stops_at_once_when_its_capability_is_revoked() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
     guest.ask("device load start 3 block 409600 600").unwrap();
-    let load = stop_when(&mut guest, 3, |it| it.denied > 0);
-    assert_eq!(load.done, 0, "{load:?}");
+    let denied = stop_when(&mut guest, 3, |it| it.denied > 0);
+    assert_eq!(denied.done, 0, "{denied:?}");
     guest
         .ask("cap grant tenant-3 DISK_R 1h concurrency=2")
         .unwrap();
     guest.ask("device load start 3 block 409600 600").unwrap();
     poll::until("reads", ENDED_WITHIN, || {
-        Ok((done(&mut guest, 3) > 10).then_some(()))
+        Ok((load(&mut guest, 3)?.done > 10).then_some(()))
     })
     .unwrap();
     guest.ask("cap revoke 1").unwrap();
-    let (after, refused) = (done(&mut guest, 3), forbidden(&mut guest));
+    let (after, refused) = (load(&mut guest, 3).unwrap().done, forbidden(&mut guest));
     poll::until("refusals", ENDED_WITHIN, || {
         Ok((forbidden(&mut guest) > refused + 20).then_some(()))
     })
     .unwrap();
     // Up to two reads in flight may still complete.
-    assert!(done(&mut guest, 3) <= after + 2);
+    assert!(load(&mut guest, 3).unwrap().done <= after + 2);
     guest.ask("device load stop 3").unwrap();
     guest.check_health().unwrap();
 }

@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::Context;
+use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::{self, Report};
 use rayos_tests::tpm::{diary, set_owner_password};
-use rayos_tests::{form, poll};
 use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::kernel;
@@ -29,14 +29,6 @@ const OWNER: &str = "owner-of-this-tpm";
 
 fn shape(interface: TpmInterface, state: &Scratch) -> Shape {
     Shape::new(Boot::Pvh).cores(1).tpm(interface, state.path())
-}
-
-fn field(guest: &mut Guest, command: &str, title: &str, key: &str) -> anyhow::Result<Value> {
-    let report = guest.ask(command)?;
-    let value = report.fields(title)?.get(key);
-    Ok(value
-        .with_context(|| format!("{command} has no {key}"))?
-        .clone())
 }
 
 #[test]
@@ -177,8 +169,8 @@ fn a_tpm_failure_during_boot_is_reported() {
     });
     for interface in interfaces {
         let mut guest = boot_with_dead_tpm(interface).unwrap();
-        let state = field(&mut guest, "tpm status", "tpm", "state").unwrap();
-        assert_eq!(state, UNATTESTED);
+        let status = guest.ask("tpm status").unwrap();
+        assert_eq!(status.text("tpm", "state").unwrap(), UNATTESTED);
         assert!(!guest.attempt("tpm quote 00").unwrap().0);
         guest.check_health().unwrap();
     }
@@ -193,17 +185,14 @@ fn a_later_tpm_failure_is_detected_by_the_next_command() {
         machine.tpm().unwrap().kill();
         let (ok, output) = guest.attempt("tpm quote 00").unwrap();
         assert!(!ok, "a dead TPM signs: {output}");
-        let state = field(&mut guest, "tpm status", "tpm", "state").unwrap();
-        assert_eq!(state, UNATTESTED);
+        let status = guest.ask("tpm status").unwrap();
+        assert_eq!(status.text("tpm", "state").unwrap(), UNATTESTED);
         guest.check_health().unwrap();
     }
 }
 
 fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String> {
-    poll::until("an address", WITHIN, || {
-        let leases = Report::parse(&session.run("dhcp leases | json")?.output)?;
-        Ok((!leases.column("leases", "address")?.is_empty()).then_some(()))
-    })?;
+    report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
     let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;

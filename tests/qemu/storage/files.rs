@@ -1,29 +1,20 @@
 //! Files on the exchange partition, written by the kernel and read by tools of the host, and the other way round.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::prng::Prng;
+use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::poll;
+use rayos_tests::report;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::serve_once::serve_once;
 use xtask::workspace::Scratch;
 
-const WITHIN: Duration = Duration::from_secs(60);
 const LARGE_BYTES: usize = 1_300_007;
 const LONG_NAME: &str = "Ein längerer Name mit Leerzeichen, für beide Seiten.txt";
-
-/// Creates a sparse disk image.
-fn disk(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
-    let path = scratch.path().join("disk.img");
-    File::create(&path)?.set_len(mebibytes << 20)?;
-    Ok(path)
-}
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
@@ -34,22 +25,8 @@ fn boot(image: &Path) -> anyhow::Result<Guest> {
     Guest::boot_plain(&shape)
 }
 
-fn kind(guest: &mut Guest) -> anyhow::Result<String> {
-    let report = guest.ask("df")?;
-    let kind = report
-        .fields("")?
-        .get("kind")
-        .and_then(|kind| kind.as_str());
-    Ok(kind.context("df names no kind")?.to_string())
-}
-
 fn sum(guest: &mut Guest, path: &str) -> anyhow::Result<String> {
-    let report = guest.ask(&format!("sum '{path}'"))?;
-    let sum = report
-        .fields("")?
-        .get("sha256")
-        .and_then(|sum| sum.as_str());
-    Ok(sum.context("there is no sum")?.to_string())
+    guest.ask(&format!("sum '{path}'"))?.text("", "sha256")
 }
 
 fn noise(seed: u64) -> Vec<u8> {
@@ -64,11 +41,7 @@ fn sum_of(bytes: &[u8]) -> String {
 
 /// Fetches a large file from this host onto the kernel's disk.
 pub fn fetch(guest: &mut Guest, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
-    poll::until("an address", WITHIN, || {
-        let report = guest.ask("dhcp leases")?;
-        let leases = report.column("leases", "address")?;
-        Ok((!leases.is_empty()).then_some(()))
-    })?;
+    report::wait_for_lease(&mut guest.session)?;
     let (port, serving) = serve_once(bytes.to_vec())?;
     let report = guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o '{path}'"))?;
     let saved = report.fields("answer")?.get("saved_bytes").cloned();
@@ -99,10 +72,10 @@ fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
 #[test]
 fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    let image = disk(&scratch, 4096)?;
+    let image = blank_image(&scratch, 4096)?;
     let mut guest = boot(&image)?;
     guest.format_disk()?;
-    ensure!(kind(&mut guest)? == "FAT32");
+    ensure!(guest.ask("df")?.text("", "kind")? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
     drop(guest);
@@ -154,8 +127,10 @@ mod interop {
         let mut guest = boot(&exchange.image)?;
         guest.expect_files()?;
         ensure!(sum(&mut guest, "a large file from the host.BIN")? == sum_of(&large));
-        let (is_ok, output) = guest.attempt("cat 'Vom Host/ein Text für den Kern.txt'")?;
-        ensure!(is_ok && output.contains(r#"["one","two"]"#), "{output}");
+        guest.expect_output(
+            "cat 'Vom Host/ein Text für den Kern.txt'",
+            r#"["one","two"]"#,
+        )?;
         let (is_ok, output) = guest.attempt("run start.txt")?;
         ensure!(is_ok && output.contains("from a script"), "{output}");
         ensure!(output.contains("ein Text für den Kern.txt"), "{output}");
@@ -177,7 +152,7 @@ mod interop {
         host: Option<(u32, u32)>,
     ) -> anyhow::Result<()> {
         let scratch = Scratch::new()?;
-        let image = disk(&scratch, mebibytes)?;
+        let image = blank_image(&scratch, mebibytes)?;
         let mut guest = boot(&image)?;
         guest.format_disk()?;
         if let Some((bits, sectors_per_cluster)) = host {
@@ -186,7 +161,7 @@ mod interop {
             guest = boot(&image)?;
             guest.expect_files()?;
         }
-        ensure!(kind(&mut guest)? == expected);
+        ensure!(guest.ask("df")?.text("", "kind")? == expected);
         let large = noise(1);
         write_on_the_kernel(&mut guest, &large)?;
         // Dropping the session kills QEMU; all writes have been acknowledged.

@@ -3,7 +3,6 @@
 //! QEMU is killed while commands modify the disk. After the next boot, every acknowledged change is present, and the
 //! command in flight has been applied completely or not at all.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use rayos_base::prng::Prng;
 use rayos_sim::life::{State, StorageOperation, VOLUME};
 use rayos_tests::cut_state::read;
 use rayos_tests::form;
+use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::Device;
@@ -51,13 +51,7 @@ fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
 /// Formats the disk and creates an object volume.
 fn prepare(disk: &Device) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
-    let command = "storage format disk0";
-    let code = poll::until("a disk that was looked at", WITHIN, || {
-        let (_, output) = guest.attempt(command)?;
-        let code = output.split(&format!("{command} ")).nth(1);
-        Ok(code.and_then(|code| Some(code.get(..8)?.to_string())))
-    })?;
-    guest.ask(&format!("{command} {code}"))?;
+    guest.format("disk0")?;
     wait_until_ready(&mut guest)?;
     guest.ask(&format!("storage create {VOLUME} object 4M"))?;
     Ok(())
@@ -159,8 +153,7 @@ fn run_cuts(
     cuts: u64,
     model: Option<Model>,
 ) -> anyhow::Result<PathBuf> {
-    let image = scratch.path().join("disk.img");
-    fs::File::create(&image)?.set_len(MEBIBYTES << 20)?;
+    let image = blank_image(scratch, MEBIBYTES)?;
     let disk = Device {
         model,
         ..Device::disk(image.clone())

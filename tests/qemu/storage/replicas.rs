@@ -38,17 +38,6 @@ fn wait_for(guest: &mut Guest, state: &str) -> anyhow::Result<()> {
     })
 }
 
-fn format(guest: &mut Guest, disk: &str) -> anyhow::Result<()> {
-    let command = format!("storage format {disk}");
-    let code = poll::until("a disk that was looked at", WITHIN, || {
-        let (_, output) = guest.attempt(&command)?;
-        let code = output.split(&format!("{command} ")).nth(1);
-        Ok(code.and_then(|code| Some(code.get(..8)?.to_string())))
-    })?;
-    guest.ask(&format!("{command} {code}"))?;
-    Ok(())
-}
-
 /// Scrubs until a pass completes without repairs.
 fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("a scrub that has nothing to mend", WITHIN, || {
@@ -64,15 +53,6 @@ fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
         let repaired = status.column("scrub", "repaired")?;
         Ok((*repaired[at] == 0).then_some(()))
     })
-}
-
-fn expect(guest: &mut Guest, key: &str, value: &str) -> anyhow::Result<()> {
-    let (ok, output) = guest.attempt(&format!("storage get bag {key}"))?;
-    ensure!(
-        ok && output.contains(value),
-        "{key} is {output}, not {value}"
-    );
-    Ok(())
 }
 
 fn offsets_of(image: &Path, text: &str) -> anyhow::Result<Vec<usize>> {
@@ -112,11 +92,11 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     let [first, second] = two_images(&scratch)?;
 
     let mut guest = boot(&[&first, &second])?;
-    format(&mut guest, "disk0")?;
+    guest.format("disk0")?;
     wait_for(&mut guest, "ready")?;
     guest.ask("storage create bag object 1M")?;
     guest.ask(&format!("storage put bag old \"{OLD}\""))?;
-    format(&mut guest, "disk1")?;
+    guest.format("disk1")?;
     poll::until("the second disk as a member", WITHIN, || {
         Ok(guest.attempt("storage join disk1")?.0.then_some(()))
     })?;
@@ -128,7 +108,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     ensure!(corrupt(&second, OLD)? > 0, "the second disk was not filled");
     let mut guest = boot(&[&first, &second])?;
     wait_for(&mut guest, "ready").context("with a rotten block")?;
-    expect(&mut guest, "old", OLD)?;
+    guest.expect_output("storage get bag old", OLD)?;
     scrub_until_clean(&mut guest)?;
     guest.check_health()?;
     drop(guest);
@@ -154,7 +134,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
 
     let mut guest = boot(&[&second, &first])?;
     wait_for(&mut guest, "ready").context("with both again")?;
-    expect(&mut guest, "new", NEW)?;
+    guest.expect_output("storage get bag new", NEW)?;
     guest.check_health()?;
     drop(guest);
 
@@ -162,7 +142,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     wait_for(&mut guest, "waits").context("with the second disk alone")?;
     guest.ask("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
-    expect(&mut guest, "old", OLD)?;
-    expect(&mut guest, "new", NEW)?;
+    guest.expect_output("storage get bag old", OLD)?;
+    guest.expect_output("storage get bag new", NEW)?;
     guest.check_health()
 }

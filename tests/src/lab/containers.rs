@@ -1,6 +1,5 @@
 //! A lab node with container images, for either engine.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -62,8 +61,7 @@ impl Node {
         change: impl FnOnce(Shape) -> Shape,
     ) -> anyhow::Result<Node> {
         let lab = Lab::new()?;
-        let disk = lab.scratch().path().join("disk.img");
-        File::create(&disk)?.set_len(256 << 20)?;
+        let disk = super::blank_image(lab.scratch(), 256)?;
         let shape = lab
             .shape()
             .display(Display::Absent)

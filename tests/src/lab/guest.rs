@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use xtask::qemu::Shape;
+use xtask::deadline::Deadline;
+use xtask::qemu::devices::Device;
+use xtask::qemu::{Platform, Qmp, Shape};
 use xtask::session::Session;
 
-use super::{GUEST, HOST, Lab, PREFIX, host};
+use super::{GUEST, HOST, Lab, PREFIX, blank_image, host};
 use crate::poll;
 use crate::report::{self, Report};
 
 const COMMAND_WITHIN: Duration = Duration::from_secs(90);
 const FORMATTED_WITHIN: Duration = Duration::from_secs(60);
+const OUTPUT_WITHIN: Duration = Duration::from_secs(180);
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Guest {
@@ -27,6 +30,21 @@ impl Guest {
             "ip={GUEST}/{PREFIX} gateway={HOST} dns={HOST} services=echo,discard,chargen"
         ));
         Guest::boot_plain(&shape)
+    }
+
+    /// Like `boot`, and waits until the machine answers pings.
+    pub fn boot_in(lab: &Lab, shape: &Shape) -> anyhow::Result<Guest> {
+        let guest = Guest::boot(shape)?;
+        guest.expect_reachable(lab, GUEST.into())?;
+        Ok(guest)
+    }
+
+    /// Like `boot_in`, with a newly formatted disk.
+    pub fn boot_with_disk(lab: &Lab, shape: Shape, mebibytes: u64) -> anyhow::Result<Guest> {
+        let disk = Device::disk(blank_image(lab.scratch(), mebibytes)?);
+        let mut guest = Guest::boot_in(lab, &shape.virtio(disk))?;
+        guest.format_disk()?;
+        Ok(guest)
     }
 
     /// Boots with these settings and no others.
@@ -48,9 +66,67 @@ impl Guest {
         Ok((answer.ok, answer.output))
     }
 
-    /// Formats the disk, entering the confirmation code, and waits until its files are available.
+    /// Runs a command that must succeed with `text` in its output.
+    pub fn expect_output(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
+        let (is_ok, output) = self.attempt(command)?;
+        ensure!(is_ok && output.contains(text), "{command}: {output}");
+        Ok(())
+    }
+
+    /// Runs a command that must fail with `text` in its output.
+    pub fn expect_error(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
+        let (is_ok, output) = self.attempt(command)?;
+        ensure!(!is_ok && output.contains(text), "{command}: {output}");
+        Ok(())
+    }
+
+    /// Repeats a command until its output contains `text`, and returns that output.
+    pub fn wait_for_output(&mut self, command: &str, text: &str) -> anyhow::Result<String> {
+        let mut output = String::new();
+        let seen = poll::until(text, OUTPUT_WITHIN, || {
+            output = self.attempt(command)?.1;
+            Ok(output.contains(text).then_some(()))
+        });
+        seen.with_context(|| format!("{command}: {output}\n{:?}", self.attempt("log warn")))?;
+        Ok(output)
+    }
+
+    pub fn qmp(&mut self) -> &mut Qmp {
+        self.session.machine().expect("a machine").qmp()
+    }
+
+    pub fn plug(&mut self, device: &Device) -> anyhow::Result<()> {
+        let deadline = Deadline::after(COMMAND_WITHIN);
+        self.qmp().plug(device, Platform::Q35, deadline)
+    }
+
+    /// Takes five seconds: a slot's indicator blinks before it is powered off.
+    pub fn unplug(&mut self, name: &str) -> anyhow::Result<()> {
+        self.qmp().unplug(name, Deadline::after(COMMAND_WITHIN))
+    }
+
+    /// Writes the node's root certificate to `ca.pem` in the lab's directory.
+    pub fn save_authority(&mut self, lab: &Lab) -> anyhow::Result<()> {
+        let root = self.ask("tls authority")?.lines("")?.join("\n");
+        Ok(std::fs::write(lab.scratch().path().join("ca.pem"), root)?)
+    }
+
+    /// Makes the node trust the `roots.pem` that the host serves on `port`.
+    pub fn trust_roots(&mut self, port: u16) -> anyhow::Result<()> {
+        let url = format!("http://{HOST}:{port}/roots.pem");
+        self.ask(&format!("net fetch {url} -o tls/roots.pem"))?;
+        self.ask("tls reload").map(drop)
+    }
+
+    /// Formats the first disk, and waits until its files are available.
     pub fn format_disk(&mut self) -> anyhow::Result<()> {
-        let command = "storage format disk0";
+        self.format("disk0")?;
+        self.expect_files()
+    }
+
+    /// Formats a disk, entering the confirmation code.
+    pub fn format(&mut self, disk: &str) -> anyhow::Result<()> {
+        let command = &format!("storage format {disk}");
         let code = poll::until("a disk that was looked at", FORMATTED_WITHIN, || {
             let (is_ok, output) = self.attempt(command)?;
             let code = output.split(&format!("{command} ")).nth(1);
@@ -58,8 +134,7 @@ impl Guest {
                 .filter(|_| is_ok)
                 .and_then(|code| Some(code.get(..8)?.to_string())))
         })?;
-        self.ask(&format!("{command} {code}"))?;
-        self.expect_files()
+        self.ask(&format!("{command} {code}")).map(drop)
     }
 
     pub fn expect_files(&mut self) -> anyhow::Result<()> {
@@ -79,10 +154,7 @@ impl Guest {
     /// The cell of a service's row in `net services`.
     pub fn service(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
         let report = self.ask("net services")?;
-        let names = report.column("services", "service")?;
-        let row = names.iter().position(|name| *name == service);
-        let row = row.with_context(|| format!("there is no service {service}"))?;
-        Ok(report.column("services", column)?[row].clone())
+        report.cell("services", "service", service, column).cloned()
     }
 
     /// Current usage of each limit, by name. Omits limits whose usage is not tracked.

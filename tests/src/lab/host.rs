@@ -28,6 +28,17 @@ pub fn connect(lab: &Lab, address: IpAddr, port: u16) -> anyhow::Result<TcpStrea
     })
 }
 
+/// Connects to the machine from one of the lab's addresses. The caller must be in the lab's namespace.
+pub fn connect_from(source: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
+    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
+    let stream = TcpStream::from(socket);
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+    rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, port))?;
+    Ok(stream)
+}
+
 /// Sends a SYN to the machine and returns without waiting. `peer_addr` succeeds once the connection is established.
 pub fn start_connect(lab: &Lab, source: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
     lab.within(|| {

@@ -10,7 +10,10 @@ pub mod host;
 pub mod server;
 pub mod wire;
 
+use std::fmt::Display;
+use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -102,6 +105,12 @@ impl Lab {
         Ok((shape, wire))
     }
 
+    /// Gives the host another address on the bridge.
+    pub fn add_address(&self, address: impl Display) -> anyhow::Result<()> {
+        let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
+        self.namespace.ip(&line).map(drop)
+    }
+
     /// Runs a host tool in the namespace and returns its output, even if it fails.
     pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command: Command = self.namespace.command(program)?;
@@ -137,4 +146,11 @@ pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
             &format!("clients=$PWD/clients; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
         ],
     )
+}
+
+/// Creates a sparse disk image.
+pub fn blank_image(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
+    let path = scratch.path().join("disk.img");
+    File::create(&path)?.set_len(mebibytes << 20)?;
+    Ok(path)
 }

@@ -1,7 +1,7 @@
 //! A server in the laboratory: its process and its log.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -41,6 +41,14 @@ impl Server {
             child,
             log,
         })
+    }
+
+    /// Starts chrony, which serves the host's time without adjusting its clock.
+    pub fn chrony(lab: &Lab, more_settings: &[&str]) -> anyhow::Result<Server> {
+        let pid = format!("pidfile {}/chronyd.pid", lab.scratch().path().display());
+        let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
+        let arguments = [&["-d", "-x", "-u", "root"], &settings, more_settings].concat();
+        Server::start(lab, "chronyd", "chronyd", arguments)
     }
 
     /// The server's output so far.
@@ -84,10 +92,6 @@ impl Server {
             Ok(None)
         })
         .with_context(|| format!("{} said:\n{}", self.name, self.log()))
-    }
-
-    pub fn log_file(&self) -> &Path {
-        &self.log
     }
 
     /// Stops the server and keeps its log.

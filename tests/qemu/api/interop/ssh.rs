@@ -1,16 +1,14 @@
 //! The SSH server of a node with 64 MiB against OpenSSH; in the long form also against Ansible and ssh-audit.
 
-use std::fs::{self, File};
-use std::net::IpAddr;
+use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, shell};
 use rayos_tests::{form, poll};
 use xtask::process;
-use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
@@ -35,20 +33,12 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         "for kind in ed25519 ecdsa rsa; do ssh-keygen -qN '' -t $kind -f $kind; done",
     )?;
     let key = shell(&lab, "cut -d' ' -f2 ed25519.pub")?;
-    let image = files.join("disk.img");
-    File::create(&image)?.set_len(128 << 20)?;
     let shape = lab
         .shape()
         .memory_mib(64)
         .setting(&format!("ssh-key={}", key.trim()));
-    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
-    let status = guest.ask("ssh")?;
-    let host_key = status.fields("server")?["host_key"]
-        .as_str()
-        .context("no host key")?
-        .to_string();
+    let mut guest = Guest::boot_with_disk(&lab, shape, 128)?;
+    let host_key = guest.ask("ssh")?.text("server", "host_key")?;
     fs::write(files.join("known_hosts"), format!("{GUEST} {host_key}\n"))?;
     let config = format!(
         "HostName {GUEST}\nBatchMode yes\nIdentitiesOnly yes\nUserKnownHostsFile known_hosts\nStrictHostKeyChecking yes\n\

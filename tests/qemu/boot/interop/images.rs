@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::boot_partition::{self, Firmware};
-use rayos_tests::screen;
+use rayos_tests::{form, screen};
 use xtask::deadline::Deadline;
+use xtask::image;
 use xtask::kernel::{self, Build};
 use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_MIN_MIB};
 use xtask::session::{Line, PROMPT, Session, Terminal};
 use xtask::workspace::Scratch;
-use xtask::{image, suite};
 
 /// Allows for emulating firmware and kernel while other tests run.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
@@ -121,10 +121,8 @@ fn all_serve_both_shells(shapes: &[Shape]) {
 }
 
 fn every_combination(boot: Boot, medium: Medium) {
-    if std::env::var_os(suite::LONG_VARIABLE).is_none() {
-        rayos_tests::form::record_skipped(
-            "every combination takes minutes; `cargo xtask test --interop --long` runs them",
-        );
+    if form::skips("every combination takes minutes; `cargo xtask test --interop --long` runs them")
+    {
         return;
     }
     let mut shapes = Vec::new();

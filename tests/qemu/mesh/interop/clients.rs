@@ -1,7 +1,7 @@
 //! One node in front of nginx, Node and Python: stock clients get right answers over HTTP/1.1, HTTP/2, gRPC and WebSocket.
 
-use std::fs::{self, File};
-use std::net::{IpAddr, TcpStream};
+use std::fs;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -10,7 +10,6 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::Device;
 
 const PROGRAMS: &str = "clients/mesh";
 /// The interpreter that has the distribution's packages.
@@ -96,13 +95,8 @@ fn large_text() -> String {
 }
 
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
-    let disk = Device::disk(image);
     let shape = lab.shape().setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot(&shape.memory_mib(256).virtio(disk))?;
-    guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(lab, shape.memory_mib(256), 64)?;
     for (name, port, options) in SERVICES {
         poll::until(&format!("the server of {name}"), WITHIN, || {
             lab.within(|| Ok(TcpStream::connect((HOST, port)).ok()))

@@ -1,9 +1,9 @@
 //! The services of `clients.rs` once more over TLS. Every client but h2load checks the node's certificate.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
+use rayos_tests::browser;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
@@ -17,8 +17,7 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         "openssl req -x509 -noenc -subj /CN=secure -newkey ed25519 -keyout secure.key -out roots.pem \
          -addext subjectAltName=DNS:secure.test -addext basicConstraints=CA:FALSE",
     )?;
-    let root = guest.ask("tls authority")?.lines("")?.join("\n");
-    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    guest.save_authority(lab)?;
     for version in ["1.1", "2"] {
         for (service, path) in [
             ("nginx", "large"),
@@ -43,7 +42,9 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         ensure!(output.contains("protocol: h2") && output.contains(&format!(" {count} succeeded")));
     }
     check_instance(lab, guest)?;
-    check_browser(lab)
+    shell(lab, "cp $clients/tls/page.html tls.html")?;
+    let url = format!("https://nginx.mesh:8443/tls.html#{GUEST}");
+    browser::expect_result(lab, &[&url], "h2 true")
 }
 
 fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
@@ -65,10 +66,7 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         ["clients/tls/http2.mjs".into(), files],
     )?;
     server.expect("listening", WITHIN)?;
-    guest.ask(&format!(
-        "net fetch http://{HOST}:9001/roots.pem -o tls/roots.pem"
-    ))?;
-    guest.ask("tls reload")?;
+    guest.trust_roots(9001)?;
     guest.ask("mesh set secure --protocol http2 --tls secure.test")?;
     guest.ask(&format!("mesh register secure {HOST}:9443"))?;
     assert_eq!(
@@ -77,27 +75,5 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         "{}",
         guest.attempt("tls")?.1
     );
-    Ok(())
-}
-
-fn check_browser(lab: &Lab) -> anyhow::Result<()> {
-    shell(
-        lab,
-        "cp $clients/tls/page.html tls.html; mkdir -p .pki/nssdb",
-    )?;
-    shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
-    let arguments = [
-        &format!("HOME={}", lab.scratch().path().display()),
-        "chromium",
-        "--headless",
-        "--no-sandbox",
-        "--no-proxy-server",
-        "--enable-logging=stderr",
-        &format!("--host-resolver-rules=MAP *.mesh {GUEST}"),
-        &format!("https://nginx.mesh:8443/tls.html#{GUEST}"),
-    ];
-    let mut browser = Server::start(lab, "chromium-tls", "env", arguments)?;
-    browser.expect("\"result: ", WITHIN)?;
-    ensure!(browser.count("result: h2 true") == 1, "{}", browser.log());
     Ok(())
 }

@@ -1,15 +1,12 @@
 //! One node with python-zeroconf for multicast DNS, Unbound for DNS over TLS, and chrony for NTP with a key.
 
-use std::fs::{self, File};
-use std::net::IpAddr;
+use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
-use rayos_tests::poll;
-use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(120);
 const KEY: &str = "2b7e151628aed2a6abf7158809cf4f3c";
@@ -26,25 +23,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
              -addext subjectAltName=DNS:dns.test -addext basicConstraints=CA:FALSE"
         ),
     )?;
-    let settings = [
-        format!("keyfile {files}/keys"),
-        format!("pidfile {files}/chronyd.pid"),
-    ];
-    let common = [
-        "-d",
-        "-x",
-        "-u",
-        "root",
-        "local stratum 10",
-        "allow all",
-        "cmdport 0",
-    ];
-    let _chrony = Server::start(
-        &lab,
-        "chronyd",
-        "chronyd",
-        common.map(String::from).into_iter().chain(settings),
-    )?;
+    let _chrony = Server::chrony(&lab, &[&format!("keyfile {files}/keys")])?;
     let mut unbound = unbound(&lab, &files)?;
     let mut pages = Server::start(
         &lab,
@@ -52,15 +31,8 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         "python3",
         ["clients/quic/instance.py", &files],
     )?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
-    let mut shape = lab.shape().virtio(Device::disk(image));
-    for setting in format!("ntp={HOST} ntp-key=7:{KEY} dns={HOST} dns-tls=dns.test").split(' ') {
-        shape = shape.setting(setting);
-    }
-    let mut guest = Guest::boot(&shape)?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let settings = format!("ntp={HOST} ntp-key=7:{KEY} dns={HOST} dns-tls=dns.test");
+    let mut guest = Guest::boot_with_disk(&lab, lab.shape().setting(&settings), 64)?;
 
     let mut zeroconf = Server::start(
         &lab,
@@ -70,8 +42,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
     )?;
     zeroconf.expect(&format!("found {GUEST}"), WITHIN)?;
     ensure!(guest.ask("net mdns")?.number("mdns", "conflicts")? > 0);
-    let root = guest.ask("tls authority")?.lines("")?.join("\n");
-    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    guest.save_authority(&lab)?;
     let curl = |url| {
         shell(
             &lab,
@@ -90,20 +61,10 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         !guest.attempt("net dns host.lab.example")?.0,
         "it trusts an unknown server"
     );
-    guest.ask(&format!(
-        "net fetch http://{HOST}:9000/roots.pem -o tls/roots.pem"
-    ))?;
-    guest.ask("tls reload")?;
-    let (is_ok, output) = guest.attempt("net dns host.lab.example")?;
-    ensure!(is_ok && output.contains("192.0.2.7"), "{output}");
+    guest.trust_roots(9000)?;
+    guest.expect_output("net dns host.lab.example", "192.0.2.7")?;
 
-    poll::until("the time of chrony", WITHIN, || {
-        Ok(guest
-            .attempt("date")?
-            .1
-            .contains("synchronized, authenticated")
-            .then_some(()))
-    })?;
+    guest.wait_for_output("date", "synchronized, authenticated")?;
     ensure!(!guest.attempt("status")?.1.contains(KEY));
     guest.check_health()
 }

@@ -1,17 +1,15 @@
 //! QUIC and HTTP/3 of one node against ngtcp2, aioquic and Chromium: the cases of the public interop runner that need
 //! no network simulator.
 
-use std::fs::{self, File};
-use std::net::IpAddr;
+use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX, shell};
-use rayos_tests::poll;
+use rayos_tests::{browser, poll};
 use xtask::examples;
-use xtask::qemu::devices::Device;
 
 const AIOQUIC: &str = "aioquic==1.9.3";
 const WITHIN: Duration = Duration::from_secs(180);
@@ -69,19 +67,14 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         "python3",
         ["clients/quic/instance.py", &files],
     )?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
     let shape = lab
         .shape()
         .memory_mib(256)
         .setting("token=correct-horse-battery");
-    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
     instance.expect("listening", WITHIN)?;
     guest.ask(&format!("mesh register web {HOST}:9000"))?;
-    let root = guest.ask("tls authority")?.lines("")?.join("\n");
-    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    guest.save_authority(&lab)?;
     let mut results = vec![
         ("Alt-Svc", check_alt_svc(&lab)),
         ("aioquic", shell(&lab, &python).map(drop)),
@@ -162,25 +155,9 @@ fn check_alt_svc(lab: &Lab) -> anyhow::Result<()> {
 
 /// Chromium follows `Alt-Svc` only with a public CA, so QUIC is forced.
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
-    shell(
-        lab,
-        "mkdir -p .pki/nssdb; certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem",
-    )?;
-    let arguments = [
-        &format!("HOME={}", lab.scratch().path().display()),
-        "chromium",
-        "--headless",
-        "--no-sandbox",
-        "--no-proxy-server",
-        "--enable-logging=stderr",
-        &format!("--origin-to-force-quic-on=web.mesh:8443,{GUEST}:443"),
-        &format!("--host-resolver-rules=MAP *.mesh {GUEST}"),
-        &format!("https://web.mesh:8443/page.html#{GUEST}"),
-    ];
-    let mut browser = Server::start(lab, "chromium", "env", arguments)?;
-    browser.expect("\"result: ", WITHIN)?;
-    ensure!(browser.count("result: h3 true") == 1, "{}", browser.log());
-    Ok(())
+    let force = format!("--origin-to-force-quic-on=web.mesh:8443,{GUEST}:443");
+    let url = format!("https://web.mesh:8443/page.html#{GUEST}");
+    browser::expect_result(lab, &[&force, &url], "h3 true")
 }
 
 /// The node as a client of ngtcp2's server, which sends a Retry and loses packets.
@@ -194,14 +171,9 @@ fn check_fetches(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         Ok(lab.run("ss", &["-uln"])?.contains(":4433").then_some(()))
     })?;
     let fetch = format!("net fetch h3://{HOST}:4433/large -o large");
-    let (is_ok, output) = guest.attempt(&fetch)?;
-    ensure!(!is_ok && output.contains("unknown authority"), "{output}");
-    guest.ask(&format!(
-        "net fetch http://{HOST}:9000/roots.pem -o tls/roots.pem"
-    ))?;
-    guest.ask("tls reload")?;
+    guest.expect_error(&fetch, "unknown authority")?;
+    guest.trust_roots(9000)?;
     let length = fs::metadata(lab.scratch().path().join("large"))?.len();
-    let (is_ok, output) = guest.attempt(&fetch)?;
-    ensure!(is_ok && output.contains(&length.to_string()), "{output}");
+    guest.expect_output(&fetch, &length.to_string())?;
     Ok(())
 }

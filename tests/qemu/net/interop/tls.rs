@@ -1,7 +1,5 @@
 //! TLS of a node with 64 MiB against OpenSSL, curl and Python, as a server and as a client.
 
-use std::fs::{self, File};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -11,7 +9,6 @@ use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::{form, poll};
 use xtask::deadline::Deadline;
 use xtask::process;
-use xtask::qemu::devices::Device;
 
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
@@ -36,26 +33,20 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         "python3",
         ["clients/tls/server.py".into(), files],
     )?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
     let shape = lab
         .shape()
         .memory_mib(64)
         .setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot(&shape.virtio(Device::disk(image)))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
     server.expect("listening", WITHIN)?;
-    let root = guest.ask("tls authority")?.lines("")?.join("\n");
-    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    guest.save_authority(&lab)?;
     check_algorithms(&lab)?;
     // Even a node this small serves HTTP/3.
     let client = format!(
         "gtlsclient --handshake-timeout=60s --exit-on-all-streams-close {GUEST} 443 https://rayos/"
     );
     shell(&lab, &format!("{client} 2>&1 | grep -F '[:status: 200]'"))?;
-    expect_error(
-        &mut guest,
+    guest.expect_error(
         &format!("net fetch https://{HOST}:9010/"),
         "unknown authority",
     )?;
@@ -76,12 +67,6 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         Ok(guest.usage()?.contains(&unused).then_some(()))
     })?;
     guest.check_health()
-}
-
-fn expect_error(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
-    let (is_ok, output) = guest.attempt(line)?;
-    ensure!(!is_ok && output.contains(reason), "{line}: {output}");
-    Ok(())
 }
 
 /// A root with RSA, an intermediate with P-384, and a certificate for each kind of key.
@@ -145,7 +130,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask("tls reload")?;
     // The certificate that was loaded stays in use.
     guest.ask("cp tls/p256.key tls/rsa.key")?;
-    expect_error(guest, "tls reload", "tls/rsa.crt: the key does not match")?;
+    guest.expect_error("tls reload", "tls/rsa.crt: the key does not match")?;
     for (name, _, port) in KEYS {
         for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
             handshake(
@@ -160,13 +145,11 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask(&format!("net fetch https://{HOST}:9010/large -o large"))?;
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
-    expect_error(
-        guest,
+    guest.expect_error(
         &format!("net fetch https://{HOST}:9002/"),
         "does not support TLS 1.3",
     )?;
-    expect_error(
-        guest,
+    guest.expect_error(
         &format!("net fetch https://{HOST}:9010/downgrade"),
         "from https to http",
     )

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use clap::{Args, FromArgMatches};
+use clap::Parser;
 use rayos_tests::form;
 use rayos_tests::spoiled_kernel::{self, KernelSection};
 use rayos_tests::tpm::{diary, tampering};
@@ -24,13 +24,11 @@ const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Parses command-line options, adding a private TPM state and output directory.
 fn options(arguments: &str, scratch: &Scratch) -> Options {
-    let command = Options::augment_args(clap::Command::new("attest"));
     let (state, out) = (scratch.path().join("state"), scratch.path().join("out"));
     let paths = format!("--tpm-state {} --out {}", state.display(), out.display());
     let arguments = ["attest"].into_iter().chain(arguments.split_whitespace());
     let arguments = arguments.chain(paths.split_whitespace());
-    let matches = command.try_get_matches_from(arguments).unwrap();
-    Options::from_arg_matches(&matches).unwrap()
+    Options::try_parse_from(arguments).unwrap()
 }
 
 fn cases() -> Vec<String> {

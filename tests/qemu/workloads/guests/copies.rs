@@ -57,8 +57,7 @@ impl Client {
 /// Boots `N` nodes, each with its first NIC on the lab's bridge and its second on a private bridge.
 pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [Node; N])> {
     let lab = Lab::new()?;
-    lab.namespace()
-        .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
+    lab.add_address("10.78.0.1")?;
     // The host's default address clashes with that of the first node.
     lab.namespace()
         .ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
@@ -166,8 +165,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
 #[test]
 fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()> {
     let lab = Lab::new()?;
-    lab.namespace()
-        .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
+    lab.add_address("10.78.0.1")?;
     let mut node = Node::boot(lab.shape().cores(1), System::Small)?;
     node.start(
         "web",

@@ -53,10 +53,7 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
 
 #[test]
 fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
-    if !form::is_long() {
-        form::record_skipped(
-            "it boots one more Linux; `cargo xtask test --interop --long` runs it",
-        );
+    if form::skips("it boots one more Linux; `cargo xtask test --interop --long` runs it") {
         return Ok(());
     }
     let (lab, [mut node, _]) = cluster(System::Debian, "")?;
@@ -110,10 +107,9 @@ fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
 
 #[test]
 fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
-    if !form::is_long() {
-        form::record_skipped(
-            "it fetches Debian's generic kernel; `cargo xtask test --interop --long` runs it",
-        );
+    if form::skips(
+        "it fetches Debian's generic kernel; `cargo xtask test --interop --long` runs it",
+    ) {
         return Ok(());
     }
     let mut node = Node::boot(with_screen(shape()), System::Graphical)?;
@@ -130,8 +126,7 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
 #[test]
 fn linux_moves_while_it_serves() -> Result<()> {
     const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
-    if !form::is_long() {
-        form::record_skipped("it takes a minute; `cargo xtask test --interop --long` runs it");
+    if form::skips("it takes a minute; `cargo xtask test --interop --long` runs it") {
         return Ok(());
     }
     let (lab, [mut first, mut second]) = cluster(System::Debian, "")?;
@@ -154,10 +149,7 @@ fn linux_moves_while_it_serves() -> Result<()> {
 
 #[test]
 fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()> {
-    if !form::is_long() {
-        form::record_skipped(
-            "it boots one more Linux; `cargo xtask test --interop --long` runs it",
-        );
+    if form::skips("it boots one more Linux; `cargo xtask test --interop --long` runs it") {
         return Ok(());
     }
     let mut node = Node::boot(shape(), System::Debian)?;

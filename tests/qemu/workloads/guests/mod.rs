@@ -17,7 +17,7 @@ use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::guest::{self, DISK_BYTES, System};
 use xtask::qemu::devices::{Backend, Device, Role};
-use xtask::qemu::{Boot, Display, Qmp, Shape};
+use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(180);
@@ -116,12 +116,6 @@ impl Node {
         })
     }
 
-    fn expect_error(&mut self, command: &str, why: &str) -> Result<()> {
-        let (is_ok, output) = self.attempt(command)?;
-        ensure!(!is_ok && output.contains(why), "{command}: {output}");
-        Ok(())
-    }
-
     fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
         Ok(self
             .ask(command)?
@@ -154,16 +148,12 @@ impl Node {
         self.check_health()
     }
 
-    fn monitor(&mut self) -> Result<&mut Qmp> {
-        Ok(self.session.machine().context("no machine")?.qmp())
-    }
-
     fn press(&mut self, key: &str) -> Result<()> {
-        self.monitor()?.send_keys(&[key], Deadline::after(WITHIN))
+        self.qmp().send_keys(&[key], Deadline::after(WITHIN))
     }
 
     fn screenshot(&mut self, path: &Path) -> Result<()> {
-        self.monitor()?.screendump(path, Deadline::after(WITHIN))
+        self.qmp().screendump(path, Deadline::after(WITHIN))
     }
 
     /// Waits until the number of pixels of `colour` on the display satisfies `is_right`.

@@ -1,11 +1,12 @@
 //! Compiled programs on a real machine: a fault terminates only the program that caused it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_base::digest::{Hex, sha256};
 use rayos_sim::{hostile, programs};
+use rayos_tests::lab::blank_image;
 use rayos_tests::lab::containers::{Node, compiled};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
@@ -27,29 +28,22 @@ const ENDS: [(&str, &str); 3] = [
 /// A cell of the container's row in `containers`.
 fn column(guest: &mut Guest, name: &str, column: &str) -> anyhow::Result<String> {
     let report = guest.ask("containers")?;
-    let names = report.column("containers", "name")?;
-    let row = names.iter().position(|other| *other == name);
-    let values = report.column("containers", column)?;
-    let value = row.and_then(|row| values.get(row)?.as_str());
-    Ok(value.context("there is no such container")?.to_string())
+    let value = report.cell("containers", "name", name, column)?;
+    Ok(value.as_str().context("not a text")?.to_string())
 }
 
-fn run() -> anyhow::Result<()> {
+#[test]
+fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
     let mut codes = Vec::new();
     let mut digests = Vec::new();
     for name in ENDS.map(|(name, _)| name).into_iter().chain(["spin"]) {
-        let module = scratch.path().join(format!("{name}.wasm"));
-        fs::write(
-            &module,
-            programs::compile(name).map_err(anyhow::Error::msg)?,
-        )?;
-        let compiled = compile::program(&module, &module.with_extension("native"))?;
+        let module = programs::compile(name).map_err(anyhow::Error::msg)?;
+        let compiled = compiled(&scratch, name, &module)?;
         codes.push((name, fs::read(&compiled.path)?));
         digests.push(compiled.setting.replace("native=", ""));
     }
-    let image = scratch.path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
+    let image = blank_image(&scratch, 64)?;
     let shape = Shape::new(Boot::Pvh)
         .display(Display::Absent)
         .setting(&format!("native={}", digests.join(",")))
@@ -79,14 +73,8 @@ fn run() -> anyhow::Result<()> {
         "other.native",
         &[&codes[0].1[..], &[0]].concat(),
     )?;
-    let (is_ok, output) = guest.attempt("containers run other.native")?;
-    ensure!(!is_ok && output.contains("booted with native="), "{output}");
+    guest.expect_error("containers run other.native", "booted with native=")?;
     guest.check_health()
-}
-
-#[test]
-fn a_compiled_program_that_fails_harms_nobody() {
-    run().unwrap();
 }
 
 /// Programs that never block. Some spend nearly all their time in host code, and two keep a counter in a vector

@@ -138,15 +138,12 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     demo.until("all nodes have the image", |demo| {
         Ok(!demo.ask("schedule why one | json")?.contains("false"))
     })?;
-    let (began, others) = (Instant::now(), [node % 3 + 1, (node + 1) % 3 + 1]);
-    demo.at = others[0];
+    let began = Instant::now();
+    demo.at = node % 3 + 1;
     if is_crash {
         demo.cluster.crash(node)?;
     }
-    for other in others {
-        demo.cluster.cut(node, other)?;
-        demo.cluster.cut(other, node)?;
-    }
+    demo.cluster.isolate(node)?;
     wait_until_ready(demo, 1, node)?;
     let how = if is_crash { "killed" } else { "cut off" };
     println!(
@@ -196,8 +193,7 @@ fn run_client(
 
 #[test]
 fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::Result<()> {
-    if !form::is_long() {
-        form::record_skipped("the pause of migrations is measured on a quiet host");
+    if form::skips("the pause of migrations is measured on a quiet host") {
         return Ok(());
     }
     let scratch = Scratch::new()?;
@@ -247,8 +243,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
 
 #[test]
 fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
-    if !form::is_long() {
-        form::record_skipped("the rate of placements is measured on a quiet host");
+    if form::skips("the rate of placements is measured on a quiet host") {
         return Ok(());
     }
     let demo = &mut Demo::boot("")?;

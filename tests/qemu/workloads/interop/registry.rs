@@ -1,6 +1,6 @@
 //! Images come from a stock OCI registry, and the node serves them the same way.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -13,7 +13,6 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab};
 use serde_json::{Value, json};
-use xtask::qemu::devices::Device;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -263,11 +262,8 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     // A 256 KiB custom section makes the module larger than any buffer on the path.
     module.extend([0, 0x80, 0x80, 0x10]);
     module.extend((0..1 << 18).map(|index| (index % 251) as u8));
-    let disk = path(&lab, "disk.img");
-    File::create(&disk)?.set_len(64 << 20)?;
     let shape = lab.shape().setting("token=correct-horse");
-    let mut guest = Guest::boot(&shape.virtio(Device::disk(disk)))?;
-    guest.format_disk()?;
+    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
     log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;
     serve(&lab, &mut guest, &module)?;

@@ -175,10 +175,9 @@ fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
 
 #[test]
 fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
-    if !form::is_long() {
-        form::record_skipped(
-            "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
-        );
+    if form::skips(
+        "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
+    ) {
         return Ok(());
     }
     let scratch = Scratch::new()?;
