@@ -1,7 +1,7 @@
 //! Runs commands in a node's framed shell.
 
 use crate::World;
-use crate::framed::{Answer, Decoder, Event};
+use crate::framed::{Answer, Decoder};
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::Duration;
 use rayos_fat::files::{FileAction, FileRequest};
@@ -22,13 +22,8 @@ impl World {
     pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.run_until(within, |world| {
-            for byte in world.serial(node).take_arrived() {
-                match decoder.push(byte) {
-                    Some(Event::Answer(received)) => answer = Some(received),
-                    Some(Event::Panic(report)) => panic!("{report}"),
-                    Some(Event::Ready) | None => {}
-                }
-            }
+            let bytes = world.serial(node).take_arrived();
+            answer = decoder.answers(&bytes).pop().or(answer.take());
             answer.is_some()
         });
         answer

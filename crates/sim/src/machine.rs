@@ -63,6 +63,27 @@ pub struct Settings {
     pub disks: Vec<DiskSettings>,
 }
 
+impl Settings {
+    /// A node of a cluster, with a blank disk and its second card on `lan`.
+    pub fn cluster_node(lan: &Segment, node: u64, settings: &str) -> Self {
+        Self {
+            seed: node,
+            command_line: format!("shell=framed ip=off node={node} {settings}"),
+            disks: vec![DiskSettings::ssd(64)],
+            segments: vec![Segment::new(node), lan.clone()],
+            ..Self::default()
+        }
+    }
+
+    /// The nodes that found a cluster together; `settings` apply to each.
+    pub fn founders(lan: &Segment, nodes: usize, settings: &str) -> Vec<Self> {
+        let key = "scenario-key-0123456789abcdef0123";
+        let settings = format!("cluster-key={key} founders={nodes} {settings}");
+        let node = |node| Self::cluster_node(lan, node, settings.trim_end());
+        (1..=nodes as u64).map(node).collect()
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {

@@ -6,14 +6,13 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::collections::VecDeque;
 
-/// Default height of a console with a known width; enough for any answer.
+/// Height of a console with a known width; enough for any answer.
 const ROWS: u16 = 1000;
 
 /// One console of a machine with both its ends.
 pub struct Wire {
     name: &'static str,
     columns: Option<u16>,
-    rows: u16,
     /// Transmission time per byte; may be zero.
     byte_time: Duration,
     /// One in this many bytes to the kernel is lost; 0 for none.
@@ -33,7 +32,6 @@ impl Wire {
         Self {
             name,
             columns,
-            rows: ROWS,
             byte_time: Duration::ZERO,
             loss_one_in: 0,
             prng: Prng::new(seed),
@@ -59,10 +57,6 @@ impl Wire {
 
     pub fn set_loss(&mut self, one_in: u64) {
         self.loss_one_in = one_in;
-    }
-
-    pub fn set_rows(&mut self, rows: u16) {
-        self.rows = rows;
     }
 
     /// While stuck, the device accepts bytes only until its buffer is full.
@@ -142,7 +136,7 @@ impl Console for Wire {
     }
 
     fn rows(&self) -> Option<u16> {
-        self.columns.map(|_| self.rows)
+        self.columns.map(|_| ROWS)
     }
 
     fn view(&self) -> ConsoleView {

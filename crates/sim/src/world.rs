@@ -34,6 +34,23 @@ impl World {
         Self::new(vec![settings])
     }
 
+    /// A world of one default machine.
+    pub fn with_command_line(command_line: &str) -> Self {
+        Self::single(Settings {
+            command_line: command_line.to_string(),
+            ..Settings::default()
+        })
+    }
+
+    /// Boots the machines, formats the first disk of each, and then runs for `span`.
+    pub fn formatted(machines: Vec<Settings>, span: Duration) -> Self {
+        let mut world = Self::new(machines);
+        world.run_for(Duration::from_secs(1));
+        (0..world.nodes.len()).for_each(|node| world.format_disk(node, "disk0"));
+        world.run_for(span);
+        world
+    }
+
     pub fn new(machines: Vec<Settings>) -> Self {
         let nodes = machines.into_iter().map(|settings| Node {
             kernel: Kernel::new(SimMachine::new(settings)),
@@ -96,6 +113,11 @@ impl World {
         }
         node.kernel = Kernel::new(machine.next_boot());
         node.deadline = Some(now);
+    }
+
+    pub fn power_cycle(&mut self, node: usize) {
+        self.crash(node);
+        self.restart(node);
     }
 
     fn reboot_after_panic(&mut self, node: usize) {

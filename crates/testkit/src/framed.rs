@@ -42,6 +42,16 @@ pub struct Decoder {
 }
 
 impl Decoder {
+    /// Decodes `bytes` and returns the answers that they complete. Panics with the report of a kernel panic.
+    pub fn answers(&mut self, bytes: &[u8]) -> Vec<Answer> {
+        let answer = |byte: &u8| match self.push(*byte)? {
+            Event::Answer(answer) => Some(answer),
+            Event::Panic(report) => panic!("{report}"),
+            Event::Ready => None,
+        };
+        bytes.iter().filter_map(answer).collect()
+    }
+
     pub fn push(&mut self, byte: u8) -> Option<Event> {
         if byte == CAN {
             self.state = State::Panic(Vec::new());

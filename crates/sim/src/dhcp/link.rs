@@ -116,10 +116,6 @@ impl Link {
         self.arp(hardware_address, address, address);
     }
 
-    pub fn remove_static_hosts(&mut self) {
-        self.static_hosts.clear();
-    }
-
     /// Makes the static host announce `address` again.
     pub fn claim(&mut self, address: Ipv4Addr) {
         let static_hosts = self.static_hosts.clone();

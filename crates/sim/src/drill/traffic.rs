@@ -10,7 +10,6 @@ use rayos_base::time::Duration;
 use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_kernel::storage::Storage;
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::net::SocketAddr;
 
 /// Read sectors through the kernel's disk queue.
@@ -69,10 +68,9 @@ pub struct EchoClients {
 
 impl EchoClients {
     pub fn new(segment: &Segment, seed: u64, count: u64) -> Self {
-        let mut peer = Peer::new(segment, seed, &[([10, 77, 0, 9].into(), 24)], 1500);
-        let buffer = || SocketBuffer::new(vec![0; 4096]);
+        let mut peer = Peer::on_lan(segment, seed, 9);
         let echo = SocketAddr::from(([10, 77, 0, 1], 7));
-        let sockets = (0..count).map(|_| peer.connect(Socket::new(buffer(), buffer()), echo));
+        let sockets = (0..count).map(|_| peer.dial(echo, 4096));
         let sockets = sockets.collect();
         Self { peer, sockets }
     }

@@ -52,6 +52,17 @@ impl Peer {
         }
     }
 
+    /// The host 10.77.0.`number`/24.
+    pub fn on_lan(segment: &Segment, seed: u64, number: u8) -> Self {
+        Self::new(segment, seed, &[([10, 77, 0, number].into(), 24)], 1500)
+    }
+
+    /// Connects with a default socket.
+    pub fn dial(&mut self, remote: impl Into<SocketAddr>, buffer_bytes: usize) -> SocketHandle {
+        let buffer = || tcp::SocketBuffer::new(vec![0; buffer_bytes]);
+        self.connect(tcp::Socket::new(buffer(), buffer()), remote.into())
+    }
+
     /// The host's port index on its segment.
     pub const fn index(&self) -> usize {
         self.device.port.index()

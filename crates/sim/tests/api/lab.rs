@@ -30,11 +30,8 @@ impl Lab {
             segments: vec![lan.clone()],
             ..Settings::default()
         });
-        let mut world = World::new(machines.collect());
-        world.run_for(Duration::from_secs(1));
-        (0..command_lines.len()).for_each(|node| world.format_disk(node, "disk0"));
-        world.run_for(Duration::from_secs(3));
-        let host = |last: u8| Peer::new(&lan, last.into(), &[([10, 77, 0, last].into(), 24)], 1500);
+        let world = World::formatted(machines.collect(), Duration::from_secs(3));
+        let host = |last: u8| Peer::on_lan(&lan, last.into(), last);
         let hosts = [100, 101, 102].map(host);
         Self { world, hosts }
     }

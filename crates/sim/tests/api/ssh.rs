@@ -5,8 +5,6 @@ use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
-use std::net::{Ipv4Addr, SocketAddr};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEY: &str = "SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg";
@@ -24,20 +22,11 @@ fn boot(settings: &str, disks: usize) -> (World, Segment) {
 }
 
 fn peer(lan: &Segment, number: u8) -> Peer {
-    Peer::new(
-        lan,
-        number.into(),
-        &[(Ipv4Addr::new(10, 77, 0, number).into(), 24)],
-        1500,
-    )
+    Peer::on_lan(lan, number.into(), number)
 }
 
 fn dial(world: &mut World, peer: &mut Peer) -> SocketHandle {
-    let buffer = || SocketBuffer::new(vec![0; 4096]);
-    let socket = peer.connect(
-        Socket::new(buffer(), buffer()),
-        SocketAddr::from(([10, 77, 0, 1], 22)),
-    );
+    let socket = peer.dial(([10, 77, 0, 1], 22), 4096);
     world.run_with(peer, Duration::from_millis(50), |_, _| false);
     socket
 }
@@ -53,8 +42,7 @@ fn field(world: &mut World, name: &str) -> String {
 
 fn reboot(world: &mut World) {
     world.run_for(SECOND);
-    world.crash(0);
-    world.restart(0);
+    world.power_cycle(0);
     world.run_for(SECOND);
 }
 

@@ -15,27 +15,12 @@ const DAY: i64 = 24 * HOUR;
 const STARTUP: u64 = 61;
 
 fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
-    let lan = Segment::new(0);
-    let node = |index: usize| {
-        let node = index as u64 + 1;
-        let mut settings = Settings {
-            seed: node,
-            command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={nodes}"
-            ),
-            disks: vec![DiskSettings::ssd(64)],
-            segments: vec![Segment::new(node), lan.clone()],
-            rtc: Some(wall(0)),
-            ..Settings::default()
-        };
-        change(index, &mut settings);
-        settings
-    };
-    let mut world = World::new((0..nodes).map(node).collect());
-    wait(&mut world, 1);
-    (0..nodes).for_each(|node| world.format_disk(node, "disk0"));
-    wait(&mut world, 3);
-    world
+    let mut machines = Settings::founders(&Segment::new(0), nodes, "");
+    for (index, settings) in machines.iter_mut().enumerate() {
+        settings.rtc = Some(wall(0));
+        change(index, settings);
+    }
+    World::formatted(machines, Duration::from_secs(3))
 }
 
 fn cluster(nodes: usize) -> World {
@@ -62,8 +47,7 @@ fn set_skew(world: &mut World, node: usize, skew: i64) {
 fn power_cycle(world: &mut World, skews: &[i64]) {
     for (node, skew) in skews.iter().enumerate() {
         set_skew(world, node, *skew);
-        world.crash(node);
-        world.restart(node);
+        world.power_cycle(node);
     }
     wait(world, 3);
 }

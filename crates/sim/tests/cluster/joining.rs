@@ -2,32 +2,16 @@
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::{Settings, World};
 
-const DISK_MEBIBYTES: u64 = 64;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Two nodes of a cluster, and two machines that have numbers but no key.
 fn world() -> World {
     let lan = Segment::new(0);
-    let machine = |node: u64| {
-        let key = [
-            "",
-            " cluster-key=scenario-key-0123456789abcdef0123 founders=2",
-        ][usize::from(node < 3)];
-        Settings {
-            seed: node,
-            command_line: format!("shell=framed ip=off node={node}{key}"),
-            disks: vec![DiskSettings::ssd(DISK_MEBIBYTES)],
-            segments: vec![Segment::new(node), lan.clone()],
-            ..Settings::default()
-        }
-    };
-    let mut world = World::new((1..=4).map(machine).collect());
-    world.run_for(SECOND);
-    (0..4).for_each(|node| world.format_disk(node, "disk0"));
-    world.run_for(SECOND);
-    world
+    let mut machines = Settings::founders(&lan, 2, "");
+    machines.extend([3, 4].map(|node| Settings::cluster_node(&lan, node, "")));
+    World::formatted(machines, SECOND)
 }
 
 fn error_of(world: &mut World, machine: usize, line: &str) -> String {
@@ -75,8 +59,7 @@ fn a_node_that_joined_stays_a_member_across_restarts() {
         // A snapshot replaces all older records.
         world.answer_of(3, "kv backup all.kv force");
         world.run_for(SECOND);
-        world.crash(3);
-        world.restart(3);
+        world.power_cycle(3);
         world.run_for(Duration::from_secs(2));
         assert_eq!(world.answer_of(3, "kv get greeting"), "hello\n");
     }

@@ -8,3 +8,14 @@ pub mod s3;
 mod shards;
 mod store;
 mod system;
+
+use rayos_redis::entry::{EntryStamp, stamp};
+
+/// Stamps an entry as a leader with this quota does.
+fn stamp_quota(entry: &mut [u8], quota: u64) {
+    let fields = EntryStamp {
+        quota,
+        ..EntryStamp::default()
+    };
+    stamp(entry, fields).unwrap();
+}

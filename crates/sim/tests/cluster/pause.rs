@@ -2,7 +2,7 @@
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::{Settings, World};
 use serde_json::Value;
 
 const NODES: usize = 3;
@@ -11,21 +11,8 @@ const PAUSE: Duration = Duration::from_secs(40);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster() -> World {
-    let lan = Segment::new(0);
-    let node = |node: u64| Settings {
-        seed: node,
-        command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={NODES}"
-        ),
-        disks: vec![DiskSettings::ssd(64)],
-        segments: vec![Segment::new(node), lan.clone()],
-        ..Settings::default()
-    };
-    let mut world = World::new((1..=NODES as u64).map(node).collect());
-    world.run_for(SECOND);
-    (0..NODES).for_each(|node| world.format_disk(node, "disk0"));
-    world.run_for(Duration::from_secs(3));
-    world
+    let machines = Settings::founders(&Segment::new(0), NODES, "");
+    World::formatted(machines, Duration::from_secs(3))
 }
 
 fn field(world: &mut World, node: usize, command: &str, key: &str) -> u64 {

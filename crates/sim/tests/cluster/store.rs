@@ -2,27 +2,12 @@
 
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
-
-const DISK_MEBIBYTES: u64 = 64;
+use rayos_sim::{Settings, World};
 
 /// Two nodes that have the same data.
 fn cluster() -> World {
-    let lan = Segment::new(0);
-    let node = |node: u64| Settings {
-        seed: node,
-        command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=2"
-        ),
-        disks: vec![DiskSettings::ssd(DISK_MEBIBYTES)],
-        segments: vec![Segment::new(node), lan.clone()],
-        ..Settings::default()
-    };
-    let mut world = World::new(vec![node(1), node(2)]);
-    world.run_for(Duration::from_secs(1));
-    (0..2).for_each(|node| world.format_disk(node, "disk0"));
-    world.run_for(Duration::from_secs(2));
-    world
+    let machines = Settings::founders(&Segment::new(0), 2, "");
+    World::formatted(machines, Duration::from_secs(2))
 }
 
 #[test]

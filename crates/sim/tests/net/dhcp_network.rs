@@ -131,8 +131,7 @@ fn commands_right_after_boot_wait_for_the_lease() {
         ("net dns a.test".into(), "did not answer"),
         ("dhcp inform".into(), "request sent"),
     ] {
-        lab.world.crash(0);
-        lab.world.restart(0);
+        lab.world.power_cycle(0);
         let output = lab.ask(0, "echo ready") + &lab.ask(0, &command);
         assert!(output.contains(expected), "{command}: {output}");
     }

@@ -7,34 +7,20 @@ use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
-use std::net::{Ipv4Addr, SocketAddr};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Two nodes of a cluster, a node of another cluster, and a client without TLS.
 fn cluster() -> (World, Peer) {
     let lan = Segment::new(0);
-    let machine = |node: u64| {
-        let key = if node < 3 {
-            "scenario-key-0123456789abcdef0123"
-        } else {
-            "another-key-0123456789abcdef0123"
-        };
-        Settings {
-            seed: node,
-            command_line: format!("shell=framed ip=off node={node} cluster-key={key} founders=2"),
-            disks: vec![DiskSettings::ssd(64)],
-            segments: vec![Segment::new(node), lan.clone()],
-            ..Settings::default()
-        }
-    };
-    let mut world = World::new((1..=3).map(machine).collect());
+    let mut machines = Settings::founders(&lan, 2, "");
+    let stranger = "cluster-key=another-key-0123456789abcdef0123 founders=2";
+    machines.push(Settings::cluster_node(&lan, 3, stranger));
+    let mut world = World::new(machines);
     world.run_for(SECOND);
     (0..2).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(SECOND);
-    let address = Ipv4Addr::new(10, 77, 0, 99).into();
-    (world, Peer::new(&lan, 1, &[(address, 24)], 1500))
+    (world, Peer::on_lan(&lan, 1, 99))
 }
 
 fn single(settings: Settings) -> World {
@@ -60,11 +46,7 @@ fn expect(world: &mut World, line: &str, part: &str) {
 
 /// A connection to the first node.
 fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
-    let buffer = || SocketBuffer::new(vec![0; 4096]);
-    let socket = peer.connect(
-        Socket::new(buffer(), buffer()),
-        SocketAddr::from(([10, 77, 0, 1], port)),
-    );
+    let socket = peer.dial(([10, 77, 0, 1], port), 4096);
     world.run_with(peer, SECOND, |_, _| false);
     socket
 }
@@ -214,8 +196,7 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
     world.format_disk(0, "disk0");
     world.run_for(SECOND);
     expect(&mut world, "tls certificates", "tls/authority.secret");
-    world.crash(0);
-    world.restart(0);
+    world.power_cycle(0);
     assert_eq!(world.answer_of(0, "tls authority"), root);
     world.answer_of(0, "put tls/web.pem nonsense");
     expect(

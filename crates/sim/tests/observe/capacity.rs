@@ -4,14 +4,11 @@ use rayos_base::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
 use rayos_kernel::subsystem::Machine;
-use rayos_sim::framed::{Answer, Decoder, Event};
-use rayos_sim::{Settings, World};
+use rayos_sim::World;
+use rayos_sim::framed::{Answer, Decoder};
 
 fn world(command_line: &str) -> World {
-    World::single(Settings {
-        command_line: format!("shell=framed {command_line}"),
-        ..Settings::default()
-    })
+    World::with_command_line(&format!("shell=framed {command_line}"))
 }
 
 fn run(world: &mut World, line: &[u8]) -> Answer {
@@ -23,11 +20,8 @@ fn run(world: &mut World, line: &[u8]) -> Answer {
     world.feed(0, b"\n");
     let mut answer = None;
     world.run_until(Duration::from_secs(5), |world| {
-        for byte in world.serial(0).take_arrived() {
-            if let Some(Event::Answer(received)) = decoder.push(byte) {
-                answer = Some(received);
-            }
-        }
+        let bytes = world.serial(0).take_arrived();
+        answer = decoder.answers(&bytes).pop().or(answer.take());
         answer.is_some()
     });
     answer.expect("no answer")

@@ -104,16 +104,7 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
 
 #[test]
 fn a_node_of_the_cluster_is_never_blocked() {
-    let lan = Segment::new(0);
-    let node = |node: u64| Settings {
-        seed: node,
-        command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123"
-        ),
-        segments: vec![Segment::new(node), lan.clone()],
-        ..Settings::default()
-    };
-    let mut world = World::new(vec![node(1), node(2)]);
+    let mut world = World::new(Settings::founders(&Segment::new(0), 2, ""));
     world.run_for(Duration::from_secs(3));
     let answer = world.ask(0, "threat respond block 10.77.0.2").text;
     assert!(answer.contains("a node of the cluster"), "{answer}");

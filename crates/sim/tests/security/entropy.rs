@@ -46,7 +46,6 @@ fn the_tpm_and_the_seed_of_the_last_boot_contribute() {
     };
     world.format_disk(0, "disk0");
     assert_eq!(sources(&mut world), [true, true, false]);
-    world.crash(0);
-    world.restart(0);
+    world.power_cycle(0);
     assert_eq!(sources(&mut world), [true; 3]);
 }

@@ -6,17 +6,14 @@ use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::{Action, Argument, ArgumentKind, Command};
-use rayos_sim::framed::{Answer, Decoder, Event};
-use rayos_sim::{Settings, World};
+use rayos_sim::World;
+use rayos_sim::framed::{Answer, Decoder};
 
 struct Rig(World);
 
 impl Rig {
     fn new() -> Self {
-        let mut rig = Self(World::single(Settings {
-            command_line: "shell=framed debug=1".to_string(),
-            ..Settings::default()
-        }));
+        let mut rig = Self(World::with_command_line("shell=framed debug=1"));
         rig.0.run_for(Duration::from_millis(50));
         rig.0.serial(0).take_arrived();
         rig
@@ -25,16 +22,9 @@ impl Rig {
     fn ask(&mut self, line: &str) -> Answer {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(Duration::from_secs(5));
-        let mut decoder = Decoder::default();
         let bytes = self.0.serial(0).take_arrived();
-        let mut events = bytes.into_iter().filter_map(|byte| decoder.push(byte));
-        events
-            .find_map(|event| match event {
-                Event::Answer(answer) => Some(answer),
-                Event::Panic(report) => panic!("{line}: {report}"),
-                Event::Ready => None,
-            })
-            .unwrap_or_else(|| panic!("{line}: no answer"))
+        let answer = Decoder::default().answers(&bytes).into_iter().next();
+        answer.unwrap_or_else(|| panic!("{line}: no answer"))
     }
 
     fn policy(&mut self) -> Digest {

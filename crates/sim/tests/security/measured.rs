@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::PolicyRecord;
 use rayos_kernel::security::measured::request::NV_INDEX;
-use rayos_sim::framed::{Answer, Decoder, Event};
+use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, SimTpm, TpmSettings, World};
 
@@ -32,14 +32,8 @@ impl Rig {
     fn maybe_ask(&mut self, line: &str, within: Duration) -> Option<Answer> {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(within);
-        let mut decoder = Decoder::default();
         let bytes = self.0.serial(0).take_arrived();
-        let mut events = bytes.into_iter().filter_map(|byte| decoder.push(byte));
-        events.find_map(|event| match event {
-            Event::Answer(answer) => Some(answer),
-            Event::Panic(report) => panic!("{line}: {report}"),
-            Event::Ready => None,
-        })
+        Decoder::default().answers(&bytes).into_iter().next()
     }
 
     fn register(&mut self, pcr: usize) -> Digest {

@@ -6,17 +6,17 @@ use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::{Settings, TextScreen, Wire, World};
 
-const SERIAL: usize = 0;
-const SCREEN: usize = 1;
+pub const SERIAL: usize = 0;
+pub const SCREEN: usize = 1;
 
 /// A machine with two consoles and their screen contents.
-struct Rig {
-    world: World,
+pub struct Rig {
+    pub world: World,
     screens: [TextScreen; 2],
 }
 
 impl Rig {
-    fn new(command_line: &str) -> Self {
+    pub fn new(command_line: &str) -> Self {
         let world = World::single(Settings {
             command_line: command_line.to_string(),
             screen_columns: Some(100),
@@ -30,7 +30,7 @@ impl Rig {
         rig
     }
 
-    fn wire(&mut self, console: usize) -> &mut Wire {
+    pub fn wire(&mut self, console: usize) -> &mut Wire {
         let machine = self.world.machine(0);
         match console {
             SERIAL => &mut machine.serial,
@@ -38,7 +38,7 @@ impl Rig {
         }
     }
 
-    fn run(&mut self, span: Duration) {
+    pub fn run(&mut self, span: Duration) {
         self.world.run_for(span);
         for console in [SERIAL, SCREEN] {
             let bytes = self.wire(console).take_arrived();
@@ -46,17 +46,17 @@ impl Rig {
         }
     }
 
-    fn type_at(&mut self, console: usize, text: &str) {
+    pub fn type_at(&mut self, console: usize, text: &str) {
         self.wire(console).feed(text.as_bytes());
         self.world.wake(0);
         self.run(Duration::from_millis(10));
     }
 
-    fn text(&self, console: usize) -> String {
+    pub fn text(&self, console: usize) -> String {
         self.screens[console].text()
     }
 
-    fn is_at_prompt(&self, console: usize) -> bool {
+    pub fn is_at_prompt(&self, console: usize) -> bool {
         self.screens[console].cursor_row().trim_end() == "rayos>"
     }
 }

@@ -3,8 +3,8 @@
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_editor::render::{RenderMode, ReportRenderer};
+use rayos_sim::World;
 use rayos_sim::scenario::{self, Item, Scenario};
-use rayos_sim::{Settings, World};
 use std::path::Path;
 
 /// The lines of one answer, each parsed.
@@ -17,10 +17,7 @@ fn run(world: &mut World, line: &str) -> (Vec<serde_json::Value>, bool) {
 }
 
 fn world() -> World {
-    World::single(Settings {
-        command_line: "shell=framed-json".to_string(),
-        ..Settings::default()
-    })
+    World::with_command_line("shell=framed-json")
 }
 
 #[test]

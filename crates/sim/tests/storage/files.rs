@@ -18,7 +18,6 @@ impl Rig {
     /// A machine with a formatted disk, a framed serial shell and an interactive screen.
     fn new() -> Self {
         let world = World::single(Settings {
-            command_line: "shell=framed".to_string(),
             screen_columns: Some(100),
             disks: vec![DiskSettings::ssd(DISK_MEBIBYTES)],
             ..Settings::default()
@@ -131,8 +130,7 @@ fn acknowledged_writes_survive_a_power_cut() {
         };
         rig.world.feed(0, format!("{line}\n").as_bytes());
         rig.world.run_for(Duration::from_micros(prng.below(6_000)));
-        rig.world.crash(0);
-        rig.world.restart(0);
+        rig.world.power_cycle(0);
         rig.run(Duration::from_millis(200));
         let shown = rig.ask(&format!("cat '{name}'"));
         assert_eq!(shown.text.trim_end(), format!("round {number}"));

@@ -7,7 +7,7 @@
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
-use rayos_sim::framed::{Answer, Decoder, Event};
+use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::life::{State, StorageOperation, Texts, VOLUME};
 use rayos_sim::programs;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World};
@@ -66,12 +66,7 @@ impl Rig {
 
     fn answer(&mut self) -> Option<Answer> {
         let bytes = self.world.serial(0).take_arrived();
-        let mut events = bytes.into_iter().filter_map(|byte| self.decoder.push(byte));
-        events.find_map(|event| match event {
-            Event::Answer(answer) => Some(answer),
-            Event::Panic(report) => panic!("{report}"),
-            Event::Ready => None,
-        })
+        self.decoder.answers(&bytes).into_iter().next()
     }
 
     /// Runs a command that must succeed, and parses its JSON output.

@@ -17,7 +17,6 @@ impl Rig {
     /// Creates a machine with a pool mirrored across two disks.
     fn new(seed: u64) -> Self {
         let mut rig = Self(World::single(Settings {
-            command_line: "shell=framed".to_string(),
             disks: vec![DiskSettings::ssd(MEBIBYTES), DiskSettings::ssd(MEBIBYTES)],
             seed,
             ..Settings::default()

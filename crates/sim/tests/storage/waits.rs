@@ -8,7 +8,6 @@ const DISK_MEBIBYTES: u64 = 24;
 
 fn world(disks: Vec<DiskSettings>) -> World {
     World::single(Settings {
-        command_line: "shell=framed".to_string(),
         disks,
         ..Settings::default()
     })
@@ -40,8 +39,7 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
         "storage scrub",
         "storage delete monday",
     ] {
-        world.crash(0);
-        world.restart(0);
+        world.power_cycle(0);
         world.answer_of(0, line);
     }
     let listed = world.answer_of(0, "storage list bag");

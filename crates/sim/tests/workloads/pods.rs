@@ -49,8 +49,7 @@ impl Node {
     }
 
     fn cut_power(&mut self) {
-        self.0.crash(0);
-        self.0.restart(0);
+        self.0.power_cycle(0);
         self.0.run_for(Duration::from_secs(5));
     }
 }

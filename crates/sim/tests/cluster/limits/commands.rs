@@ -1,8 +1,9 @@
 //! Tests the work and memory limits of commands.
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
+use crate::cluster::stamp_quota;
 use rayos_redis::commands::{GROUPS, KeySpec};
-use rayos_redis::entry::{EntryBuilder, EntryStamp, stamp};
+use rayos_redis::entry::EntryBuilder;
 use rayos_redis::resp::RespVersion;
 
 fn slow_pattern() -> String {
@@ -123,14 +124,7 @@ fn an_old_log_is_replayed_in_full() {
         }
         let mut entry = builder.bytes().to_vec();
         entry[0] = 1;
-        stamp(
-            &mut entry,
-            EntryStamp {
-                quota: QUOTA as u64,
-                ..EntryStamp::default()
-            },
-        )
-        .unwrap();
+        stamp_quota(&mut entry, QUOTA as u64);
         let executed = store
             .heap
             .charge(|| store.state.apply(&entry, &mut store.clients, None))

@@ -8,10 +8,11 @@ mod node;
 
 use rayos_base::time::Instant;
 use rayos_redis::clients::RedisClients;
-use rayos_redis::entry::{EntryStamp, stamp};
 use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
 use rayos_redis::state::StoreState;
 use rayos_sim::Heap;
+
+use crate::cluster::stamp_quota;
 
 /// The quota of the data, and that of the clients, on a node with eight times as much free memory.
 const QUOTA: usize = 8 << 20;
@@ -103,14 +104,7 @@ impl Store {
                 Some(SessionAction::Read) => heap.charge(|| session.read(&node(state), 0, clients)),
                 Some(SessionAction::Write(entry)) => {
                     let mut entry = entry.to_vec();
-                    stamp(
-                        &mut entry,
-                        EntryStamp {
-                            quota: QUOTA as u64,
-                            ..EntryStamp::default()
-                        },
-                    )
-                    .unwrap();
+                    stamp_quota(&mut entry, QUOTA as u64);
                     let executed =
                         heap.charge(|| state.apply(&entry, clients, Some(session.replies())));
                     session.executed(executed.unwrap(), &node(state), clients);

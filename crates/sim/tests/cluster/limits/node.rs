@@ -6,7 +6,7 @@ use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Host, Settings, World};
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
+use smoltcp::socket::tcp::Socket;
 
 const AUTH: &str = "AUTH correct-horse";
 const HONEST: usize = 0;
@@ -44,14 +44,7 @@ impl Lab {
         world.run_for(Duration::from_secs(3));
         world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(3));
-        let peer = |host: u8| {
-            Peer::new(
-                &segment,
-                host.into(),
-                &[([10, 77, 0, host].into(), 24)],
-                1500,
-            )
-        };
+        let peer = |host: u8| Peer::on_lan(&segment, host.into(), host);
         let mut hosts = Hosts([10, 11].map(peer));
         hosts.poll(world.now());
         Self { world, hosts }
@@ -70,11 +63,7 @@ impl Lab {
     }
 
     fn connect(&mut self, host: usize) -> Connection {
-        let buffer = || SocketBuffer::new(vec![0; 128 << 10]);
-        let handle = self.hosts.0[host].connect(
-            Socket::new(buffer(), buffer()),
-            ([10, 77, 0, 2], 6379).into(),
-        );
+        let handle = self.hosts.0[host].dial(([10, 77, 0, 2], 6379), 128 << 10);
         while !self.socket((host, handle)).may_send() {
             self.wait(1);
         }
@@ -146,8 +135,7 @@ fn work_that_takes_several_ticks_is_completed_and_replayed() {
         }
     }
     lab.world.answer_of(0, "kv set last written");
-    lab.world.crash(0);
-    lab.world.restart(0);
+    lab.world.power_cycle(0);
     lab.wait(3000);
     assert!(lab.world.answer_of(0, "kv get last").contains("written"));
 }

@@ -2,12 +2,12 @@
 
 use super::node::{Disk, QUOTA, node_info};
 use super::world::{Client, World, encode, finish};
+use crate::cluster::stamp_quota;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_kernel::cluster::kv::shards::{DTXN_MAX, Isolation, ShardAdminRequest, ShardError};
 use rayos_raft::MembershipChange;
 use rayos_redis::clients::RedisClients;
-use rayos_redis::entry::{EntryStamp, stamp};
 use rayos_redis::session::{RedisSession, SessionAction};
 use rayos_redis::state::StoreState;
 use rayos_sim::transactions::Reply;
@@ -33,14 +33,7 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
             }
             Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
-                stamp(
-                    &mut entry,
-                    EntryStamp {
-                        quota: QUOTA,
-                        ..EntryStamp::default()
-                    },
-                )
-                .unwrap();
+                stamp_quota(&mut entry, QUOTA);
                 let executed = state
                     .apply(&entry, clients, Some(session.replies()))
                     .unwrap();

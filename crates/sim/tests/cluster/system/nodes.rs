@@ -3,9 +3,8 @@
 use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Host, Settings, World};
+use rayos_sim::{Host, Settings, World};
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
 
 struct Lab {
     world: World,
@@ -15,20 +14,9 @@ struct Lab {
 impl Lab {
     fn new(nodes: u8, settings: &str) -> Self {
         let lan = Segment::new(0);
-        let machine = |node: u8| Settings {
-            seed: node.into(),
-            command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={nodes} {settings}"
-            ),
-            disks: vec![DiskSettings::ssd(64)],
-            segments: vec![Segment::new(node.into()), lan.clone()],
-            ..Settings::default()
-        };
-        let mut world = World::new((1..=nodes).map(machine).collect());
-        world.run_for(Duration::from_secs(1));
-        (0..nodes).for_each(|node| world.format_disk(node.into(), "disk0"));
-        world.run_for(Duration::from_secs(3));
-        let mut client = Peer::new(&lan, 99, &[([10, 77, 0, 99].into(), 24)], 1500);
+        let machines = Settings::founders(&lan, nodes.into(), settings);
+        let world = World::formatted(machines, Duration::from_secs(3));
+        let mut client = Peer::on_lan(&lan, 99, 99);
         client.poll(world.now());
         Self { world, client }
     }
@@ -40,12 +28,8 @@ impl Lab {
             });
     }
 
-    fn send(&mut self, (node, port): (u8, u16), text: &str) -> SocketHandle {
-        let buffer = || SocketBuffer::new(vec![0; 256 << 10]);
-        let handle = self.client.connect(
-            Socket::new(buffer(), buffer()),
-            ([10, 77, 0, node], port).into(),
-        );
+    fn send(&mut self, node: u8, port: u16, text: &str) -> SocketHandle {
+        let handle = self.client.dial(([10, 77, 0, node], port), 256 << 10);
         let is_open = |_: &mut World, client: &mut Peer| client.socket(handle).may_send();
         self.world
             .run_with(&mut self.client, Duration::from_secs(5), is_open);
@@ -57,7 +41,7 @@ impl Lab {
     }
 
     fn ask(&mut self, port: u16, text: &str) -> String {
-        let handle = self.send((1, port), text);
+        let handle = self.send(1, port, text);
         self.wait(200);
         let read = |bytes: &mut [u8]| (bytes.len(), String::from_utf8_lossy(bytes).into_owned());
         self.client.socket(handle).recv(read).unwrap()
@@ -159,7 +143,7 @@ fn a_flood_of_writes_does_not_delay_the_control_plane() {
         "x".repeat(20_000)
     );
     let clients: Vec<_> = (0..32)
-        .map(|index| lab.send((1 + index % 2, 6379), ""))
+        .map(|index| lab.send(1 + index % 2, 6379, ""))
         .collect();
     for node in 0..2 {
         for client in &clients {

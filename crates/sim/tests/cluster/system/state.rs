@@ -1,23 +1,18 @@
 //! The system keyspace in the state machine: migration and the reserve.
 
 use rayos_redis::clients::RedisClients;
-use rayos_redis::entry::{self, EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};
+use rayos_redis::entry::{EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};
 use rayos_redis::resp::RespVersion;
 use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
 use rayos_redis::state::{EntryOutcome, SnapshotLoader, StoreState};
+
+use crate::cluster::stamp_quota;
 
 const QUOTA: u64 = 400_000;
 
 fn apply(state: &mut StoreState, entry: &[u8]) -> EntryOutcome {
     let mut entry = entry.to_vec();
-    entry::stamp(
-        &mut entry,
-        EntryStamp {
-            quota: QUOTA,
-            ..EntryStamp::default()
-        },
-    )
-    .unwrap();
+    stamp_quota(&mut entry, QUOTA);
     state
         .apply(&entry, &mut RedisClients::default(), None)
         .unwrap()

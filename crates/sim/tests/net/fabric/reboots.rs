@@ -13,8 +13,7 @@ fn with_disk(commands: &[&str]) -> Site {
 
 fn cut_power(site: &mut Site) {
     site.world.run_for(Duration::from_secs(1));
-    site.world.crash(0);
-    site.world.restart(0);
+    site.world.power_cycle(0);
     site.world.run_for(Duration::from_secs(20));
     site.world.serial(0).take_arrived();
 }

@@ -68,9 +68,7 @@ impl Site {
     }
 
     pub fn ask(&mut self, node: usize, line: &str) -> String {
-        let answer = self.world.ask(node, line);
-        assert!(answer.has_succeeded, "{line}: {}", answer.text);
-        answer.text
+        self.world.answer_of(node, line)
     }
 
     pub fn report(&mut self, node: usize, line: &str) -> Value {

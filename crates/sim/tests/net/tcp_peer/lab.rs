@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_sim::framed::{Decoder, Event};
+use rayos_sim::framed::Decoder;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{Settings, World};
@@ -121,16 +121,11 @@ impl Lab {
     pub fn answer(&mut self) -> Value {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.world.run_with(&mut self.peer, TIMEOUT, |world, _| {
-            for byte in world.serial(0).take_arrived() {
-                match decoder.push(byte) {
-                    Some(Event::Answer(received)) => answer = Some(received.text),
-                    Some(Event::Panic(report)) => panic!("{report}"),
-                    Some(Event::Ready) | None => {}
-                }
-            }
+            let bytes = world.serial(0).take_arrived();
+            answer = decoder.answers(&bytes).pop().or(answer.take());
             answer.is_some()
         });
-        serde_json::from_str(&answer.expect("an answer")).unwrap()
+        serde_json::from_str(&answer.expect("an answer").text).unwrap()
     }
 
     /// The number of open and half-open connections in the kernel.

@@ -149,8 +149,7 @@ fn commands_during_boot_wait_for_the_disk() {
         assert!(is_shown, "{line}: {}", answer.text);
     }
     // The last command of a short boot is persisted.
-    rig.0.crash(0);
-    rig.0.restart(0);
+    rig.0.power_cycle(0);
     rig.run("poweroff");
     rig.quiesce();
     rig.0.restart(0);
@@ -161,7 +160,6 @@ fn commands_during_boot_wait_for_the_disk() {
 #[test]
 fn a_freshly_formatted_disk_can_be_used_at_once() {
     let mut rig = Rig(World::single(Settings {
-        command_line: "shell=framed".to_string(),
         disks: vec![DiskSettings::ssd(MEBIBYTES)],
         ..Settings::default()
     }));
@@ -217,7 +215,6 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
 #[test]
 fn without_a_disk_poweroff_is_immediate() {
     let mut rig = Rig(World::single(Settings {
-        command_line: "shell=framed".to_string(),
         disks: Vec::new(),
         ..Settings::default()
     }));

@@ -3,26 +3,13 @@
 use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World, programs};
+use rayos_sim::{Settings, World, programs};
 
 const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
 
 pub fn empty_cluster(lan: &Segment) -> World {
-    let machine = |node: u64| Settings {
-        seed: node,
-        command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=3"
-        ),
-        disks: vec![DiskSettings::ssd(64)],
-        segments: vec![Segment::new(node), lan.clone()],
-        ..Settings::default()
-    };
-    let mut world = World::new((1..=3).map(machine).collect());
-    world.run_for(SECOND);
-    (0..3).for_each(|node| world.format_disk(node, "disk0"));
-    world.run_for(SECOND);
-    world
+    World::formatted(Settings::founders(lan, 3, ""), SECOND)
 }
 
 fn cluster(lan: &Segment) -> World {
@@ -146,10 +133,7 @@ fn the_control_plane_works_with_a_full_store() {
 
 #[test]
 fn without_a_disk_the_error_names_the_disk() {
-    let mut world = World::single(Settings {
-        command_line: "shell=framed".into(),
-        ..Settings::default()
-    });
+    let mut world = World::with_command_line("shell=framed");
     let answer = world.ask(0, "schedule run web").text;
     assert!(answer.contains("no disk is formatted"), "{answer}");
 }

@@ -224,7 +224,7 @@ fn planted_bugs_are_found() {
     }
 }
 
-fn deploy(model: &mut Model, name: &str, service: &Service, (watched, min_ready): (&str, usize)) {
+fn deploy(model: &mut Model, name: &str, service: &Service, watched: &str, min_ready: usize) {
     model.update_desired(|desired| desired.services.extend([(name.into(), service.clone())]));
     let holds = |model: &Model| {
         model
@@ -243,10 +243,10 @@ fn nodes_of(model: &Model, service: &str) -> Vec<NodeNumber> {
 #[test]
 fn updates_keep_all_replicas_ready_and_spread_and_a_bad_one_is_rolled_back() {
     let (mut model, mut web) = (Model::new(Prng::new(1), 3, None), service("web", 6, 10));
-    deploy(&mut model, "web", &web, ("web", 0));
+    deploy(&mut model, "web", &web, "web", 0);
     for (revision, image) in [(2, "good"), (3, "bad")] {
         (web.template.revision, web.template.image) = (revision, image.into());
-        deploy(&mut model, "web", &web, ("web", 6));
+        deploy(&mut model, "web", &web, "web", 6);
         assert!(model.running("web").all(|it| it.0.revision == 2));
         assert_eq!(nodes_of(&model, "web"), [1, 1, 2, 2, 3, 3]);
     }
@@ -255,10 +255,10 @@ fn updates_keep_all_replicas_ready_and_spread_and_a_bad_one_is_rolled_back() {
 #[test]
 fn a_higher_priority_moves_others_before_it_stops_them() {
     let mut model = Model::new(Prng::new(1), 2, None);
-    deploy(&mut model, "small", &service("small", 2, 40), ("small", 0));
+    deploy(&mut model, "small", &service("small", 2, 40), "small", 0);
     let mut large = service("large", 1, 90);
     large.template.needs.priority = 1;
-    deploy(&mut model, "large", &large, ("small", 2));
+    deploy(&mut model, "large", &large, "small", 2);
     assert_eq!(
         (nodes_of(&model, "large"), nodes_of(&model, "small")),
         (vec![1], vec![2, 2])
@@ -268,7 +268,7 @@ fn a_higher_priority_moves_others_before_it_stops_them() {
         "one was replaced"
     );
     large.replicas = 2;
-    deploy(&mut model, "large", &large, ("large", 1));
+    deploy(&mut model, "large", &large, "large", 1);
     assert_eq!(
         (nodes_of(&model, "large"), nodes_of(&model, "small")),
         (vec![1, 2], vec![])
