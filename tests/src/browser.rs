@@ -1,4 +1,4 @@
-//! A real browser for testing a node's dashboard, driven by `tests/browser`.
+//! A real browser for testing a node's dashboard, driven by `tests/clients/browser`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -9,6 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
+
+use crate::lab::server::Server;
+use crate::lab::{GUEST, Lab, shell};
 
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 const FILES: [&str; 3] = ["package.json", "package-lock.json", "look.mjs"];
@@ -75,7 +78,7 @@ impl Drop for Browser {
 
 /// Installs the script and its packages in the build directory, to keep the source tree clean.
 pub fn install() -> anyhow::Result<PathBuf> {
-    let from = workspace::root().join("tests/browser");
+    let from = workspace::root().join("tests/clients/browser");
     let to = workspace::target().join("browser");
     fs::create_dir_all(&to)?;
     // Another test may be installing, or starting the script.
@@ -96,4 +99,26 @@ pub fn install() -> anyhow::Result<PathBuf> {
         ensure!(status.success(), "npm ci: {}", process::describe(status));
     }
     Ok(to)
+}
+
+/// Opens a page in a Chromium that trusts the lab's `ca.pem`, and checks the result that the page logs.
+pub fn expect_result(lab: &Lab, arguments: &[&str], result: &str) -> anyhow::Result<()> {
+    shell(lab, "mkdir -p .pki/nssdb")?;
+    shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
+    let home = format!("HOME={}", lab.scratch().path().display());
+    let rules = format!("--host-resolver-rules=MAP *.mesh {GUEST}");
+    let common = [
+        &home,
+        "chromium",
+        "--headless",
+        "--no-sandbox",
+        "--no-proxy-server",
+        "--enable-logging=stderr",
+        &rules,
+    ];
+    let mut browser = Server::start(lab, "chromium", "env", [&common, arguments].concat())?;
+    browser.expect("\"result: ", Duration::from_secs(180))?;
+    let count = browser.count(&format!("result: {result}"));
+    ensure!(count == 1, "{}", browser.log());
+    Ok(())
 }

@@ -138,7 +138,7 @@ pub struct Guest {
 
 impl Guest {
     pub fn prepare() -> anyhow::Result<Guest> {
-        Guest::with(|_| make_initramfs())
+        Guest::with(|version| make_initramfs("initramfs", version, &[], &[], INIT, |_| Ok(())))
     }
 
     /// Creates a guest whose initramfs is built by `make`, which receives the kernel version.
@@ -156,14 +156,28 @@ impl Guest {
     }
 }
 
-/// Packs busybox and the first process into an archive, uncompressed: the guest need not unpack it first.
-fn make_initramfs() -> anyhow::Result<PathBuf> {
+/// Packs busybox, host programs, kernel modules and the files that `fill` adds into an uncompressed archive.
+///
+/// `init` is the script of the first process; its line `MODULES` loads the modules.
+pub fn make_initramfs(
+    name: &str,
+    version: &str,
+    programs: &[&str],
+    modules: &[&str],
+    init: &str,
+    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<PathBuf> {
     let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
-    let bin = scratch.path().join("bin");
-    fs::create_dir(&bin)?;
-    fs::copy(BUSYBOX, bin.join("busybox")).context("cannot copy busybox")?;
-    write_program(&scratch.path().join("init"), INIT)?;
-    pack(scratch.path(), "initramfs")
+    let root = scratch.path();
+    copy_file(root, Path::new(BUSYBOX))?;
+    for program in programs {
+        copy_with_libraries(root, Path::new(program))?;
+    }
+    copy_modules(root, version, modules)?;
+    fill(root)?;
+    let init = init.replace("MODULES", &load_modules(modules));
+    write_program(&root.join("init"), &init)?;
+    pack(root, name)
 }
 
 /// Writes a script that can be run.
@@ -226,10 +240,7 @@ pub fn pack(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     pack.current_dir(root)
         .args(["-c", &script, "sh"])
         .arg(&archive);
-    let output = process::output(&mut pack, Deadline::after(RESPONSE_TIMEOUT))?;
-    if !output.success {
-        bail!("cannot pack the initramfs: {}", output.stderr.trim());
-    }
+    process::checked_output(&mut pack, RESPONSE_TIMEOUT)?;
     Ok(archive)
 }
 
@@ -391,27 +402,17 @@ fn all_modules() -> impl Iterator<Item = &'static &'static str> {
 }
 
 fn cache_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
+    let files = workspace::files_below(unpacked);
     for name in names {
         let file = format!("{name}.ko");
-        let Some(found) = find_below(unpacked, &file) else {
+        let Some(found) = files.iter().find(|it| it.ends_with(&file)) else {
             bail!("the kernel's package has no {file} in it");
         };
         let cached = module(version, name);
         cached.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::copy(&found, &cached).context("cannot store a driver")?;
+        fs::copy(found, &cached).context("cannot store a driver")?;
     }
     Ok(())
-}
-
-fn find_below(directory: &Path, name: &str) -> Option<PathBuf> {
-    let entries = fs::read_dir(directory).ok()?.flatten();
-    entries.map(|entry| entry.path()).find_map(|path| {
-        if path.is_dir() {
-            find_below(&path, name)
-        } else {
-            (path.file_name()? == name).then_some(path)
-        }
-    })
 }
 
 /// Resolves a kernel metapackage to the package containing the kernel.

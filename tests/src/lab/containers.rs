@@ -1,13 +1,12 @@
 //! A lab node with container images, for either engine.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::compile;
-use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::devices::Device;
 use xtask::qemu::{Display, Shape};
 use xtask::serve_once::serve_once_at;
 use xtask::workspace::Scratch;
@@ -62,14 +61,13 @@ impl Node {
         change: impl FnOnce(Shape) -> Shape,
     ) -> anyhow::Result<Node> {
         let lab = Lab::new()?;
-        let disk = lab.scratch().path().join("disk.img");
-        File::create(&disk)?.set_len(256 << 20)?;
+        let disk = super::blank_image(lab.scratch(), 256)?;
         let shape = lab
             .shape()
             .display(Display::Absent)
             .memory_mib(512)
             .setting(&format!("token={TOKEN}"))
-            .virtio(Device::new("disk0", Role::Disk(disk)));
+            .virtio(Device::disk(disk));
         let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
         guest.format_disk()?;

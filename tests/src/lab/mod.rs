@@ -10,11 +10,14 @@ pub mod host;
 pub mod server;
 pub mod wire;
 
+use std::fmt::Display;
+use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, CommandOutput};
@@ -102,6 +105,12 @@ impl Lab {
         Ok((shape, wire))
     }
 
+    /// Gives the host another address on the bridge.
+    pub fn add_address(&self, address: impl Display) -> anyhow::Result<()> {
+        let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
+        self.namespace.ip(&line).map(drop)
+    }
+
     /// Runs a host tool in the namespace and returns its output, even if it fails.
     pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command: Command = self.namespace.command(program)?;
@@ -112,14 +121,10 @@ impl Lab {
 
     /// Like `tool`, but returns an error if the tool fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-        let output = self.tool(program, arguments)?;
-        ensure!(
-            output.success,
-            "{program} {arguments:?} fails: {}{}",
-            output.stdout,
-            output.stderr
-        );
-        Ok(output.stdout)
+        process::checked_output(
+            self.namespace.command(program)?.args(arguments),
+            TOOL_WITHIN,
+        )
     }
 
     /// Runs `work` in the namespace; sockets that it creates stay there.
@@ -131,14 +136,21 @@ impl Lab {
     }
 }
 
-/// Runs a line in the scratch directory; `$tests` is the directory of this package.
+/// Runs a line in the scratch directory; `$clients` is `tests/clients`.
 pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
     lab.run(
         "sh",
         &[
             "-ec",
-            &format!("tests=$PWD; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
+            &format!("clients=$PWD/clients; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
         ],
     )
+}
+
+/// Creates a sparse disk image.
+pub fn blank_image(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
+    let path = scratch.path().join("disk.img");
+    File::create(&path)?.set_len(mebibytes << 20)?;
+    Ok(path)
 }

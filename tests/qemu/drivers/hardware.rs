@@ -1,0 +1,384 @@
+//! A PC without virtio: NVMe, SATA, USB, network cards, the power button, `install`.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::exchange::Exchange;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, Lab, host};
+use rayos_tests::{form, poll, screen};
+use serde_json::json;
+use xtask::image::update;
+use xtask::qemu::devices::Device;
+use xtask::qemu::model::Model;
+use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
+use xtask::session::{Line, Session};
+use xtask::workspace::Scratch;
+
+use crate::drivers::hotplug::{address_of, soon};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const ADDRESS: IpAddr = IpAddr::V4(GUEST);
+
+fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
+    let path = scratch.path().join(model.name);
+    File::create(&path)?.set_len(768 << 20)?;
+    Ok((path.clone(), Device::disk(path).model(model)))
+}
+
+fn has_no_errors(guest: &mut Guest) -> Result<()> {
+    let stats = guest.ask("device stats")?;
+    ensure!(
+        stats.column("devices", "lies")?.iter().all(|it| **it == 0),
+        "{:?}",
+        guest.attempt("log warn")
+    );
+    guest.check_health()
+}
+
+/// Runs `test` with every model before reporting any failure.
+fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
+    let (models, missing): (Vec<Model>, Vec<Model>) =
+        models.iter().partition(|it| it.is_emulated());
+    missing
+        .iter()
+        .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
+    let failures = models
+        .iter()
+        .filter_map(|it| test(*it).context(it.name).err());
+    let failures: Vec<_> = failures.map(|error| format!("{error:#}")).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Unplugs `disk0` and waits until it has left the machine.
+///
+/// After a reset with requests in flight, QEMU 7.2 now and then never frees its NVMe controller. Then it sends no
+/// `DEVICE_DELETED` and keeps the drive, which only `share-rw` lets the next controller use.
+fn unplug_disk(guest: &mut Guest) -> Result<()> {
+    guest
+        .qmp()
+        .execute("device_del", json!({ "id": "disk0" }), soon())?;
+    poll::until("the machine to release disk0", WITHIN, || {
+        let path = json!({ "path": "/machine/peripheral" });
+        let devices = guest.qmp().execute("qom-list", path, soon())?;
+        let mut devices = devices.as_array().context("no list")?.iter();
+        Ok(devices.all(|it| it["name"] != "disk0").then_some(()))
+    })
+}
+
+/// Returns the disk's image after the machine has powered off.
+fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBuf> {
+    let (path, device) = disk(scratch, model)?;
+    let device = device.with("share-rw=on");
+    fs::write(&path, vec![0x5a; 40 << 20])?;
+    let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
+    guest.wait_for_output("device list", "disk0")?;
+    guest.ask("disk zero disk0 1 81918 force")?;
+    let mut wanted = vec![0; 40 << 20];
+    wanted[..512].fill(0x5a);
+    wanted[(40 << 20) - 512..].fill(0x5a);
+    ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
+    let erase = if [Model::NVME, Model::SATA].contains(&model) {
+        "discard"
+    } else {
+        "zero"
+    };
+    for sector in [0, 81912] {
+        guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
+    }
+    guest.format_disk()?;
+    guest.ask("put kept.txt from before")?;
+    let devices = guest.ask("device list")?;
+    let controller = devices.column("attached", "controller")?[0]
+        .as_str()
+        .context("no address")?;
+    guest.ask("device load start 1 block 2MB 60")?;
+    guest.ask(&format!("device reset {controller}"))?;
+    guest.ask("disk read disk0 0")?;
+    // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
+    if [Model::NVME, Model::USB].contains(&model) {
+        unplug_disk(&mut guest)?;
+        guest.wait_for_output("ls", "no disk is formatted")?;
+        guest.plug(&device)?;
+    }
+    guest.wait_for_output("cat kept.txt", "from before")?;
+    has_no_errors(&mut guest)?;
+    press_power_button(guest)?;
+    Ok(path)
+}
+
+#[test]
+fn every_disk_keeps_its_files_when_it_is_reset_or_unplugged_under_load() {
+    with_each(&Model::DISKS, |model| {
+        reset_and_unplug_under_load(&Scratch::new()?, model).map(drop)
+    });
+}
+
+#[test]
+fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> Result<()> {
+    let scratch = Scratch::new()?;
+    let (path, _) = disk(&scratch, Model::NVME)?;
+    let drive = format!("if=none,id=d,format=raw,file={}", path.display());
+    let mut shape = Shape::new(Boot::Pvh)
+        .platform(Platform::Microvm)
+        .device(&["-machine", "ioapic2=off"])
+        .device(&["-global", "virtio-mmio.force-legacy=false"])
+        .device(&["-drive", &drive, "-netdev", "user,id=n"])
+        .device(&["-device", "virtio-blk-device,drive=d,bus=virtio-mmio-bus.0"])
+        .device(&[
+            "-device",
+            "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
+        ]);
+    // The third slot is empty.
+    for slot in 0..3 {
+        let (address, line) = (0xfeb0_0000u32 + 512 * slot, 16 + slot);
+        shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
+    }
+    let mut guest = Guest::boot_plain(&shape)?;
+    guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
+    guest.wait_for_output("status", "10.0.2.15")?;
+    guest.format_disk()?;
+    guest.ask("put kept.txt from before")?;
+    guest.ask("device reset mmio0")?;
+    guest.ask("put second.txt from afterwards")?;
+    guest.wait_for_output("cat kept.txt", "from before")?;
+    let stats = guest.ask("device stats")?;
+    let interrupts = stats.column("devices", "interrupts")?;
+    ensure!(
+        interrupts.len() == 2 && interrupts.iter().all(|it| it.as_u64() > Some(0)),
+        "{interrupts:?}"
+    );
+    has_no_errors(&mut guest)
+}
+
+fn press_power_button(mut guest: Guest) -> Result<()> {
+    guest.qmp().execute("system_powerdown", json!({}), soon())?;
+    let reason = guest.qmp().shutdown_reason(soon());
+    ensure!(reason.as_deref() == Some("guest-shutdown"), "{reason:?}");
+    Ok(())
+}
+
+#[test]
+fn a_bad_sector_fails_its_own_request_and_no_other() {
+    with_each(&Model::DISKS, |model| {
+        let scratch = Scratch::new()?;
+        let (path, _) = disk(&scratch, model)?;
+        let drive = json!({"driver": "raw", "node-name": "bad", "file": {
+            "driver": "blkdebug", "inject-error": [{"event": "read_aio", "sector": 5000}],
+            "image": {"driver": "file", "filename": path}
+        }});
+        let mut shape = Shape::new(Boot::Pvh)
+            .platform(Platform::Pc)
+            .device(&["-blockdev", &drive.to_string()]);
+        let mut device = format!("{},drive=bad,serial=1", model.device);
+        if let Some(controller) = model.controller {
+            shape = shape.device(&["-device", &format!("{controller},id=controller")]);
+            device += ",bus=controller.0";
+        }
+        let mut guest = Guest::boot_plain(&shape.device(&["-device", &device]))?;
+        guest.wait_for_output("disk read disk0 5000", "failed at sector 5000")?;
+        guest.ask("disk read disk0 5001")?;
+        has_no_errors(&mut guest)?;
+        press_power_button(guest)
+    });
+}
+
+#[test]
+fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
+    with_each(&Model::CARDS, |model| {
+        let lab = Lab::new()?;
+        let device = lab.network_device().model(model);
+        let mut guest = Guest::boot(&lab.shape_with(device.clone()))?;
+        guest.wait_for_output("device list", "eth0")?;
+        guest.expect_reachable(&lab, ADDRESS)?;
+        let mut bytes = vec![0; 100_000];
+        rayos_base::prng::Prng::new(1).fill(&mut bytes);
+        // Often enough for every ring to wrap.
+        (0..40).try_for_each(|_| host::echo(&lab, ADDRESS, &bytes))?;
+        let card = address_of(&mut guest, "name", "eth0")?;
+        guest.ask("device load start 1 network 1MB 60 10.77.0.1:9")?;
+        guest.ask(&format!("device reset {card}"))?;
+        host::echo(&lab, ADDRESS, b"after a reset")?;
+        has_no_errors(&mut guest)?;
+        guest.unplug("net0")?;
+        guest.wait_for_output("device list", "eth0 was unplugged")?;
+        guest.plug(&device)?;
+        guest.expect_reachable(&lab, ADDRESS)?;
+        has_no_errors(&mut guest)
+    });
+}
+
+#[test]
+fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() -> Result<()> {
+    let mut shape = Shape::new(Boot::Pvh).device(&[
+        "-blockdev",
+        "null-co,node-name=null,size=3298534883328,read-zeroes=on",
+    ]);
+    for device in [
+        "nec-usb-xhci",
+        "usb-hub,port=1",
+        "usb-mouse,port=1.1",
+        "usb-ccid,port=1.2",
+        "usb-hub,port=1.8,id=hub",
+        "usb-storage,port=1.8.3,drive=null",
+        "usb-kbd,port=1.8.4",
+    ] {
+        shape = shape.device(&["-device", device]);
+    }
+    let mut guest = Guest::boot_plain(&shape)?;
+    for text in [
+        "no driver for class 030102",
+        ".8.3 46f4:0001 USB disk",
+        ".8.4 0627:0001 USB keyboard",
+    ] {
+        guest.wait_for_output("device report", text)?;
+    }
+    guest.ask("disk read disk0 6000000000")?;
+
+    guest.ask("device load start 1 block 1MB 60")?;
+    guest.unplug("hub")?;
+    guest.wait_for_output("log warn", "USB hub was unplugged")?;
+    guest.wait_for_output("disk read disk0 0", "there is no disk")?;
+
+    let keyboard = json!({"driver": "usb-kbd", "port": "1.5"});
+    guest.qmp().execute("device_add", keyboard, soon())?;
+    guest.wait_for_output("device report", ".5 0627:0001 USB keyboard")?;
+    guest.check_health()
+}
+
+mod interop {
+    use super::*;
+
+    const UPDATE_KEY: [u8; 32] = [7; 32];
+
+    #[test]
+    fn fsck_accepts_every_disk_that_was_reset_or_unplugged_under_load() {
+        with_each(&Model::DISKS, |model| {
+            let scratch = Scratch::new()?;
+            Exchange::of(&reset_and_unplug_under_load(&scratch, model)?)?.check()
+        });
+    }
+
+    fn installs(boot: Boot, model: Model) -> Result<()> {
+        let scratch = Scratch::new()?;
+        let (path, device) = disk(&scratch, model)?;
+        let card = Device::user_network().model(Model::E1000E);
+        let pc = Shape::new(boot)
+            .medium(Medium::UsbStorage)
+            .virtio(card)
+            .setting(&update::setting(&UPDATE_KEY))
+            .device(&["-machine", "i8042=off"]);
+        let first = pc
+            .clone()
+            .virtio(device.clone())
+            .device(&["-device", "usb-kbd"]);
+        let mut guest = Guest::boot_plain(&first)?;
+        guest.wait_for_output("dhcp status", "10.0.2.15")?;
+        guest.wait_for_output("uptime", "\"started\":\"20")?;
+        let plan = guest.wait_for_output("install disk0", "run: ")?;
+        let command = plan
+            .split("run: ")
+            .nth(1)
+            .and_then(|it| it.split('"').next())
+            .context("no command")?;
+        let machine = guest.session.machine().context("no machine")?;
+        screen::type_line(machine, command)?;
+        screen::wait_for_text(
+            machine,
+            &["installed RayOS on disk0"],
+            &format!("install-{boot:?}"),
+            3 * WITHIN,
+        )?;
+        guest.ask("device report save hardware.txt")?;
+        has_no_errors(&mut guest)?;
+        press_power_button(guest)?;
+        let verdict = std::process::Command::new("sgdisk")
+            .arg("-v")
+            .arg(&path)
+            .output()?;
+        ensure!(
+            String::from_utf8_lossy(&verdict.stdout).contains("No problems found"),
+            "{verdict:?}"
+        );
+
+        // The setting for JSON output was copied from the stick.
+        let pc = pc.virtio(device.with("bootindex=1"));
+        let mut guest = boot_installed(&pc)?;
+        guest.wait_for_output("cat hardware.txt", "8086:10d3 class 020000")?;
+        has_no_errors(&mut guest)?;
+        updates(guest, &pc)
+    }
+
+    fn boot_installed(pc: &Shape) -> Result<Guest> {
+        let machine = Machine::start(pc, &Payload::Installed, soon())?;
+        let mut session = Session::over(Line::to_machine(machine)?);
+        session.wait_until_ready(3 * WITHIN)?;
+        Ok(Guest { session })
+    }
+
+    /// Transfers a package to the node over the network; returns the output of `update install`.
+    fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
+        let (port, _) = xtask::serve_once::serve_once(package)?;
+        guest.wait_for_output("dhcp status", "10.0.2.15")?;
+        guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
+        Ok(guest.attempt("update install new")?.1)
+    }
+
+    /// An update with a changed help text is retained; one that faults at its entry point is rolled back.
+    fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
+        let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
+        let help = b"update the kernel of an installed node";
+        let at = kernel
+            .windows(help.len())
+            .position(|it| it == help)
+            .context("no help text")?;
+        kernel[at..at + 6].copy_from_slice(b"UPDATE");
+        let good = update::package(&kernel, "good", &UPDATE_KEY)?;
+        let foreign = update::package(&kernel, "foreign", &[8; 32])?;
+        for (package, answer) in [
+            (&foreign[..9000], "not signed"),
+            (&good[..9000], "damaged"),
+            (&good[..], "reboot to try it"),
+        ] {
+            let output = offer(&mut guest, package.to_vec())?;
+            ensure!(output.contains(answer), "{output}");
+        }
+        // Each reboot in this test is a power cut.
+        drop(guest);
+        let mut guest = boot_installed(pc)?;
+        guest.wait_for_output("log info", "good is ready")?;
+        // The entry point, in the ELF header.
+        kernel[24..32].fill(0);
+        let output = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+        ensure!(output.contains("reboot to try it"), "{output}");
+        drop(guest);
+        let crash = boot_installed(pc)
+            .err()
+            .context("the bad kernel was not tried")?;
+        ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
+        let mut guest = boot_installed(pc)?;
+        guest.wait_for_output("update status", "rolled back")?;
+        guest
+            .wait_for_output("help update", "UPDATE the kernel")
+            .map(drop)
+    }
+
+    #[test]
+    fn a_bios_stick_installs_itself_and_the_disk_boots() {
+        with_each(
+            &form::cases(vec![], || vec![Model::SATA, Model::NVME]),
+            |model| installs(Boot::Bios, model),
+        );
+    }
+
+    #[test]
+    fn a_uefi_stick_installs_itself_and_the_disk_boots() {
+        with_each(
+            &form::cases(vec![Model::NVME], || vec![Model::NVME, Model::SATA]),
+            |model| installs(Boot::Uefi, model),
+        );
+    }
+}

@@ -1,0 +1,307 @@
+//! Unplugged, replugged and absent devices: the shell keeps working and reports the change.
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Shutdown};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rayos_tests::form;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, HOST, Lab, host};
+use rayos_tests::poll;
+use serde_json::Value;
+use xtask::deadline::Deadline;
+use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::{Boot, Shape};
+use xtask::workspace::Scratch;
+
+const ADDRESS: IpAddr = IpAddr::V4(GUEST);
+const QMP_WITHIN: Duration = Duration::from_secs(60);
+const NOTICED_WITHIN: Duration = Duration::from_secs(60);
+
+pub fn soon() -> Deadline {
+    Deadline::after(QMP_WITHIN)
+}
+
+/// Number of devices in `device list` that are not gone.
+fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
+    let report = guest.ask("device list")?;
+    let states = report.column("devices", "state")?;
+    Ok(states.iter().filter(|state| **state != "gone").count())
+}
+
+/// Waits until `count` devices are present.
+fn expect_devices(guest: &mut Guest, count: usize) -> anyhow::Result<()> {
+    poll::until(&format!("{count} devices"), NOTICED_WITHIN, || {
+        Ok((device_count(guest)? == count).then_some(()))
+    })
+}
+
+/// Checks that a removed device is still listed, with a reason.
+fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
+    let report = guest.ask("device list")?;
+    let states = report.column("devices", "state")?;
+    let reasons = report.column("devices", "reason")?;
+    let mut gone = states
+        .iter()
+        .zip(reasons)
+        .filter(|(state, _)| **state == "gone");
+    ensure!(
+        gone.any(|(_, reason)| reason.as_str().is_some_and(|text| !text.is_empty())),
+        "no device is shown as gone with a reason"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
+    let lab = Lab::new().unwrap();
+    let device = lab.network_device();
+    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
+    let before = device_count(&mut guest).unwrap();
+
+    guest.unplug("net0").unwrap();
+    expect_devices(&mut guest, before - 1).unwrap();
+    expect_removal_listed(&mut guest).unwrap();
+    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    assert!(!ok, "{output}");
+
+    guest.plug(&device).unwrap();
+    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    host::echo(&lab, ADDRESS, b"back again").unwrap();
+    guest.check_health().unwrap();
+}
+
+#[test]
+fn a_device_can_be_replugged_many_times() {
+    let lab = Lab::new().unwrap();
+    let device = lab.network_device();
+    let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
+    for _ in 0..3 {
+        guest.expect_reachable(&lab, ADDRESS).unwrap();
+        guest.unplug("net0").unwrap();
+        guest.plug(&device).unwrap();
+    }
+    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    guest.check_health().unwrap();
+}
+
+#[test]
+fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
+    let lab = Lab::new().unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let mut stream = host::connect(&lab, ADDRESS, 19).unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    let mut rest = stream.try_clone().unwrap();
+    let reader = std::thread::spawn(move || std::io::copy(&mut rest, &mut std::io::sink()));
+    poll::until("bytes of the transfer", NOTICED_WITHIN, || {
+        let sent = guest.service("chargen", "sent_bytes")?.as_u64();
+        Ok((sent > Some(100_000)).then_some(()))
+    })
+    .unwrap();
+    guest.unplug("net0").unwrap();
+    stream.shutdown(Shutdown::Read).unwrap();
+    reader.join().unwrap().unwrap();
+    guest.check_health().unwrap();
+}
+
+/// Waits until a ping of the host succeeds, or until one fails.
+fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
+    poll::until("the ping's result", NOTICED_WITHIN, || {
+        let (is_ok, _) = guest.attempt(&format!("net ping {HOST} 1"))?;
+        Ok((is_ok == succeeds).then_some(()))
+    })
+}
+
+#[test]
+fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
+    let lab = Lab::new().unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    guest.qmp().set_link("net0", false, soon()).unwrap();
+    expect_ping(&mut guest, false).unwrap();
+    guest.qmp().set_link("net0", true, soon()).unwrap();
+    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    expect_ping(&mut guest, true).unwrap();
+    guest.check_health().unwrap();
+}
+
+/// The bus address of the device that has this value in that column.
+pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
+    let report = guest.ask("device list")?;
+    let address = report.cell("devices", column, value, "address")?;
+    Ok(address.as_str().unwrap_or_default().to_string())
+}
+
+fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
+    guest.ask("mem")?.number("memory", "free_bytes")
+}
+
+#[test]
+fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
+    let lab = Lab::new().unwrap();
+    let device = lab.network_device();
+    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
+    let card = address_of(&mut guest, "name", "eth0").unwrap();
+    let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
+    let mut free = None;
+    let rounds = if form::is_long() { 20 } else { 3 };
+    for round in 0..rounds {
+        // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
+        let (is_answered, _) = guest.attempt("net ping 10.77.0.200 1").unwrap();
+        assert!(!is_answered);
+        if round % 5 == 2 {
+            guest.unplug("net0").unwrap();
+            guest.plug(&device).unwrap();
+        } else {
+            guest.ask(&format!("device reset {card}")).unwrap();
+        }
+        guest.expect_reachable(&lab, ADDRESS).unwrap();
+        host::echo(&lab, ADDRESS, b"after a reset").unwrap();
+        // Connections outlive the card.
+        let mut received = [0; 5];
+        stream.write_all(b"still").unwrap();
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(&received, b"still");
+        let now = free_memory(&mut guest).unwrap();
+        // The first round includes one-off allocations.
+        let first = *free.get_or_insert(now);
+        assert!(
+            now >= first,
+            "round {round}: {first} bytes were free, now {now}"
+        );
+    }
+    guest.check_health().unwrap();
+}
+
+/// All devices except the network card, which has its own tests.
+fn others(disk: &std::path::Path) -> Vec<Device> {
+    vec![
+        Device::disk(disk),
+        Device::new("gpu0", Role::Display),
+        Device::new("keyboard0", Role::Keyboard),
+        Device::new("console0", Role::Console),
+        Device::new("entropy0", Role::Entropy),
+    ]
+}
+
+/// Resets the machine's only virtio device and waits until its driver is back.
+fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
+    let report = guest.ask("device list")?;
+    let drivers = report.column("devices", "driver")?;
+    let is_virtio = |driver: &&&Value| {
+        let name = driver.as_str();
+        name.is_some_and(|name| name.starts_with("virtio"))
+    };
+    let driver = drivers.iter().find(is_virtio);
+    let driver = driver.and_then(|driver| driver.as_str());
+    let driver = driver.context("no virtio device is driven")?.to_string();
+    let address = address_of(guest, "driver", &driver)?;
+    guest.ask(&format!("device reset {address}"))?;
+    poll::until("the device that was reset", NOTICED_WITHIN, || {
+        let report = guest.ask("device list")?;
+        let cell = |column| report.cell("devices", "address", &address, column);
+        let is_reported = cell("reason")?
+            .as_str()
+            .is_some_and(|it| it.contains("reset"));
+        Ok((is_reported && cell("state")? == "driven").then_some(()))
+    })
+}
+
+fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
+    let shape = Shape::new(Boot::Pvh).virtio(device.clone());
+    let mut guest = Guest::boot_plain(&shape)?;
+    let before = device_count(&mut guest)?;
+    reset_device(&mut guest)?;
+    guest.unplug(&device.name)?;
+    expect_devices(&mut guest, before - 1)?;
+    expect_removal_listed(&mut guest)?;
+    guest.check_health()?;
+    guest.plug(device)?;
+    expect_devices(&mut guest, before)?;
+    guest.check_health()
+}
+
+#[test]
+fn every_other_device_can_be_replugged() {
+    let scratch = Scratch::new().unwrap();
+    let disk = scratch.path().join("disk.img");
+    std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
+    for device in others(&disk) {
+        if device.role == Role::Display {
+            // QEMU itself refuses: "does not support hotplugging".
+            continue;
+        }
+        unplug_and_replug(&device).unwrap_or_else(|error| panic!("{}: {error:#}", device.name));
+    }
+}
+
+/// Number of file operation slots in use.
+fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
+    let report = guest.ask("limits | where name=FILE_WORKS_MAX")?;
+    let used = report.column("limits", "used")?;
+    used.first()
+        .and_then(|used| used.as_u64())
+        .context("no such limit")
+}
+
+#[test]
+fn files_are_there_again_when_their_disk_is_back() {
+    let scratch = Scratch::new().unwrap();
+    let image = scratch.path().join("disk.img");
+    std::fs::write(&image, vec![0; 24 << 20]).unwrap();
+    let device = Device::disk(image);
+    let shape = Shape::new(Boot::Pvh).virtio(device.clone());
+    let mut guest = Guest::boot_plain(&shape).unwrap();
+    guest.format_disk().unwrap();
+    guest.ask("put kept.txt from before").unwrap();
+    for round in 0..3 {
+        guest.unplug("disk0").unwrap();
+        poll::until("a disk that is gone", NOTICED_WITHIN, || {
+            let (is_ok, output) = guest.attempt("put new.txt x")?;
+            Ok((!is_ok && output.contains("no disk is formatted")).then_some(()))
+        })
+        .unwrap();
+        assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
+        guest.plug(&device).unwrap();
+        guest.expect_files().unwrap();
+        guest.expect_output("cat kept.txt", "from before").unwrap();
+        guest.ask("put new.txt x").unwrap();
+    }
+    guest.check_health().unwrap();
+}
+
+fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
+    let mut shape = Shape::new(Boot::Pvh);
+    shape.virtio.extend(
+        devices
+            .iter()
+            .filter(|device| device.name != missing)
+            .cloned(),
+    );
+    let mut guest = Guest::boot_plain(&shape)?;
+    ensure!(
+        device_count(&mut guest)? >= devices.len() - 1,
+        "devices are missing"
+    );
+    guest.check_health()
+}
+
+#[test]
+fn the_kernel_boots_with_any_one_device_missing() {
+    let scratch = Scratch::new().unwrap();
+    let disk = scratch.path().join("disk.img");
+    std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
+    let devices = others(&disk);
+    for device in &devices {
+        boots_without(&device.name, &devices)
+            .unwrap_or_else(|error| panic!("without {}: {error:#}", device.name));
+    }
+}
+
+#[test]
+fn ping_fails_without_a_network_card() {
+    let mut guest = Guest::boot(&Shape::new(Boot::Pvh)).unwrap();
+    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    assert!(!ok, "{output}");
+    guest.check_health().unwrap();
+}

@@ -1,0 +1,97 @@
+//! Logs written before QEMU is killed are readable after the next boot.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use rayos_tests::lab::blank_image;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::poll;
+use xtask::qemu::devices::Device;
+use xtask::qemu::{Boot, Display, Shape};
+use xtask::workspace::Scratch;
+
+const WITHIN: Duration = Duration::from_secs(60);
+const BOOTS: u64 = 3;
+
+fn boot(image: &Path) -> anyhow::Result<Guest> {
+    let shape = Shape::new(Boot::Pvh)
+        .cores(1)
+        .display(Display::Absent)
+        .virtio(Device::disk(image));
+    Guest::boot_plain(&shape)
+}
+
+/// Waits until everything appended to the audit log is durable.
+fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
+    let mut appended = None;
+    poll::until("a trail that is safe", WITHIN, || {
+        let report = guest.ask("storage logs")?;
+        let columns = ["log", "next", "safe"].map(|name| report.column("logs", name));
+        let [Ok(names), Ok(next), Ok(durable)] = columns else {
+            return Ok(None);
+        };
+        let row = names.iter().position(|name| **name == "audit");
+        let of_audit = |cells: &[&serde_json::Value]| cells.get(row?)?.as_u64();
+        // The polling may append more entries.
+        let numbers = of_audit(&next).zip(of_audit(&durable));
+        let is_durable = numbers.is_some_and(|(next, durable)| {
+            durable > 2 && durable + 1 >= *appended.get_or_insert(next)
+        });
+        Ok(is_durable.then_some(()))
+    })
+}
+
+#[test]
+fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let image = blank_image(&scratch, 24)?;
+    let mut guest = boot(&image)?;
+    guest.format("disk0")?;
+    for number in 1..=BOOTS {
+        wait_until_durable(&mut guest)?;
+        guest.ask(&format!("device quota set 2 network-out {number}MB"))?;
+        guest.ask("echo between")?;
+        wait_until_durable(&mut guest)?;
+        // Kill QEMU to simulate a power cut.
+        drop(guest);
+        guest = boot(&image)?;
+        wait_until_durable(&mut guest)?;
+        let (is_ok, output) = guest.attempt("audit earlier 200")?;
+        let wanted = format!("to {number}000000 bytes/s");
+        ensure!(is_ok && output.contains(&wanted), "{output}");
+        guest.expect_output("audit verify", "on disk")?;
+        guest.expect_output("log-previous", "boot")?;
+        guest.check_health()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let image = blank_image(&scratch, 24)?;
+    let mut guest = boot(&image)?;
+    guest.format("disk0")?;
+    guest.ask("storage create box object 1MB")?;
+    guest.ask("storage put box key something")?;
+    for number in 1..=2 {
+        guest.ask(&format!("device quota set 2 network-out {number}MB"))?;
+        wait_until_durable(&mut guest)?;
+        guest.unplug("disk0")?;
+        guest.wait_for_output("storage logs", "no disk is in use")?;
+        guest.ask("echo without a disk")?;
+        guest.plug(&Device::disk(&image))?;
+        guest.wait_for_output("storage get box key", "something")?;
+        wait_until_durable(&mut guest)?;
+    }
+    guest.expect_output("audit verify", "on disk")?;
+    drop(guest);
+    let mut guest = boot(&image)?;
+    let (is_ok, output) = guest.attempt("audit earlier 256")?;
+    ensure!(is_ok, "{output}");
+    for wanted in ["to 1000000 bytes", "to 2000000 bytes"] {
+        ensure!(output.matches(wanted).count() == 1, "{wanted}: {output}");
+    }
+    guest.check_health()
+}

@@ -1,0 +1,189 @@
+//! Runs the kernel's self-tests of threads, exceptions and wake-ups, and checks their results.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use rayos_tests::report::{self, Report};
+use rayos_tests::{form, poll};
+use xtask::qemu::{Boot, Shape};
+use xtask::session::Session;
+
+const TITLE: &str = "self test";
+/// Time allowed for a self-test beyond its requested duration.
+const END_WITHIN: Duration = Duration::from_secs(120);
+/// Repetitions to hit a rare race: one core finishes before the next starts, which must not end the test.
+const ROUNDS: usize = 30;
+
+fn boot(cores: u32) -> anyhow::Result<Session> {
+    report::boot(&Shape::new(Boot::Pvh).cores(cores))
+}
+
+/// The result of a self-test.
+#[derive(Debug)]
+struct Outcome {
+    passed: u64,
+    failed: u64,
+    switches: u64,
+    report: Report,
+}
+
+/// Starts a self test and waits until it is over.
+fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Outcome> {
+    Report::ask(session, &format!("selftest {test}"))?;
+    let report = poll::until(&format!("the end of {test}"), within, || {
+        let report = Report::ask(session, "selftest status")?;
+        let is_running = report.fields(TITLE)?["running"] == true;
+        Ok((!is_running).then_some(report))
+    })?;
+    let number = |key| report.number(TITLE, key);
+    Ok(Outcome {
+        passed: number("passed")?,
+        failed: number("failed")?,
+        switches: number("switches")?,
+        report,
+    })
+}
+
+/// Checks that at least one check ran and none failed.
+fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
+    ensure!(outcome.failed == 0, "{outcome:?}");
+    ensure!(outcome.passed > 0, "{outcome:?}");
+    ensure!(
+        outcome.report.fields(TITLE)?["first_failure"] == "none",
+        "{outcome:?}"
+    );
+    Ok(())
+}
+
+/// Repeats the pre-emption test until it has run checks and made `switches` context switches. No run may fail.
+fn preempt(session: &mut Session, seconds: u64, switches: u64) -> anyhow::Result<()> {
+    let within = Duration::from_secs(seconds) + END_WITHIN;
+    let mut switched = 0;
+    poll::until("enough context switches", within, || {
+        let outcome = run(session, &format!("preemption {seconds}"), within)?;
+        // The host may have paused the machine for the whole run.
+        if outcome.passed + outcome.failed > 0 {
+            check_passed(&outcome)?;
+            switched += outcome.switches;
+        }
+        Ok((switched >= switches).then_some(()))
+    })
+}
+
+#[test]
+fn every_exception_is_handled_on_every_core() {
+    let mut passed_on_one = None;
+    for cores in [1, 2, 4] {
+        let mut session = boot(cores).unwrap();
+        for _ in 0..ROUNDS {
+            let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
+            check_passed(&outcome).unwrap();
+            // Each core enters all 32 stubs and raises some further exceptions, the same number on every core.
+            let on_one = *passed_on_one.get_or_insert(outcome.passed);
+            assert!(on_one > 32, "{outcome:?}");
+            assert_eq!(outcome.passed, u64::from(cores) * on_one, "{cores} cores");
+        }
+    }
+}
+
+#[test]
+fn no_wake_up_between_cores_is_lost() {
+    for cores in [1, 2, 4] {
+        let mut session = boot(cores).unwrap();
+        let outcome = run(&mut session, "wakeups 1000", END_WITHIN).unwrap();
+        check_passed(&outcome).unwrap();
+        assert_eq!(outcome.passed, 1000, "{cores} cores: {outcome:?}");
+        assert!(outcome.switches >= 1000, "{cores} cores: {outcome:?}");
+    }
+}
+
+#[test]
+fn pre_empted_threads_keep_their_registers_and_stacks() {
+    let skipped =
+        "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them";
+    let seconds: u64 = form::pick(1, 600, skipped);
+    let mut session = boot(4).unwrap();
+    preempt(&mut session, seconds, 10_000.max(100 * seconds)).unwrap();
+    assert!(Report::ask(&mut session, "version").is_ok());
+}
+
+#[test]
+fn the_shell_answers_while_every_core_is_pre_empted() {
+    let mut session = boot(2).unwrap();
+    Report::ask(&mut session, "selftest preemption 3600").unwrap();
+    let refused = session.run("selftest exceptions").unwrap();
+    assert!(!refused.ok, "two self tests at once: {}", refused.output);
+    let mut answers = 0;
+    poll::until("answers between context switches", END_WITHIN, || {
+        let report = Report::ask(&mut session, "selftest status")?;
+        ensure!(report.fields(TITLE)?["running"] == true, "{report:?}");
+        answers += u32::from(report.number(TITLE, "passed")? > 0);
+        Ok((answers >= 5 && report.number(TITLE, "switches")? >= 1000).then_some(()))
+    })
+    .unwrap();
+}
+
+#[test]
+fn self_tests_can_be_run_one_after_the_other() {
+    let mut session = boot(4).unwrap();
+    let prove = |session: &mut Session, tests: [&str; 2]| {
+        for test in tests {
+            check_passed(&run(session, test, END_WITHIN).unwrap()).unwrap();
+        }
+    };
+    prove(&mut session, ["exceptions", "wakeups 200"]);
+    preempt(&mut session, 1, 1).unwrap();
+    prove(&mut session, ["wakeups 200", "exceptions"]);
+    a_profile_names_what_kept_the_cores_busy(&mut session).unwrap();
+}
+
+/// Runs one more hashing job than there are job cores, so hashing dominates the profile and some jobs wait.
+fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Result<()> {
+    Report::ask(session, "profile start --rate 200")?;
+    Report::ask(session, "selftest jobs 1")?;
+    Report::ask(session, "profile stop")?;
+    let calls = Report::ask(session, "profile report")?;
+    let names = calls.column("calls", "function")?;
+    let shares = calls.column("calls", "total_ratio")?;
+    let hashing = names.iter().zip(shares).find(|(name, _)| {
+        let name = name.as_str().unwrap_or_default();
+        name.ends_with("selftest::hash_often")
+    });
+    let share = hashing.and_then(|(_, share)| share.as_f64());
+    ensure!(share.is_some_and(|share| share > 0.5), "{calls:?}");
+
+    let waits = Report::ask(session, "profile waits")?;
+    let title = "jobs between their order and their beginning";
+    let locations = waits.column(title, "ordered_at")?;
+    let waited = waits.column(title, "waited_ns")?;
+    let planted = locations.iter().zip(waited).find(|(location, _)| {
+        let location = location.as_str().unwrap_or_default();
+        location.starts_with("observe/commands/selftest.rs:")
+    });
+    let waited = planted.and_then(|(_, waited)| waited.as_u64());
+    // Each of the three job cores is busy for a second, and one more job is always waiting.
+    ensure!(waited.is_some_and(|nanos| nanos > 333_000_000), "{waits:?}");
+    Ok(())
+}
+
+/// The clock counts instructions and skips idle time, so a minute passes quickly and a busy host cannot lengthen a
+/// tick. Uses one core, because QEMU runs all cores in turn on one such clock and would charge a tick for the other
+/// cores' time.
+#[test]
+fn no_tick_of_an_idle_machine_is_over_its_budget() {
+    let minutes = if form::is_long() { 10 } else { 1 };
+    let shape = Shape::new(Boot::Pvh).cores(1);
+    let mut session = report::boot(&shape.device(&["-icount", "shift=0,sleep=off"])).unwrap();
+    let mut overruns = |after: Duration| {
+        poll::until("time to pass in the machine", END_WITHIN, || {
+            let report = Report::ask(&mut session, "uptime")?;
+            let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
+            Ok(is_over.then_some(()))
+        })?;
+        let report = Report::ask(&mut session, "status")?;
+        let overruns = report.column("tick", "overruns")?;
+        Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
+    };
+    let first = overruns(Duration::from_secs(1)).unwrap();
+    assert_eq!(overruns(Duration::from_secs(60 * minutes)).unwrap(), first);
+}

@@ -1,0 +1,222 @@
+//! A power cut at any moment loses nothing that was acknowledged.
+//!
+//! QEMU is killed while commands modify the disk. After the next boot, every acknowledged change is present, and the
+//! command in flight has been applied completely or not at all.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use rayos_base::prng::Prng;
+use rayos_sim::life::{State, StorageOperation, VOLUME};
+use rayos_tests::cut_state::read;
+use rayos_tests::form;
+use rayos_tests::lab::blank_image;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::poll;
+use xtask::qemu::devices::Device;
+use xtask::qemu::model::Model;
+use xtask::qemu::{Boot, Display, Shape};
+use xtask::session::Failure;
+use xtask::workspace::Scratch;
+
+const MEBIBYTES: u64 = 32;
+const WITHIN: Duration = Duration::from_secs(60);
+/// Exclusive bound on the operations that each boot completes first, so that there is data to lose even on a slow host.
+const UNCUT_OPERATIONS_BELOW: u64 = 4;
+/// Maximum time from those operations to the cut.
+const CUT_DELAY_MS_MAX: u64 = 150;
+/// `crates/sim/tests/storage/power_cut.rs` cuts at every write; these cuts add the real drivers.
+const CUTS: u64 = 12;
+const CUTS_LONG: u64 = 2000;
+
+fn boot(disk: &Device) -> anyhow::Result<Guest> {
+    let shape = Shape::new(Boot::Pvh)
+        .cores(1)
+        .memory_mib(128)
+        .display(Display::Absent)
+        .virtio(disk.clone());
+    Guest::boot_plain(&shape)
+}
+
+/// Waits until the disk is ready.
+fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
+    poll::until("the disk", WITHIN, || {
+        let is_there =
+            guest.attempt("ls")?.0 && guest.attempt("storage status")?.1.contains("\"ready\"");
+        Ok(is_there.then_some(()))
+    })
+}
+
+/// Formats the disk and creates an object volume.
+fn prepare(disk: &Device) -> anyhow::Result<()> {
+    let mut guest = boot(disk)?;
+    guest.format("disk0")?;
+    wait_until_ready(&mut guest)?;
+    guest.ask(&format!("storage create {VOLUME} object 4M"))?;
+    Ok(())
+}
+
+/// Runs a random operation; returns it if it was not acknowledged in time.
+fn attempt(
+    guest: &mut Guest,
+    state: &mut State,
+    prng: &mut Prng,
+    within: Duration,
+) -> anyhow::Result<Option<StorageOperation>> {
+    let operation = state.choose(prng);
+    match guest.session.run_within(&operation.command(), within) {
+        Ok(answer) => {
+            ensure!(answer.ok, "{}: {}", operation.command(), answer.output);
+            state.apply(&operation);
+            Ok(None)
+        }
+        Err(Failure::TimedOut { .. }) => Ok(Some(operation)),
+        Err(failure) => bail!("{}: {failure}", operation.command()),
+    }
+}
+
+/// Runs `uncut` operations, then more until a random deadline; returns the one in flight at that time.
+fn run_until_cut(
+    guest: &mut Guest,
+    state: &mut State,
+    prng: &mut Prng,
+    uncut: u64,
+) -> anyhow::Result<StorageOperation> {
+    for _ in 0..uncut {
+        if let Some(operation) = attempt(guest, state, prng, WITHIN)? {
+            bail!("{}: no answer", operation.command());
+        }
+    }
+    let end = Instant::now() + Duration::from_millis(prng.below(CUT_DELAY_MS_MAX));
+    loop {
+        let left = end.saturating_duration_since(Instant::now());
+        if let Some(running) = attempt(guest, state, prng, left)? {
+            return Ok(running);
+        }
+    }
+}
+
+/// Checks the disk against the expected state, with or without the operation in flight, and updates `state`.
+fn reconcile(
+    guest: &mut Guest,
+    state: &mut State,
+    running: Option<&StorageOperation>,
+) -> anyhow::Result<()> {
+    let seen = read(guest)?;
+    if state.matches(&seen) {
+        return Ok(());
+    }
+    let mut other = state.clone();
+    if let Some(operation) = running {
+        other.apply(operation);
+    }
+    ensure!(
+        other.matches(&seen),
+        "expected {}\nor {}\nfound again: {}, status {:?}",
+        state.difference(&seen),
+        other.difference(&seen),
+        state.difference(&read(guest)?),
+        guest.ask("status")?,
+    );
+    *state = other;
+    Ok(())
+}
+
+/// Checks that all allocated data is readable and the audit chain is intact across boots.
+fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
+    let found = guest.ask("storage scrub")?;
+    let scrub = found.fields("scrub")?;
+    ensure!(
+        scrub["state"] == "ended" && scrub["lost"] == 0,
+        "the scrub: {scrub:?}"
+    );
+    ensure!(
+        guest
+            .ask("storage status")?
+            .number("pool", "contradictions")?
+            == 0,
+        "the map contradicts itself"
+    );
+    // Unknown if the exchange partition was too damaged to be repaired.
+    guest.ask("df")?.number("", "reclaimed_bytes")?;
+    let report = guest.ask("audit verify")?;
+    let on_disk = report.fields("on disk")?;
+    ensure!(on_disk["result"] == "the chain is intact", "{on_disk:?}");
+    guest.check_health()
+}
+
+/// Runs `cuts` power cuts; returns the image as repaired by the last boot.
+fn run_cuts(
+    scratch: &Scratch,
+    seed: u64,
+    cuts: u64,
+    model: Option<Model>,
+) -> anyhow::Result<PathBuf> {
+    let image = blank_image(scratch, MEBIBYTES)?;
+    let disk = Device {
+        model,
+        ..Device::disk(image.clone())
+    };
+    prepare(&disk)?;
+    let mut prng = Prng::new(seed);
+    let mut state = State::default();
+    let mut running = None;
+    for cut in 0..=cuts {
+        let context = || format!("seed {seed}, after {cut} cuts");
+        let mut guest = boot(&disk).with_context(context)?;
+        wait_until_ready(&mut guest).with_context(context)?;
+        reconcile(&mut guest, &mut state, running.as_ref()).with_context(context)?;
+        check_integrity(&mut guest).with_context(context)?;
+        if cut < cuts {
+            let uncut = cut % UNCUT_OPERATIONS_BELOW;
+            running = Some(
+                run_until_cut(&mut guest, &mut state, &mut prng, uncut).with_context(context)?,
+            );
+        }
+        // Dropping the guest kills QEMU.
+    }
+    let acknowledged = state.operations();
+    ensure!(
+        acknowledged > cuts,
+        "only {acknowledged} acts were acknowledged"
+    );
+    Ok(image)
+}
+
+fn cuts() -> u64 {
+    if form::is_long() { CUTS_LONG } else { CUTS }
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::Result<()> {
+    run_cuts(&Scratch::new()?, 1, cuts(), Model::chosen_disk()).map(drop)
+}
+
+mod interop {
+    use rayos_tests::exchange::Exchange;
+
+    use super::*;
+
+    /// Long form only. A disk model selected with `RAYOS_DISK` gets the full number of cuts.
+    const CUTS_OTHER_DISKS: u64 = 10;
+
+    fn run_cuts_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
+        let scratch = Scratch::new()?;
+        Exchange::of(&run_cuts(&scratch, seed, cuts, model)?)?.check()
+    }
+
+    #[test]
+    fn fsck_finds_no_error_after_power_cuts() -> anyhow::Result<()> {
+        run_cuts_with_fsck(2, cuts(), Model::chosen_disk())
+    }
+
+    #[test]
+    fn fsck_finds_no_error_after_power_cuts_on_other_disk_models() {
+        for model in form::cases(vec![], || Model::DISKS.into()) {
+            run_cuts_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
+                .context(model.name)
+                .unwrap();
+        }
+    }
+}

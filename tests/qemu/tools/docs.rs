@@ -1,0 +1,397 @@
+//! Checks the documentation: runs its commands, replays its sessions, and compares its tables with the code.
+
+mod sessions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use rayos_base::trace::TraceEventKind;
+use rayos_kernel::config::Config;
+use rayos_sim::scenario::{Scenario, SimTarget};
+use rayos_tests::book::{self, Block, Document};
+use rayos_tests::xtask_binary;
+use xtask::deadline::Deadline;
+use xtask::workspace::Scratch;
+use xtask::{process, workspace};
+
+const RUNS_THIS_TEST: &str = "it is what runs this test";
+const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
+/// Commands of `sh` blocks that are not run here, each with the reason.
+const NOT_RUN: &[(&str, &str)] = &[
+    ("cargo xtask test", RUNS_THIS_TEST),
+    ("cargo xtask test net", RUNS_THIS_TEST),
+    ("cargo xtask test --host-only", RUNS_THIS_TEST),
+    ("cargo xtask test --interop", RUNS_THIS_TEST),
+    ("cargo xtask test --long --for 1h", RUNS_THIS_TEST),
+    (
+        "cargo xtask lint",
+        "it compiles everything once more; .ci/run calls it",
+    ),
+    ("cargo xtask bench net", MEASURES_ALONE),
+    ("cargo xtask bench forward", MEASURES_ALONE),
+    ("cargo xtask bench disk", MEASURES_ALONE),
+    ("cargo xtask bench containers", MEASURES_ALONE),
+    ("cargo xtask bench raft", MEASURES_ALONE),
+    ("cargo xtask bench guest", MEASURES_ALONE),
+    ("cargo xtask bench keys", MEASURES_ALONE),
+    ("cargo xtask bench mesh", MEASURES_ALONE),
+    ("cargo xtask bench shards", MEASURES_ALONE),
+    ("cargo xtask bench bft", MEASURES_ALONE),
+    ("cargo xtask doctor", "its verdict is about this machine"),
+    (
+        "cargo xtask run --gdb",
+        "it waits for a debugger in another terminal",
+    ),
+    (
+        "cargo xtask flash /dev/sdX",
+        "it needs a USB stick and a person",
+    ),
+    (
+        "cargo xtask flash /dev/sdX --boot bios",
+        "it needs a USB stick and a person",
+    ),
+    (
+        "cargo xtask flash /dev/sdX --cmdline 'keymap=de'",
+        "it needs a USB stick and a person",
+    ),
+    (
+        "cargo xtask bench boot",
+        "it takes minutes, and wants a machine for itself",
+    ),
+];
+/// Prefixes of commands that need boot images or programs beyond those of `cargo xtask test`.
+const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
+const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
+/// `cargo xtask image` may have to build.
+const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
+
+fn blocks(language: &str) -> Vec<Block> {
+    let blocks = book::documents()
+        .into_iter()
+        .flat_map(|document| document.blocks());
+    let blocks: Vec<Block> = blocks.filter(|block| block.language == language).collect();
+    assert!(
+        !blocks.is_empty(),
+        "no block of the book is marked {language}"
+    );
+    blocks
+}
+
+fn assert_no_problems(problems: Vec<String>) {
+    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
+}
+
+#[test]
+fn every_block_has_a_known_language() {
+    let mut problems = Vec::new();
+    for block in book::documents().iter().flat_map(Document::blocks) {
+        if !LANGUAGES.contains(&block.language.as_str()) {
+            let known = LANGUAGES.join(", ");
+            problems.push(format!(
+                "{}: a block is marked with one of {known}",
+                block.location
+            ));
+        }
+    }
+    assert_no_problems(problems);
+}
+
+#[test]
+fn link_targets_exist() {
+    let mut problems = Vec::new();
+    for document in book::documents() {
+        let folder = Path::new(&document.path).parent().unwrap();
+        for (number, line) in document.prose() {
+            for target in book::links(line)
+                .into_iter()
+                .filter(|target| !target.contains("://"))
+            {
+                let file = target.split('#').next().unwrap();
+                let is_there = workspace::root().join(folder).join(file).exists();
+                if !file.is_empty() && !is_there {
+                    problems.push(format!("{}:{number}: {target} is not there", document.path));
+                }
+            }
+        }
+    }
+    assert_no_problems(problems);
+}
+
+/// Files that the documentation names but that are not in the tree: they are on USB sticks, or relative to a folder
+/// named in the text.
+const NOT_IN_TREE: [&str; 2] = ["rayos.cfg", "Cargo.lock"];
+
+#[test]
+fn files_that_the_book_names_are_there() {
+    let documents = book::documents();
+    let made_by_guides: BTreeSet<String> = documents
+        .iter()
+        .flat_map(Document::blocks)
+        .map(|block| block.argument)
+        .collect();
+    let root = workspace::root();
+    let bases = [
+        root.clone(),
+        root.join("crates/kernel/src"),
+        root.join("docs"),
+    ];
+    let mut problems = Vec::new();
+    for document in documents {
+        for (number, line) in document.prose() {
+            for name in book::quoted(line).filter(|name| is_path(name)) {
+                let is_there = bases.iter().any(|base| base.join(name).exists());
+                if !is_there && !NOT_IN_TREE.contains(&name) && !made_by_guides.contains(name) {
+                    problems.push(format!("{}:{number}: {name} is not there", document.path));
+                }
+            }
+        }
+    }
+    assert_no_problems(problems);
+}
+
+fn is_path(name: &str) -> bool {
+    const ENDINGS: [&str; 6] = [".rs", ".md", ".toml", ".cfg", ".ld", ".txt"];
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
+    let looks_like_one = name.contains('/') || ENDINGS.iter().any(|ending| name.ends_with(ending));
+    // Build outputs and absolute paths, such as devices, are not in the tree.
+    let is_elsewhere = name.starts_with("target/") || name.starts_with('/');
+    // Networks and placeholders: `10.0.0.0/8`, `ADDRESS/LENGTH`.
+    let is_network = name.contains('/') && !name.contains(|c: char| c.is_ascii_lowercase());
+    // `10/s`, `1MiB/s`.
+    let is_rate = name.ends_with("/s");
+    looks_like_one && name.chars().all(is_plain) && !is_elsewhere && !is_network && !is_rate
+}
+
+#[test]
+fn commands_of_the_book_succeed() {
+    run_commands(false);
+}
+
+fn run_commands(interop: bool) {
+    let bin = Scratch::new().unwrap();
+    let cargo = bin.path().join("cargo");
+    let xtask = xtask_binary::path().unwrap();
+    // A nested cargo would wait for the build that runs this test.
+    let script = format!(
+        "#!/bin/sh\n[ \"$1\" = xtask ] || {{ echo \"only cargo xtask is run here\" >&2; exit 1; }}\nshift\nexec '{}' \"$@\"\n",
+        xtask.display()
+    );
+    std::fs::write(&cargo, script).unwrap();
+    std::fs::set_permissions(&cargo, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let path = format!(
+        "{}:{}",
+        bin.path().display(),
+        std::env::var("PATH").unwrap()
+    );
+
+    let mut unseen: BTreeMap<&str, &str> = NOT_RUN.iter().copied().collect();
+    let mut done = BTreeSet::new();
+    let mut problems = Vec::new();
+    for block in blocks("sh") {
+        for line in &block.lines {
+            let Some(command) = line.strip_prefix("$ ") else {
+                problems.push(format!(
+                    "{}: a line begins with \"$ \": {line}",
+                    block.location
+                ));
+                continue;
+            };
+            let is_listed = NOT_RUN.iter().any(|(listed, _)| *listed == command);
+            unseen.remove(command);
+            let is_interop = INTEROP.iter().any(|start| command.starts_with(start));
+            if is_listed || is_interop != interop || !done.insert(command.to_string()) {
+                continue;
+            }
+            let mut shell = Command::new("sh");
+            shell
+                .current_dir(workspace::root())
+                .args(["-c", command])
+                .env("PATH", &path);
+            let output = process::output(&mut shell, Deadline::after(COMMAND_WITHIN)).unwrap();
+            if !output.success {
+                let (stdout, stderr) = (output.stdout, output.stderr);
+                problems.push(format!("{}: {command}\n{stdout}{stderr}", block.location));
+            }
+        }
+    }
+    for command in unseen.keys() {
+        problems.push(format!(
+            "no page has the command {command} any more; take it off the list"
+        ));
+    }
+    assert_no_problems(problems);
+}
+
+#[test]
+fn scenarios_of_the_book_pass() {
+    let mut problems = Vec::new();
+    for block in blocks("scenario") {
+        let scenario = Scenario::parse(&block.location, &block.content()).unwrap();
+        problems.extend(
+            scenario
+                .run(&mut SimTarget::for_scenario(&scenario))
+                .failures,
+        );
+    }
+    assert_no_problems(problems);
+}
+
+/// The rows of the tables between this heading and the next, cells without their backticks.
+fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
+    let lines = document
+        .text
+        .lines()
+        .skip_while(|line| *line != heading)
+        .skip(1);
+    let section = lines.take_while(|line| !line.starts_with('#'));
+    let table = section.filter(|line| line.starts_with('|') && !line.starts_with("|---"));
+    let cells = |line: &str| -> Vec<String> {
+        let inner = line.trim_matches('|').split('|');
+        inner.map(|cell| cell.trim().replace('`', "")).collect()
+    };
+    table.skip(1).map(cells).collect()
+}
+
+#[test]
+fn the_documented_dependencies_match_the_manifests() {
+    let page = Document::read("docs/contributing/dependencies.md");
+    let mut problems = Vec::new();
+    let folders = ". crates/allocators crates/compiler crates/guest crates/image crates/sim \
+        crates/fuzz crates/symbols crates/tls xtask xtask/attest xtask/bench xtask/lint xtask/verify tests";
+    for folder in folders.split(' ') {
+        let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
+        let used = external_crates(&manifest.unwrap());
+        let title = if folder == "." {
+            "The kernel and its engines"
+        } else {
+            folder
+        };
+        let rows = rows(&page, &format!("## {title}"));
+        let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
+        for name in used.symmetric_difference(&listed) {
+            let mismatch = match used.contains(name) {
+                true => "in its Cargo.toml and not in docs/contributing/dependencies.md",
+                false => "in docs/contributing/dependencies.md and not in its Cargo.toml",
+            };
+            problems.push(format!("{folder}: {name} is {mismatch}"));
+        }
+        problems.extend(
+            rows.iter()
+                .filter(|row| row[1].is_empty())
+                .map(|row| format!("{folder}: {} has no reason", row[0])),
+        );
+    }
+    assert_no_problems(problems);
+}
+
+/// The names below every heading that ends in `dependencies]`, without the workspace's own crates.
+fn external_crates(manifest: &str) -> BTreeSet<String> {
+    let mut is_inside = false;
+    let mut names = BTreeSet::new();
+    for line in manifest.lines() {
+        if line.starts_with('[') {
+            is_inside = line.ends_with("dependencies]");
+        } else if let Some((name, rest)) = line.split_once('=')
+            && is_inside
+            && !line.starts_with('#')
+            && !rest.contains("path =")
+            && !name.trim_end().ends_with(".workspace")
+        {
+            names.insert(name.trim().to_string());
+        }
+    }
+    names
+}
+
+#[test]
+fn the_documented_settings_match_the_parser() {
+    let page = Document::read("docs/reference/configuration.md");
+    let rows = rows(&page, "# Configuration");
+    let parser = Document::read("crates/kernel/src/config/mod.rs").text;
+    let arms = parser
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" => "))
+        .filter(|(_, body)| body.starts_with("self.") || *body == "{");
+    let known: BTreeSet<&str> = arms.map(|(key, _)| key).collect();
+    let listed: BTreeSet<&str> = rows.iter().map(|row| row[0].as_str()).collect();
+    assert_eq!(listed, known);
+    for row in &rows {
+        for value in row[1].split_whitespace() {
+            let config = Config::parse(&format!("{}={value}", row[0]));
+            assert!(
+                config.problems.is_empty(),
+                "{}: {:?}",
+                row[0],
+                config.problems
+            );
+        }
+        assert!(
+            // A secret has no default.
+            row[2] == "none" || row[1].split_whitespace().any(|value| value == row[2]),
+            "{}: its default",
+            row[0]
+        );
+    }
+}
+
+#[test]
+fn the_diagram_shows_the_layers_that_lint_checks() {
+    let rules = Document::read("xtask/lint/src/layers.rs").text;
+    let calls = rules.split("Layer::").skip(1);
+    let layers = calls.map(|call| call.split_once(')').unwrap().0);
+    let page = Document::read("docs/design/architecture.md").text;
+    for layer in layers {
+        let mut quoted = layer.split('"').skip(1).step_by(2);
+        let number = quoted.next().expect("a floor has a name");
+        let label = format!(" L{number:<4}|");
+        let row = page.lines().find_map(|line| line.strip_prefix(&label));
+        let row = row.and_then(|row| row.split('|').next());
+        let row = row.unwrap_or_else(|| panic!("the drawing has no floor L{number}"));
+        let drawn: Vec<&str> = row
+            .split_whitespace()
+            .map(|name| name.trim_matches(['(', ')']))
+            .collect();
+        let checked: Vec<&str> = quoted.collect();
+        let as_set = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| name.to_string())
+                .collect::<BTreeSet<_>>()
+        };
+        assert_eq!(as_set(&drawn), as_set(&checked), "floor L{number}");
+        for name in row.split_whitespace() {
+            let source = workspace::root().join("crates/kernel/src");
+            let plain = name.trim_matches(['(', ')']);
+            let is_there =
+                source.join(plain).exists() || source.join(format!("{plain}.rs")).exists();
+            assert_eq!(
+                is_there,
+                plain == name,
+                "brackets stand around what is not there: {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_kind_of_trace_event_is_explained() {
+    let rows = rows(
+        &Document::read("docs/contributing/debugging.md"),
+        "## The trace ring",
+    );
+    let explained: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
+    assert_eq!(explained, TraceEventKind::ALL.map(TraceEventKind::name));
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn commands_of_the_book_that_need_other_programs_succeed() {
+        run_commands(true);
+    }
+}

@@ -1,0 +1,241 @@
+//! Applies the guides verbatim to a copy of the tree, and checks that the result compiles and works.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use rayos_tests::book::{Block, Document};
+use rayos_tests::form;
+use xtask::deadline::Deadline;
+use xtask::{process, workspace};
+
+const GUIDES: [&str; 2] = [
+    "docs/contributing/adding-a-subsystem.md",
+    "docs/contributing/adding-a-command.md",
+];
+/// The files and folders needed for a host build.
+const COPIED: [&str; 7] = [
+    ".cargo",
+    "Cargo.toml",
+    "Cargo.lock",
+    "crates",
+    "docs",
+    "tests",
+    "xtask",
+];
+/// A cold build on a busy machine; a warm one takes seconds.
+const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
+
+const FORMAT_WITHIN: Duration = Duration::from_secs(60);
+
+/// A copy of the tree. It persists between runs and unchanged files are not rewritten, so cargo builds incrementally.
+struct TreeCopy {
+    root: PathBuf,
+}
+
+impl TreeCopy {
+    fn new(changes: &[(String, String)]) -> TreeCopy {
+        let copy = TreeCopy {
+            root: workspace::cache().join("guide/tree"),
+        };
+        let mut wanted = Vec::new();
+        for name in COPIED {
+            files_below(&workspace::root().join(name), &mut wanted);
+        }
+        let mut retained: HashSet<PathBuf> = changes
+            .iter()
+            .map(|(path, _)| copy.root.join(path))
+            .collect();
+        for source in wanted {
+            let path = source.strip_prefix(workspace::root()).unwrap();
+            let target = copy.root.join(path);
+            if !retained.contains(&target) {
+                write_if_new(&target, &fs::read(&source).unwrap());
+                retained.insert(target);
+            }
+        }
+        for (path, text) in changes {
+            write_if_new(&copy.root.join(path), text.as_bytes());
+        }
+        let mut present = Vec::new();
+        files_below(&copy.root, &mut present);
+        for path in present.iter().filter(|path| !retained.contains(*path)) {
+            fs::remove_file(path).unwrap();
+        }
+        copy
+    }
+
+    fn check_format<'a>(&self, paths: impl Iterator<Item = &'a str>) {
+        let rustfmt =
+            |command: &mut Command| process::output(command, Deadline::after(FORMAT_WITHIN)).ok();
+        let version = rustfmt(Command::new("rustfmt").arg("--version"));
+        if !version.is_some_and(|output| output.success) {
+            form::record_skipped(
+                "the format of the guides: `cargo xtask doctor --for lint --install` brings rustfmt",
+            );
+            return;
+        }
+        let mut command = Command::new("rustfmt");
+        command.args(["--edition", "2024", "--check"]);
+        command.args(paths.map(|path| self.root.join(path)));
+        let output = rustfmt(&mut command).unwrap();
+        assert!(output.success, "{}{}", output.stdout, output.stderr);
+    }
+
+    /// Runs the lint, which needs a git repository to list the files.
+    fn lint(&self) {
+        let mut git = Command::new("git");
+        git.current_dir(&self.root).args(["init", "--quiet"]);
+        let output = process::output(&mut git, Deadline::after(FORMAT_WITHIN)).unwrap();
+        assert!(output.success, "git init: {}", output.stderr);
+        let mut arguments = vec!["run", "-p", "xtask-lint", "--"];
+        let rules = RULES.iter().flat_map(|rule| ["--rule", rule]);
+        arguments.extend(rules);
+        self.cargo(&arguments, &[]);
+    }
+
+    /// Runs cargo in the copy, reusing built dependencies without overwriting the real tree's binaries.
+    fn cargo(&self, arguments: &[&str], variables: &[(&str, &str)]) {
+        let mut command = workspace::cargo();
+        command
+            .current_dir(&self.root)
+            .args(["--offline", "--locked", "--quiet"])
+            // Compiling takes longer than these few tests run.
+            .args(["--config", "profile.dev.opt-level=0"])
+            // With the same profile, our crates would replace those of the real tree.
+            .args(["--config", "profile.dev.debug=1"])
+            .args(["--config", "profile.dev.package.'*'.debug=false"])
+            .args(arguments)
+            .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))
+            .env("CARGO_BUILD_BUILD_DIR", workspace::target())
+            .env_remove("RAYOS_REWRITE")
+            .envs(variables.iter().copied());
+        process::checked_output(&mut command, BUILD_WITHIN).unwrap();
+    }
+}
+
+/// The rules that only read sources; a clippy build would take longer than everything else.
+const RULES: [&str; 7] = [
+    "layers",
+    "unsafe",
+    "shortcuts",
+    "tests",
+    "length",
+    "first-line",
+    "names",
+];
+
+fn files_below(path: &Path, files: &mut Vec<PathBuf>) {
+    if path.is_file() {
+        return files.push(path.to_path_buf());
+    }
+    let Ok(entries) = fs::read_dir(path) else {
+        return;
+    };
+    for entry in entries {
+        let path = entry.unwrap().path();
+        if !path.ends_with("target") {
+            files_below(&path, files);
+        }
+    }
+}
+
+fn write_if_new(path: &Path, bytes: &[u8]) {
+    if fs::read(path).is_ok_and(|old| old == bytes) {
+        return;
+    }
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, bytes).unwrap();
+}
+
+/// Path and content of every file that the guides add or change.
+fn changes() -> Vec<(String, String)> {
+    let mut changed: Vec<(String, String)> = Vec::new();
+    for block in GUIDES.iter().flat_map(|path| Document::read(path).blocks()) {
+        if block.argument.is_empty() {
+            continue;
+        }
+        let path = block.argument.clone();
+        let known = changed.iter().position(|(other, _)| *other == path);
+        let text = match (block.language.as_str(), known) {
+            ("diff", Some(index)) => apply(&changed[index].1, &block),
+            ("diff", None) => {
+                let file = fs::read_to_string(workspace::root().join(&path));
+                let file =
+                    file.unwrap_or_else(|error| panic!("{}: {path}: {error}", block.location));
+                apply(&file, &block)
+            }
+            _ => {
+                assert!(known.is_none(), "{}: {path} is there twice", block.location);
+                block.content()
+            }
+        };
+        match known {
+            Some(index) => changed[index].1 = text,
+            None => changed.push((path, text)),
+        }
+    }
+    changed
+}
+
+/// Applies a diff block whose hunks are separated by `@@`. Each hunk must match exactly once.
+fn apply(text: &str, block: &Block) -> String {
+    let mut text = text.to_string();
+    for hunk in block.lines.split(|line| line == "@@") {
+        let (mut old, mut new) = (String::new(), String::new());
+        for line in hunk {
+            let rest = line.get(1..).unwrap_or("");
+            if !line.starts_with('+') {
+                old.push_str(rest);
+                old.push('\n');
+            }
+            if !line.starts_with('-') {
+                new.push_str(rest);
+                new.push('\n');
+            }
+        }
+        let count = text.matches(&old).count();
+        assert_eq!(
+            count, 1,
+            "{}: these lines stand {count} times in {}; the guide must follow the code:\n{old}",
+            block.location, block.argument
+        );
+        text = text.replace(&old, &new);
+    }
+    text
+}
+
+/// Number of lines that the subsystem guide changes outside the subsystem's folder.
+fn lines_elsewhere() -> usize {
+    let blocks = Document::read(GUIDES[0]).blocks();
+    let elsewhere = blocks.iter().filter(|block| block.language == "diff");
+    let lines = elsewhere.flat_map(|block| &block.lines);
+    lines.filter(|line| line.starts_with(['+', '-'])).count()
+}
+
+#[test]
+fn following_the_guides_produces_working_code() {
+    assert_eq!(
+        lines_elsewhere(),
+        2,
+        "a subsystem is its folder and two lines"
+    );
+    let changes = changes();
+    let copy = TreeCopy::new(&changes);
+    let paths = changes.iter().map(|(path, _)| path.as_str());
+    copy.check_format(paths.filter(|path| path.ends_with(".rs")));
+    if !form::is_long() {
+        return form::record_skipped(
+            "building the result, which takes minutes; `cargo xtask test --long` builds it",
+        );
+    }
+    copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
+    // The new scenarios, and those that list commands and limits; a new command affects no others.
+    let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];
+    copy.cargo(&["test", "-p", "rayos-sim", "scenarios::every"], &chosen);
+    let rewrite = [("RAYOS_REWRITE", "1")];
+    copy.cargo(&["test", "-p", "rayos-sim", "shell::reference"], &rewrite);
+    copy.lint();
+}

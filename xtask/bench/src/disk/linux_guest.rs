@@ -1,0 +1,39 @@
+//! The Linux guest with a disk: the driver from its own package, and fio.
+
+use xtask::linux;
+
+pub const FIO: &str = "/usr/bin/fio";
+
+/// Printed by the guest when it is ready, and after each result.
+pub const MARKER: &str = "disk is there";
+pub const END: &str = "load is over";
+
+/// Init script: loads the drivers, then runs fio with each input line as arguments.
+const INIT: &str = r#"#!/bin/busybox sh
+/bin/busybox mkdir -p /proc /dev /sys /tmp
+/bin/busybox mount -t proc none /proc
+/bin/busybox mount -t sysfs none /sys
+/bin/busybox mount -t devtmpfs none /dev
+MODULES
+until disk=$(/bin/busybox ls /dev | /bin/busybox grep -xE '[sv]da|nvme0n1'); do /bin/busybox sleep 1; done
+/bin/busybox stty -echo
+echo 'disk is there'
+while read line; do
+  /usr/bin/fio --name=load --filename=/dev/$disk --offset=1M --size=256M --direct=1 --ioengine=libaio --time_based --randrepeat=0 --norandommap --output-format=terse --terse-version=3 $line
+  echo 'load is over'
+done
+"#;
+
+pub fn prepare() -> anyhow::Result<linux::Guest> {
+    let modules = linux::with_hardware(linux::DISK_MODULES);
+    linux::Guest::with(|version| {
+        linux::make_initramfs(
+            "initramfs-disk",
+            version,
+            &[FIO],
+            &modules,
+            INIT,
+            |_| Ok(()),
+        )
+    })
+}

@@ -1,0 +1,79 @@
+//! `bench disk`: reads and writes of a virtio disk, RayOS beside Linux with fio.
+
+pub mod image;
+mod linux_guest;
+pub mod load;
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+
+use xtask::qemu::devices::Device;
+use xtask::qemu::model::Model;
+use xtask::qemu::{Boot, Shape};
+
+use super::comparison::{Bench, Comparison, Contender};
+use super::guest::Guest;
+use super::quantity::{RatioTarget, Unit};
+use image::Image;
+use load::{LOADS, SECONDS};
+
+/// fio needs 80 MB of libraries.
+const MEMORY_MIB: u32 = 512;
+/// 256 MiB for the load, plus 1 MiB at each end.
+const DISK_MIB: usize = 258;
+const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
+
+pub fn bench() -> anyhow::Result<Bench> {
+    let ours = Image::in_cache("rayos.img", DISK_MIB)?;
+    let mut rayos = Guest::boot_rayos(shape(ours.path()))?;
+    load::check_rayos(&mut rayos)?;
+    rayos.pause()?;
+    let guest = linux_guest::prepare()?;
+    let theirs = Image::in_cache("linux.img", DISK_MIB)?;
+    let mut linux = Guest::boot_linux(
+        shape(theirs.path()),
+        &guest.kernel,
+        &guest.initramfs,
+        linux_guest::MARKER,
+    )?;
+    linux.pause()?;
+    let share = |guest, _image| Rc::new(RefCell::new(DiskGuest { guest, _image }));
+    let (rayos, linux) = (share(rayos, ours), share(linux, theirs));
+    let name = format!("Linux {}, fio", guest.version);
+    let comparisons = LOADS.iter().map(|load| Comparison {
+        conditions: load.conditions(),
+        ours: Contender::of_guest("RayOS", &rayos, |it| load.requests_per_s(&mut it.guest)),
+        peer: Contender::of_guest(&name, &linux, |it| load.requests_per_s(&mut it.guest)),
+        unit: Unit::PerSecond("requests"),
+        promise: FASTER,
+    });
+    let device = Model::chosen_disk().map_or("virtio-blk-pci", |it| it.device);
+    Ok(Bench {
+        name: "disk",
+        notes: vec![
+            format!("Each guest has a raw image of its own on this host, written once before, on QEMU's {device} with the same drive; 256 MiB of it from the first mebibyte on are used, for {SECONDS} s a load. The guest that is not measured stands still."),
+            "RayOS measures itself (`disk bench write`), through the queue that every request to a disk takes; Linux runs fio with direct I/O and libaio on the raw disk, and with fdatasync after each write where they are synced.".to_string(),
+        ],
+        comparisons: comparisons.collect(),
+    })
+}
+
+/// A guest with its disk, which outlives it.
+struct DiskGuest {
+    guest: Guest,
+    _image: Image,
+}
+
+impl AsMut<Guest> for DiskGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
+    }
+}
+
+fn shape(image: &Path) -> Shape {
+    Shape::new(Boot::Pvh)
+        .cores(1)
+        .memory_mib(MEMORY_MIB)
+        .virtio(Device::disk(image))
+}

@@ -1,0 +1,114 @@
+//! A guest on its own network with this host.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use xtask::namespace::Namespace;
+use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::{Boot, Shape};
+
+use super::load;
+use crate::disk::image::Image;
+use crate::guest::{Guest, cell, table};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
+pub const PREFIX: u8 = 24;
+const TAP: &str = "tap0";
+
+/// A guest with its network and its disk, which outlive it.
+pub struct TapGuest {
+    pub guest: Guest,
+    pub namespace: Namespace,
+    _image: Option<Image>,
+}
+
+impl AsMut<Guest> for TapGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.guest
+    }
+}
+
+impl TapGuest {
+    /// Creates a network, has `boot` start a machine on it, and pauses the machine.
+    pub fn boot(
+        image: Option<Image>,
+        boot: impl FnOnce(Shape, &Namespace) -> anyhow::Result<Guest>,
+    ) -> anyhow::Result<TapGuest> {
+        let namespace = network()?;
+        let disk = image.iter().map(|it| Device::disk(it.path()));
+        let mut guest = boot(disk.fold(shape(&namespace), Shape::virtio), &namespace)?;
+        guest.pause()?;
+        Ok(TapGuest {
+            guest,
+            namespace,
+            _image: image,
+        })
+    }
+
+    /// Boots a RayOS that recycles receive buffers unread and never replies.
+    pub fn boot_limit() -> anyhow::Result<TapGuest> {
+        TapGuest::boot(None, |shape, namespace| {
+            let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
+            guest.run_rayos(
+                "network create ring --direct --uplink eth0",
+                COMMAND_TIMEOUT,
+            )?;
+            namespace.ip(&format!(
+                "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
+            ))?;
+            Ok(guest)
+        })
+    }
+
+    /// Runs `work` in the guest's network namespace.
+    pub fn within<T: Send>(
+        &self,
+        work: impl FnOnce() -> anyhow::Result<T> + Send,
+    ) -> anyhow::Result<T> {
+        self.namespace.within(work)?
+    }
+
+    /// How many frames RayOS's data path has taken.
+    pub fn received_frames(&mut self) -> anyhow::Result<u64> {
+        let document = self.guest.run_rayos("netio", COMMAND_TIMEOUT)?;
+        let count = table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
+        count.with_context(|| format!("`netio` counts no frames: {document}"))
+    }
+
+    /// How many datagrams its discard service has taken.
+    pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
+        if !self.guest.is_rayos() {
+            return self.namespace.within(|| load::query_discard_count(GUEST))?;
+        }
+        let document = self.guest.run_rayos("net services", COMMAND_TIMEOUT)?;
+        let count = table(&document, "services")
+            .and_then(|table| cell(table, ("service", "discard"), "datagrams")?.as_u64());
+        count.with_context(|| format!("`net services` counts no datagrams: {document}"))
+    }
+}
+
+/// A network with a tap that belongs to the host's side.
+pub fn network() -> anyhow::Result<Namespace> {
+    let namespace = Namespace::new()?;
+    namespace.add_tap(TAP)?;
+    namespace.ip(&format!("addr add {HOST}/{PREFIX} dev {TAP}"))?;
+    Ok(namespace)
+}
+
+/// A machine on that network.
+pub fn shape(namespace: &Namespace) -> Shape {
+    Shape::new(Boot::Pvh)
+        .cores(1)
+        .memory_mib(256)
+        .in_namespace(Path::new(namespace.file()))
+        .virtio(Device::network(
+            "net0",
+            Backend::Tap(TAP.to_string()),
+            HARDWARE_ADDRESS,
+        ))
+}
