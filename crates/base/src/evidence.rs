@@ -1,4 +1,4 @@
-//! Evidence of possible attacks, queued for `observe::threat`.
+//! Evidence of possible attacks, queued for `threats`.
 //!
 //! Only failures are evidence, so legitimate work has no overhead.
 

@@ -1,7 +1,7 @@
 //! Reports packets to closed ports and blocks hosts temporarily.
 //!
 //! Only new inbound traffic is checked. Outbound connections, such as to a name server or backend, are never affected.
-//! `observe::threat` bounds the number of hosts.
+//! `threats` bounds the number of hosts.
 
 use crate::decision::VerdictReason;
 use crate::flow::is_initial_syn;

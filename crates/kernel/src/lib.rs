@@ -31,5 +31,7 @@ pub mod security;
 pub mod shell;
 pub mod storage;
 pub mod subsystem;
+pub mod system;
+pub mod threats;
 pub mod update;
 pub mod workloads;

@@ -3,7 +3,8 @@
 use crate::subsystem::SubsystemEntry;
 use crate::workloads::{compiler, containers, load, real_time, reclaim, schedule, vm};
 use crate::{
-    api, certificates, clients, cluster, mesh, net, observe, persist, security, storage, update,
+    api, certificates, clients, cluster, mesh, net, observe, persist, security, storage, system,
+    threats, update,
 };
 
 pub static REGISTRY: &[SubsystemEntry] = &[
@@ -33,12 +34,13 @@ pub static REGISTRY: &[SubsystemEntry] = &[
     observe::profile::ENTRY,
     api::web::ENTRY,
     api::ssh::ENTRY,
-    observe::threat::ENTRY,
+    threats::ENTRY,
     api::agent::ENTRY,
     observe::exporter::ENTRY,
     observe::monitor::ENTRY,
     observe::optimize::ENTRY,
     observe::ENTRY,
+    system::ENTRY,
     crate::foresight::ENTRY,
 ];
 

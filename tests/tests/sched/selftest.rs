@@ -161,7 +161,7 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
     let waited = waits.column(title, "waited_ns")?;
     let planted = locations.iter().zip(waited).find(|(location, _)| {
         let location = location.as_str().unwrap_or_default();
-        location.starts_with("observe/commands/selftest.rs:")
+        location.starts_with("system/selftest.rs:")
     });
     let waited = planted.and_then(|(_, waited)| waited.as_u64());
     // Each of the three job cores is busy for a second, and one more job is always waiting.

@@ -4,6 +4,7 @@
 //!
 //! Limits: `AGENT_REQUEST_BYTES_MAX`; one request per tick, and none while a response is unsent.
 
+use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::{Kind, TrailEvent, Verb};
@@ -36,7 +37,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Never valid in JSON; a client sends it to make the agent discard a partial request.
 const DELIMITER: u8 = 0xff;
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SHUTDOWN: &str = "guest-shutdown";
 const SYNC_DELIMITED: &str = "guest-sync-delimited";
 

@@ -37,6 +37,8 @@ mod values;
 
 use values::*;
 
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 const URL_BYTES_MAX: usize = 256;
 const SSH_KEY_SETTINGS_MAX: usize = 8;
 const MMIO_SETTINGS_MAX: usize = 16;

@@ -5,13 +5,12 @@ pub mod exporter;
 pub mod history;
 pub mod metrics;
 pub mod monitor;
-mod observer;
 pub mod optimize;
 mod panel;
 pub mod profile;
 pub mod protobuf;
 pub mod rejections;
-pub mod threat;
+mod subsystem;
 mod tracing;
 
-pub use observer::{ENTRY, Observer};
+pub use subsystem::{ENTRY, Observer};

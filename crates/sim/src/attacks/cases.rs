@@ -3,7 +3,7 @@
 use super::stage::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
 use crate::segment::Faults;
 use rayos_base::time::Duration;
-use rayos_kernel::observe::threat::Sign;
+use rayos_kernel::threats::Sign;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 

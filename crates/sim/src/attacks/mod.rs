@@ -8,7 +8,7 @@ pub mod stage;
 
 pub use cases::{ATTACKS, Case, HONEST};
 use rayos_base::time::Duration;
-use rayos_kernel::observe::threat::ThreatResponse;
+use rayos_kernel::threats::ThreatResponse;
 use stage::Stage;
 use std::fmt::Write;
 use std::ops::Range;

@@ -6,7 +6,7 @@ use crate::{DiskSettings, Host, Settings, World};
 use rayos_base::invariant;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::observe::threat::{ThreatEvent, Threats};
+use rayos_kernel::threats::{ThreatEvent, Threats};
 use rayos_socket::checksum::InternetChecksum;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};

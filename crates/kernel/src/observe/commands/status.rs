@@ -1,9 +1,9 @@
 //! `status`: the state of the system, missing devices, full tables.
 
-use super::version::VERSION;
 use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
 use crate::config::ShellMode;
+use crate::config::VERSION;
 use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::net::view::NetworkView;

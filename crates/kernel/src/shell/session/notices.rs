@@ -1,8 +1,7 @@
 //! Unsolicited console output: the greeting, and warnings from the log.
 
 use super::output::SessionOutput;
-use crate::config::BootView;
-use crate::observe::commands::version::VERSION;
+use crate::config::{BootView, VERSION};
 use core::fmt::{self, Write};
 use rayos_base::limits::LOG_TEXT_MAX;
 use rayos_base::log::{Level, Log};

@@ -1,5 +1,6 @@
 //! `version`: the version and how the kernel was built.
 
+use crate::config::VERSION;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -10,8 +11,6 @@ pub const ROWS: CommandTable = &[command(
     "",
     &[only(&[], READ_ONLY, read_only(run))],
 )];
-
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("version");

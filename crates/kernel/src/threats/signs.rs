@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn every_sign_has_one_category_and_a_row_in_the_documentation() {
-        let page = include_str!("../../../../../docs/guide/threats.md");
+        let page = include_str!("../../../../docs/guide/threats.md");
         let mut seen = [0; Sign::COUNT];
         for (category, signs) in CATEGORIES {
             for sign in signs {
