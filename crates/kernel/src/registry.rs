@@ -48,6 +48,63 @@ pub static REGISTRY: &[SubsystemEntry] = &[
 mod tests {
     use super::REGISTRY;
     use rayos_wal::LogArea;
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::{Path, PathBuf};
+
+    /// The source code of each subsystem: its folder without nested subsystems, or its only file.
+    fn sources() -> Vec<String> {
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let roots = Vec::from_iter(REGISTRY.iter().map(|entry| {
+            let mut path = workspace.join(entry.file);
+            if path.ends_with("mod.rs") || path.ends_with("subsystem.rs") {
+                path.pop();
+            }
+            path
+        }));
+        roots.iter().map(|root| read(root, &roots)).collect()
+    }
+
+    fn read(path: &Path, excluded: &[PathBuf]) -> String {
+        if path.is_file() {
+            return fs::read_to_string(path).unwrap();
+        }
+        fs::read_dir(path)
+            .unwrap()
+            .map(|it| it.unwrap().path())
+            .filter(|it| it.is_dir() || it.extension() == Some("rs".as_ref()))
+            .filter(|it| !excluded.contains(it))
+            .map(|it| read(&it, excluded))
+            .collect()
+    }
+
+    fn words_after<'a>(source: &'a str, prefix: &str) -> impl Iterator<Item = &'a str> {
+        let rests = source.split(prefix).skip(1);
+        rests.filter_map(|rest| rest.split(|it: char| !it.is_alphanumeric()).next())
+    }
+
+    #[test]
+    fn subsystems_declare_what_they_use_and_come_after_it() {
+        let sources = sources();
+        let names: Vec<_> = sources
+            .iter()
+            .map(|it| words_after(it, "impl Subsystem for ").next().unwrap())
+            .collect();
+        for (index, entry) in REGISTRY.iter().enumerate() {
+            let name = names[index];
+            // A lookup names the type, or infers it from a parameter.
+            let found: BTreeSet<_> = ["::<", ": &", ": &mut "]
+                .into_iter()
+                .flat_map(|prefix| words_after(&sources[index], prefix))
+                .filter(|it| *it != name && names.contains(it))
+                .collect();
+            let declared = BTreeSet::from_iter(entry.uses.iter().copied());
+            assert_eq!(declared, found, "`uses` in {} is wrong", entry.file);
+            for used in declared {
+                assert!(names[..index].contains(&used), "{name} precedes {used}");
+            }
+        }
+    }
 
     #[test]
     fn log_areas_do_not_overlap() {

@@ -26,6 +26,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Network"],
     limits: &[LIMITS],
     ..SubsystemEntry::of(|cx| {
         Box::new(GuestAgent {

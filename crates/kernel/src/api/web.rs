@@ -22,6 +22,7 @@ use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Network", "Containers", "History"],
     commands: &[super::commands::ROWS],
     limits: &[super::live::LIMITS, super::terminal::LIMITS],
     consoles: API_WORKERS_MAX,

@@ -37,6 +37,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network", "Cluster"],
     commands: &[commands::ROWS],
     limits: &[LIMITS],
     routes: &[commands::AUTHORITY_ROUTE],

@@ -18,6 +18,7 @@ use rayos_tcp::ServicePorts;
 const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::ROWS],
     ..SubsystemEntry::of(new)
 };

@@ -23,7 +23,10 @@ use rayos_peer::window::ReplayWindow;
 use rayos_peer::{ClusterChannel, PeerState};
 use serde::{Deserialize, Serialize};
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry::of(|_| Box::<Overlays>::default());
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Network", "Cluster"],
+    ..SubsystemEntry::of(|_| Box::<Overlays>::default())
+};
 
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);

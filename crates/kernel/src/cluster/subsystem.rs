@@ -26,6 +26,7 @@ use rayos_peer::{
 use rayos_tcp::segment::SendError;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Network"],
     commands: &[super::commands::ROWS],
     limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))

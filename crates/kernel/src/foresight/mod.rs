@@ -31,6 +31,7 @@ use rayos_base::time::{Duration, Instant};
 pub const PERIOD: Duration = Duration::from_secs(5);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network", "NetClients", "Containers", "Mesh"],
     commands: &[
         predict::commands::ROWS,
         health::commands::ROWS,

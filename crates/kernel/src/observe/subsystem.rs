@@ -23,6 +23,9 @@ const LOG: CommandRoute = CommandRoute {
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &[
+        "Security", "Storage", "Network", "Cluster", "Database", "Notary", "Exporter",
+    ],
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::ROWS,
     limits: &[span::LIMITS],

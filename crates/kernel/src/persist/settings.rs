@@ -15,6 +15,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::LogArea;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage"],
     logs: &[LOG],
     ..SubsystemEntry::of(|_| Box::<SettingsStore>::default())
 };

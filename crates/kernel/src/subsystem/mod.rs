@@ -62,6 +62,11 @@ pub const OCTET_STREAM: &str = "application/octet-stream";
 pub struct SubsystemEntry {
     /// Creates the subsystem and allocates all its memory. Earlier subsystems in the registry already exist.
     pub new: fn(&mut KernelContext) -> Box<dyn Subsystem>,
+    /// The types of the subsystems that this one uses. They must precede it in the registry.
+    pub uses: &'static [&'static str],
+    /// The source file that defines the entry.
+    #[cfg(test)]
+    pub file: &'static str,
     pub commands: &'static [CommandTable],
     /// The subsystem's capacities, defined with `limits!`.
     pub limits: &'static [&'static [Limit]],
@@ -77,9 +82,13 @@ pub struct SubsystemEntry {
 
 impl SubsystemEntry {
     /// An entry with only a constructor.
+    #[track_caller]
     pub const fn of(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
         Self {
             new,
+            uses: &[],
+            #[cfg(test)]
+            file: core::panic::Location::caller().file(),
             commands: &[],
             limits: &[],
             logs: &[],

@@ -20,6 +20,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["NetClients", "Database", "History", "Observer"],
     commands: &[
         version::ROWS,
         uptime::ROWS,

@@ -41,6 +41,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::ROWS],
     limits: &[LIMITS, tally::LIMITS, evidence::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))

@@ -23,6 +23,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network"],
     commands: &[commands::ROWS],
     ..SubsystemEntry::of(|_| Box::<Updates>::default())
 };

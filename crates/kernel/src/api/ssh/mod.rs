@@ -53,6 +53,7 @@ limits! {
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::ROWS],
     limits: &[LIMITS],
     service: Some(("ssh", PORT)),

@@ -28,6 +28,7 @@ use rayos_wal::{Log, Lsn};
 const LOG: LogArea = LogArea::large("raft", 16, 8);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network", "Cluster"],
     commands: &[
         super::commands::ROWS,
         super::join::ROWS,

@@ -36,6 +36,7 @@ const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage", "Cluster"],
     commands: &[
         super::commands::ROWS,
         super::membership::ROWS,

@@ -36,6 +36,7 @@ use rayos_volumes::{
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network", "Cluster", "Database"],
     commands: &[commands::ROWS],
     limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<ObjectStore>::default())

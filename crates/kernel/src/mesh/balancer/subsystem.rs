@@ -14,6 +14,7 @@ use rayos_proxy::backend::BackendState;
 use rayos_proxy::group::BackendGroup;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Network"],
     commands: &[super::commands::ROWS],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],
     ..SubsystemEntry::of(|_| Box::new(Balancers::new()))

@@ -19,6 +19,7 @@ use spans::SpanExport;
 use syslog::{Syslog, SyslogTarget};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Network", "NetClients", "Cluster"],
     commands: &[commands::ROWS],
     ..SubsystemEntry::of(new)
 };

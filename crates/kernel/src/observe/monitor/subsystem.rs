@@ -14,6 +14,7 @@ use rayos_base::time::Instant;
 use rayos_http::Url;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Network", "Cluster"],
     commands: &[commands::ROWS],
     limits: &[LIMITS],
     logs: &[LOG],

@@ -14,6 +14,7 @@ use level::OptimizeLevel;
 use rayos_base::time::Instant;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Network"],
     commands: &[commands::ROWS],
     ..SubsystemEntry::of(|cx| {
         let mut optimizer = Box::new(Optimizer {

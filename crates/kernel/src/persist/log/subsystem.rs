@@ -9,6 +9,7 @@ use rayos_base::time::Instant;
 use rayos_wal::LogArea;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage"],
     commands: &[super::commands::ROWS],
     logs: &[LogArea::AUDIT, LogArea::MESSAGES],
     ..SubsystemEntry::of(|_| Box::<PersistentLog>::default())

@@ -16,7 +16,10 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileRequest};
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry::of(|cx| Box::new(Compiler::new(cx)));
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage"],
+    ..SubsystemEntry::of(|cx| Box::new(Compiler::new(cx)))
+};
 
 /// The compiler's file on the exchange partition.
 const FILE: &str = "compiler.bin";

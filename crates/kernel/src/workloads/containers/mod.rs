@@ -87,6 +87,14 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &[
+        "Security",
+        "Storage",
+        "Network",
+        "Compiler",
+        "NetClients",
+        "Cluster",
+    ],
     commands: &[
         commands::ROWS,
         logs::ROWS,

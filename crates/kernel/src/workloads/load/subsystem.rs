@@ -12,6 +12,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::ROWS],
     ..SubsystemEntry::of(new)
 };

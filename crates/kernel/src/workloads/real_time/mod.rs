@@ -38,6 +38,7 @@ limits! {
 const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Storage", "Containers", "Guests"],
     commands: &[commands::ROWS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
     ..SubsystemEntry::of(|_| {

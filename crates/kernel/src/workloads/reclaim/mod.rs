@@ -23,6 +23,7 @@ use rayos_platform::memory::control::control;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Containers", "Guests"],
     commands: &[commands::ROWS],
     ..SubsystemEntry::of(|cx| Box::new(Reclaim::new(cx)))
 };

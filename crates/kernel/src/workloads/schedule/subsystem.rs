@@ -30,6 +30,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &[
+        "Storage",
+        "Network",
+        "Cluster",
+        "Containers",
+        "Guests",
+        "Database",
+    ],
     commands: &[
         super::commands::ROWS,
         super::changes::ROWS,

@@ -66,6 +66,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::ROWS, zones::ROWS],
     limits: &[LIMITS, zones::LIMITS],
     ..SubsystemEntry::of(|_| Box::<Guests>::default())
