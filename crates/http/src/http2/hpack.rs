@@ -8,6 +8,7 @@ use super::{HTTP2_HEADER_BYTES_MAX, huffman};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 const TABLE_BYTES_MAX: usize = 4096;
 /// Added to the lengths of name and value in a field's size (4.1).
@@ -80,6 +81,8 @@ static STATIC_TABLE: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
+pub(crate) type BlockReader<'a> = ByteReader<'a, DecodeError, BIG_ENDIAN>;
+
 /// The fields of a header block.
 pub(crate) struct HeaderFields {
     pub bytes: Vec<u8>,
@@ -125,7 +128,8 @@ impl HpackDecoder {
         self.size
     }
 
-    pub(crate) fn decode(&mut self, mut block: &[u8]) -> Result<HeaderFields, Http2Reason> {
+    pub(crate) fn decode(&mut self, block: &[u8]) -> Result<HeaderFields, Http2Reason> {
+        let mut block = BlockReader::over(block);
         let mut fields = HeaderFields::new();
         while !block.is_empty() {
             self.decode_one(&mut block, &mut fields)
@@ -138,8 +142,8 @@ impl HpackDecoder {
         Ok(fields)
     }
 
-    fn decode_one(&mut self, block: &mut &[u8], fields: &mut HeaderFields) -> Option<()> {
-        let (is_indexed, adds_to_table, prefix) = match block.first()? {
+    fn decode_one(&mut self, block: &mut BlockReader<'_>, fields: &mut HeaderFields) -> Option<()> {
+        let (is_indexed, adds_to_table, prefix) = match block.0.first()? {
             0x80.. => (true, false, 0x7f),
             0x40.. => (false, true, 0x3f),
             0x20.. => {
@@ -189,13 +193,13 @@ impl HpackDecoder {
 }
 
 /// Reads a prefixed integer; `prefix` masks its bits in the first byte (5.1).
-pub(crate) fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
-    let mut value = usize::from(block.split_off_first()? & prefix);
+pub(crate) fn read_integer(block: &mut BlockReader<'_>, prefix: u8) -> Option<usize> {
+    let mut value = usize::from(block.u8().ok()? & prefix);
     if value < usize::from(prefix) {
         return Some(value);
     }
     for shift in [0, 7, 14, 21] {
-        let byte = block.split_off_first()?;
+        let byte = block.u8().ok()?;
         value += usize::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Some(value);
@@ -205,10 +209,14 @@ pub(crate) fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
 }
 
 /// Reads a string literal; the bit above `prefix` is the Huffman flag.
-pub(crate) fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<()> {
-    let is_huffman = block.first()? & (prefix + 1) != 0;
+pub(crate) fn read_string(
+    block: &mut BlockReader<'_>,
+    prefix: u8,
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    let is_huffman = block.0.first()? & (prefix + 1) != 0;
     let length = read_integer(block, prefix)?;
-    let bytes = block.split_off(..length)?;
+    let bytes = block.bytes(length).ok()?;
     match is_huffman {
         true => huffman::decode(bytes, out)?,
         false => out.extend_from_slice(bytes),

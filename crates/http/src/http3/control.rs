@@ -2,7 +2,7 @@
 
 use super::HTTP3_HEADER_BYTES_MAX;
 use super::frame::{self, FramePart, Http3FrameReader};
-use crate::quic::wire::{put_varints, read_varint};
+use crate::quic::wire::{QuicRead, QuicReader, put_varints};
 use crate::quic::{QuicConnection, QuicError, QuicShared, UNIDIRECTIONAL};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -102,14 +102,14 @@ impl ControlStreams {
             FramePart::Whole(kind, payload) => (kind, payload),
         };
         self.frame_bytes = 0;
-        let rest = &mut &payload[..];
+        let mut rest = QuicReader::over(&payload);
         match (kind, core::mem::replace(&mut self.has_settings, true)) {
             // The peer's settings are validated but not applied, because we stay within limits that every peer accepts.
             (frame::SETTINGS, false) => {
                 while !rest.is_empty() {
-                    let (name, _) = read_varint(rest)
-                        .zip(read_varint(rest))
-                        .ok_or(frame::BAD_FRAME)?;
+                    let (Ok(name), Ok(_)) = (rest.varint(), rest.varint()) else {
+                        return Err(frame::BAD_FRAME);
+                    };
                     frame::BAD_SETTINGS.unless(!matches!(name, 0 | 2..=5))?;
                 }
                 Ok(())
@@ -118,7 +118,7 @@ impl ControlStreams {
             (frame::MAX_PUSH_ID, _) if is_client => Err(frame::UNEXPECTED),
             // These frames need no action: we never push, and a server resets any request that it will not answer.
             (frame::GOAWAY | frame::MAX_PUSH_ID | frame::CANCEL_PUSH, _) => {
-                frame::BAD_FRAME.unless(read_varint(rest).is_some() && rest.is_empty())
+                frame::BAD_FRAME.unless(rest.varint().is_ok() && rest.is_empty())
             }
             _ => frame::UNEXPECTED.unless(!frame::is_known(kind)),
         }

@@ -2,7 +2,7 @@
 
 use super::HTTP3_HEADER_BYTES_MAX;
 use crate::quic::QuicError;
-use crate::quic::wire::read_varint;
+use crate::quic::wire::{QuicRead, QuicReader};
 use alloc::vec::Vec;
 
 pub(crate) const DATA: u64 = 0;
@@ -57,7 +57,8 @@ impl Http3FrameReader {
     /// Feeds one byte of a varint; returns the value once it is complete.
     pub(crate) fn next_varint(&mut self, byte: u8) -> Option<u64> {
         self.buffer.push(byte);
-        read_varint(&mut &self.buffer[..]).inspect(|_| self.buffer.clear())
+        let value = QuicReader::over(&self.buffer).varint().ok();
+        value.inspect(|_| self.buffer.clear())
     }
 
     /// Consumes at least one byte, and returns the count.
@@ -73,8 +74,9 @@ impl Http3FrameReader {
                 (None, Some(byte)) => self.buffer.push(*byte),
             }
             used += 1;
-            let header = &mut &self.buffer[..];
-            self.current = read_varint(header).and_then(|kind| Some((kind, read_varint(header)?)));
+            let mut header = QuicReader::over(&self.buffer);
+            let kind = header.varint();
+            self.current = kind.and_then(|kind| Ok((kind, header.varint()?))).ok();
             if self.current.is_some() {
                 self.buffer.clear();
             }

@@ -2,7 +2,7 @@
 //!
 //! We offer no dynamic table and use none. So no request waits for another, and there is no state to attack.
 
-use crate::http2::hpack::{HeaderFields, read_integer, read_string, write_integer};
+use crate::http2::hpack::{BlockReader, HeaderFields, read_integer, read_string, write_integer};
 use alloc::vec::Vec;
 
 /// The start of a block that refers to no dynamic entry.
@@ -121,12 +121,12 @@ static STATIC_TABLE: [(&str, &str); 99] = [
 ];
 
 /// Returns `None` if the block is invalid or its fields exceed `size_max`.
-pub(crate) fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
-    let block = &mut block;
+pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
+    let block = &mut BlockReader::over(block);
     read_integer(block, 0xff).filter(|required| *required == 0)?;
     read_integer(block, 0x7f)?;
     let mut fields = HeaderFields::new();
-    while let Some(&first) = block.first() {
+    while let Some(&first) = block.0.first() {
         let bytes = &mut fields.bytes;
         let (name, mut known_value) = (bytes.len(), None);
         match first {

@@ -3,7 +3,7 @@
 //! Invariant: a reply without a connection is shorter than the datagram that caused it.
 
 use super::parameters::TransportParameters;
-use super::wire::{self, ConnectionId, FIXED, ID_BYTES, QuicHeader, QuicPacketKind, read_array};
+use super::wire::{self, ConnectionId, FIXED, ID_BYTES, QuicHeader, QuicPacketKind, QuicReader};
 use super::{DATAGRAM_BYTES, QUIC_UNVALIDATED_MAX, Quic, QuicPath, QuicShared};
 use crate::http2::memory::PeerAccount;
 use alloc::string::ToString;
@@ -146,9 +146,9 @@ impl QuicShared {
 
     /// Returns the original connection id if the token is ours and has not expired.
     fn validate_token(&self, path: QuicPath, header: &QuicHeader<'_>) -> Option<ConnectionId> {
-        let mut rest = header.token;
-        let at = Instant::from_nanos(u64::from_be_bytes(read_array(&mut rest)?));
-        let original_id = ConnectionId::new(rest.get(16..)?)?;
+        let mut rest = QuicReader::over(header.token);
+        let at = Instant::from_nanos(rest.u64().ok()?);
+        let original_id = ConnectionId::new(rest.0.get(16..)?)?;
         let expected = self.token(at, path, [header.destination, &original_id]);
         (Secret::constant_time_eq(&expected, header.token) && self.now.since(at) < TOKEN_LIFETIME)
             .then_some(original_id)

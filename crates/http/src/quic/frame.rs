@@ -1,8 +1,6 @@
 //! Frames (RFC 9000, 19), and the errors that end a connection (20).
 
-use super::wire::{
-    ConnectionId, VARINT_MAX, read_array, read_u8_prefixed, read_varint, read_varint_prefixed,
-};
+use super::wire::{ConnectionId, QuicRead, QuicReader, VARINT_MAX};
 use core::ops::Range;
 
 pub(crate) const PING: u64 = 0x01;
@@ -115,7 +113,7 @@ pub(crate) struct Ack<'a> {
     pub delay: u64,
     /// The top of the next range, and the encoded lengths and gaps from there on.
     top: Option<u64>,
-    rest: &'a [u8],
+    rest: QuicReader<'a>,
 }
 
 impl Iterator for Ack<'_> {
@@ -123,36 +121,40 @@ impl Iterator for Ack<'_> {
 
     fn next(&mut self) -> Option<Range<u64>> {
         let top = self.top?;
-        let bottom = top.checked_sub(read_varint(&mut self.rest)?)?;
-        self.top = read_varint(&mut self.rest).and_then(|gap| bottom.checked_sub(gap + 2));
+        let bottom = top.checked_sub(self.rest.varint().ok()?)?;
+        self.top = self
+            .rest
+            .varint()
+            .ok()
+            .and_then(|gap| bottom.checked_sub(gap + 2));
         Some(bottom..top + 1)
     }
 }
 
 impl<'a> Ack<'a> {
-    fn parse(bytes: &mut &'a [u8], has_counts: bool) -> Option<Self> {
+    fn parse(bytes: &mut QuicReader<'a>, has_counts: bool) -> Result<Self, QuicError> {
         let [largest, delay, gaps] = read_varints(bytes)?;
-        let all = *bytes;
-        (0..=2 * gaps).try_for_each(|_| read_varint(bytes).map(drop))?;
-        let (top, rest) = (Some(largest), &all[..all.len() - bytes.len()]);
+        let all = bytes.0;
+        (0..=2 * gaps).try_for_each(|_| bytes.varint().map(drop))?;
+        let rest = QuicReader::over(&all[..all.len() - bytes.0.len()]);
         if has_counts {
             read_varints::<3>(bytes)?;
         }
         let ack = Self {
             largest,
             delay,
-            top,
+            top: Some(largest),
             rest,
         };
-        (ack.clone().count() as u64 == gaps + 1).then_some(ack)
+        require(ack.clone().count() as u64 == gaps + 1).map(|()| ack)
     }
 }
 
 impl<'a> QuicFrame<'a> {
-    pub(crate) fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
-        Some(match read_varint(bytes)? {
+    pub(crate) fn parse(bytes: &mut QuicReader<'a>) -> Result<Self, QuicError> {
+        Ok(match bytes.varint()? {
             0 => {
-                *bytes = &bytes[bytes.iter().take_while(|it| **it == 0).count()..];
+                bytes.bytes(bytes.0.iter().take_while(|it| **it == 0).count())?;
                 Self::Padding
             }
             PING => Self::Ping,
@@ -162,69 +164,64 @@ impl<'a> QuicFrame<'a> {
             }
             STOP_SENDING => read_varints(bytes).map(|[id, code]| Self::StopSending { id, code })?,
             CRYPTO => Self::Crypto {
-                offset: read_varint(bytes)?,
-                data: read_varint_prefixed(bytes)?,
+                offset: bytes.varint()?,
+                data: bytes.varint_prefixed()?,
             },
-            NEW_TOKEN => read_varint_prefixed(bytes)?
-                .first()
-                .map(|_| Self::NewToken)?,
+            NEW_TOKEN if !bytes.varint_prefixed()?.is_empty() => Self::NewToken,
             kind @ 0x08..=0x0f => {
-                let id = read_varint(bytes)?;
-                let offset = if kind & 4 == 0 {
-                    0
-                } else {
-                    read_varint(bytes)?
-                };
+                let id = bytes.varint()?;
+                let offset = if kind & 4 == 0 { 0 } else { bytes.varint()? };
                 let data = if kind & 2 == 0 {
-                    core::mem::take(bytes)
+                    bytes.rest()
                 } else {
-                    read_varint_prefixed(bytes)?
+                    bytes.varint_prefixed()?
                 };
                 let is_last = kind & 1 != 0;
-                (offset + data.len() as u64 <= VARINT_MAX).then_some(Self::Stream {
+                require(offset + data.len() as u64 <= VARINT_MAX)?;
+                Self::Stream {
                     id,
                     offset,
                     data,
                     is_last,
-                })?
+                }
             }
-            MAX_DATA => Self::MaxData(read_varint(bytes)?),
+            MAX_DATA => Self::MaxData(bytes.varint()?),
             MAX_STREAM_DATA => {
                 read_varints(bytes).map(|[id, limit]| Self::MaxStreamData { id, limit })?
             }
             kind @ (MAX_STREAMS | 0x13) => Self::MaxStreams {
                 direction: kind as usize & 1,
-                limit: read_varint(bytes).filter(|it| *it <= STREAMS_MAX)?,
+                limit: read_stream_count(bytes)?,
             },
-            DATA_BLOCKED => read_varint(bytes).map(|_| Self::Blocked)?,
+            DATA_BLOCKED => bytes.varint().map(|_| Self::Blocked)?,
             STREAM_DATA_BLOCKED => read_varints::<2>(bytes).map(|_| Self::Blocked)?,
-            0x16 | 0x17 => (read_varint(bytes)? <= STREAMS_MAX).then_some(Self::Blocked)?,
+            0x16 | 0x17 => read_stream_count(bytes).map(|_| Self::Blocked)?,
             NEW_CONNECTION_ID => {
-                let [sequence, retire_prior_to] =
-                    read_varints(bytes).filter(|[own, below]| below <= own)?;
-                let id = ConnectionId::new(read_u8_prefixed(bytes)?).filter(|it| !it.is_empty())?;
+                let [sequence, retire_prior_to] = read_varints(bytes)?;
+                let id = ConnectionId::new(bytes.u8_prefixed()?).ok_or(QuicError::ENCODING)?;
+                require(retire_prior_to <= sequence && !id.is_empty())?;
                 Self::NewConnectionId {
                     sequence,
                     retire_prior_to,
                     id,
-                    reset_token: read_array(bytes)?,
+                    reset_token: bytes.array()?,
                 }
             }
-            RETIRE_CONNECTION_ID => read_varint(bytes).map(|_| Self::RetireConnectionId)?,
-            PATH_CHALLENGE => Self::PathChallenge(read_array(bytes)?),
-            PATH_RESPONSE => Self::PathResponse(read_array(bytes)?),
+            RETIRE_CONNECTION_ID => bytes.varint().map(|_| Self::RetireConnectionId)?,
+            PATH_CHALLENGE => Self::PathChallenge(bytes.array()?),
+            PATH_RESPONSE => Self::PathResponse(bytes.array()?),
             kind @ (CLOSE | APPLICATION_CLOSE) => {
-                let (code, is_application) = (read_varint(bytes)?, kind != CLOSE);
+                let (code, is_application) = (bytes.varint()?, kind != CLOSE);
                 if !is_application {
-                    read_varint(bytes)?;
+                    bytes.varint()?;
                 }
-                read_varint_prefixed(bytes).map(|_| Self::Close {
+                bytes.varint_prefixed().map(|_| Self::Close {
                     code,
                     is_application,
                 })?
             }
             HANDSHAKE_DONE => Self::HandshakeDone,
-            _ => return None,
+            _ => return Err(QuicError::ENCODING),
         })
     }
 
@@ -259,10 +256,19 @@ impl<'a> QuicFrame<'a> {
     }
 }
 
-fn read_varints<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u64; COUNT]> {
+fn read_varints<const COUNT: usize>(bytes: &mut QuicReader<'_>) -> Result<[u64; COUNT], QuicError> {
     let mut all = [0; COUNT];
     for slot in &mut all {
-        *slot = read_varint(bytes)?;
+        *slot = bytes.varint()?;
     }
-    Some(all)
+    Ok(all)
+}
+
+fn read_stream_count(bytes: &mut QuicReader<'_>) -> Result<u64, QuicError> {
+    let count = bytes.varint()?;
+    require(count <= STREAMS_MAX).map(|()| count)
+}
+
+const fn require(holds: bool) -> Result<(), QuicError> {
+    QuicError::ENCODING.unless(holds)
 }

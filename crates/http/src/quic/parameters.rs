@@ -1,7 +1,7 @@
 //! Transport parameters (RFC 9000, 18).
 
 use super::frame::STREAMS_MAX;
-use super::wire::{ConnectionId, put_varints, read_varint, read_varint_prefixed};
+use super::wire::{ConnectionId, QuicRead, QuicReader, put_varints};
 use alloc::vec::Vec;
 
 const ORIGINAL_ID: u64 = 0x00;
@@ -54,10 +54,11 @@ impl TransportParameters {
         ack_delay_ms: 25,
     };
 
-    pub fn parse(mut bytes: &[u8], is_from_server: bool) -> Option<Self> {
+    pub fn parse(bytes: &[u8], is_from_server: bool) -> Option<Self> {
+        let mut bytes = QuicReader::over(bytes);
         let (mut all, mut seen) = (Self::DEFAULT, 0_u32);
         while !bytes.is_empty() {
-            let (kind, value) = (read_varint(&mut bytes)?, read_varint_prefixed(&mut bytes)?);
+            let (kind, value) = (bytes.varint().ok()?, bytes.varint_prefixed().ok()?);
             if kind > RETRY_ID {
                 continue;
             }
@@ -65,8 +66,8 @@ impl TransportParameters {
                 return None;
             }
             seen |= 1 << kind;
-            let mut rest = value;
-            let integer = read_varint(&mut rest).filter(|_| rest.is_empty());
+            let mut rest = QuicReader::over(value);
+            let integer = rest.varint().ok().filter(|_| rest.is_empty());
             match kind {
                 ORIGINAL_ID | RESET_TOKEN | PREFERRED_ADDRESS | RETRY_ID if !is_from_server => {
                     return None;

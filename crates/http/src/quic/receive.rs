@@ -4,7 +4,7 @@ use super::connection::{PeerId, QuicConnection};
 use super::frame::{QuicError, QuicFrame};
 use super::recovery::Congestion;
 use super::space::ControlFrame;
-use super::wire::{ConnectionId, QuicHeader, QuicPacketKind, UnmaskedPacket, VERSION};
+use super::wire::{ConnectionId, QuicHeader, QuicPacketKind, QuicReader, UnmaskedPacket, VERSION};
 use super::{DATAGRAM_BYTES, QuicPath, QuicShared};
 use alloc::vec::Vec;
 use rayos_tls::quic::{KeyPair, Level, Secret, retry_tag};
@@ -129,7 +129,7 @@ impl QuicConnection {
             return Ok(false);
         };
         let (number, has_reserved_bits) = (packet.number, packet.has_reserved_bits());
-        let Some((mut payload, is_update)) = space.open(packet) else {
+        let Some((payload, is_update)) = space.open(packet) else {
             self.decrypt_failures += 1;
             return QuicError::AEAD_LIMIT
                 .unless(self.decrypt_failures < INTEGRITY_LIMIT)
@@ -156,8 +156,9 @@ impl QuicConnection {
         }
         (self.received_at, self.has_pinged) = (shared.now, false);
         let (mut elicits_ack, mut is_probing) = (false, true);
+        let mut payload = QuicReader::over(payload);
         while !payload.is_empty() && self.closing.is_none() {
-            let frame = QuicFrame::parse(&mut payload).ok_or(QuicError::ENCODING)?;
+            let frame = QuicFrame::parse(&mut payload)?;
             QuicError::PROTOCOL
                 .unless(level == Level::Application || frame.is_allowed_in_handshake())?;
             elicits_ack |= frame.elicits_ack();

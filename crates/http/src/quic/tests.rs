@@ -1,7 +1,7 @@
 //! Examples of RFC 9001, and hooks for other tests.
 
 use super::buffers::RangeSet;
-use super::wire::{QuicHeader, UnmaskedPacket};
+use super::wire::{QuicHeader, QuicRead, QuicReader, UnmaskedPacket};
 use super::*;
 use rayos_base::prng::Prng;
 use rayos_tls::quic::KeyPair;
@@ -52,7 +52,7 @@ fn varints_match_the_rfc_examples() {
         let mut out = Vec::new();
         wire::put_varints(&mut out, &[number]);
         assert_eq!(
-            (wire::read_varint(&mut &hex(text)[..]), out),
+            (QuicReader::over(&hex(text)).varint().ok(), out),
             (Some(number), hex(text))
         );
     }

@@ -1,6 +1,8 @@
 //! Integers, connection ids and packet headers (RFC 9000, 16 and 17).
 
+use super::frame::QuicError;
 use alloc::vec::Vec;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
 
 pub(crate) const VERSION: u32 = 1;
@@ -34,31 +36,37 @@ impl core::ops::Deref for ConnectionId {
     }
 }
 
-/// Reads a variable-length integer.
-pub(crate) fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let (first, rest) = bytes
-        .split_off(..1 << (bytes.first()? >> 6))?
-        .split_first()?;
-    Some(
-        rest.iter()
-            .fold(u64::from(first & 0x3f), |sum, it| sum << 8 | u64::from(*it)),
-    )
+pub(crate) type QuicReader<'a> = ByteReader<'a, QuicError, BIG_ENDIAN>;
+
+impl ReadError for QuicError {
+    const TRUNCATED: Self = Self::ENCODING;
 }
 
-/// Reads bytes prefixed with a varint length.
-pub(crate) fn read_varint_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = read_varint(bytes)?;
-    bytes.split_off(..length as usize)
+/// QUIC's variable-length encodings.
+pub(crate) trait QuicRead<'a> {
+    fn varint(&mut self) -> Result<u64, QuicError>;
+    /// Reads bytes prefixed with a varint length.
+    fn varint_prefixed(&mut self) -> Result<&'a [u8], QuicError>;
+    /// Reads bytes prefixed with a one-byte length.
+    fn u8_prefixed(&mut self) -> Result<&'a [u8], QuicError>;
 }
 
-/// Reads bytes prefixed with a one-byte length.
-pub(crate) fn read_u8_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = *bytes.split_off_first()?;
-    bytes.split_off(..usize::from(length))
-}
+impl<'a> QuicRead<'a> for QuicReader<'a> {
+    fn varint(&mut self) -> Result<u64, QuicError> {
+        let first = self.u8()?;
+        let rest = self.bytes((1 << (first >> 6)) - 1)?.iter();
+        Ok(rest.fold(u64::from(first & 0x3f), |sum, it| sum << 8 | u64::from(*it)))
+    }
 
-pub(crate) fn read_array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
-    bytes.split_off(..COUNT)?.try_into().ok()
+    fn varint_prefixed(&mut self) -> Result<&'a [u8], QuicError> {
+        let length = self.varint()?;
+        self.bytes(length as usize)
+    }
+
+    fn u8_prefixed(&mut self) -> Result<&'a [u8], QuicError> {
+        let length = self.u8()?;
+        self.bytes(length.into())
+    }
 }
 
 /// Appends variable-length integers.
@@ -98,7 +106,8 @@ pub struct QuicHeader<'a> {
 
 impl<'a> QuicHeader<'a> {
     pub fn parse(datagram: &'a [u8]) -> Option<Self> {
-        let (first, mut rest) = datagram.split_first()?;
+        let mut rest = QuicReader::over(datagram);
+        let first = rest.u8().ok()?;
         let mut header = Self {
             kind: QuicPacketKind::Protected(Level::Application),
             destination: &[],
@@ -108,23 +117,22 @@ impl<'a> QuicHeader<'a> {
             length: datagram.len(),
         };
         if first & LONG == 0 {
-            header.destination = rest.get(..ID_BYTES)?;
+            header.destination = rest.bytes(ID_BYTES).ok()?;
             return (first & FIXED != 0).then_some(header);
         }
-        let version = u32::from_be_bytes(read_array(&mut rest)?);
-        (header.destination, header.source) =
-            (read_u8_prefixed(&mut rest)?, read_u8_prefixed(&mut rest)?);
+        let version = rest.u32().ok()?;
+        (header.destination, header.source) = (rest.u8_prefixed().ok()?, rest.u8_prefixed().ok()?);
         (header.kind, header.token) = match (version, first >> 4 & 7) {
-            (0, _) => (QuicPacketKind::VersionNegotiation, rest),
+            (0, _) => (QuicPacketKind::VersionNegotiation, rest.0),
             (VERSION, 4) => (
                 QuicPacketKind::Protected(Level::Initial),
-                read_varint_prefixed(&mut rest)?,
+                rest.varint_prefixed().ok()?,
             ),
             (VERSION, 5) => (QuicPacketKind::EarlyData, &[][..]),
             (VERSION, 6) => (QuicPacketKind::Protected(Level::Handshake), &[][..]),
             (VERSION, 7) => (
                 QuicPacketKind::Retry,
-                rest.split_last_chunk::<TAG_BYTES>()?.0,
+                rest.0.split_last_chunk::<TAG_BYTES>()?.0,
             ),
             (VERSION, _) => return None,
             _ => (QuicPacketKind::OtherVersion, &[][..]),
@@ -133,8 +141,8 @@ impl<'a> QuicHeader<'a> {
             header.kind,
             QuicPacketKind::Protected(_) | QuicPacketKind::EarlyData
         ) {
-            let body = read_varint_prefixed(&mut rest)?;
-            header.length -= rest.len();
+            let body = rest.varint_prefixed().ok()?;
+            header.length -= rest.0.len();
             header.number_at = header.length - body.len();
         }
         Some(header)
