@@ -1,23 +1,24 @@
 //! Command lookup and argument validation.
 
 use crate::shell::catalog;
-use crate::shell::command_error::CommandError;
 use crate::shell::suggest;
-use crate::subsystem::{Action, Argument, ArgumentKind, Call, Command};
+use crate::subsystem::{Action, Argument, ArgumentKind, Call, Command, Failure, UsageLine, shown};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::closest::closest;
+use rayos_base::limits::TENANTS_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
+use rayos_base::verdict::Verdict;
 
 /// Resolves `words` to a validated call.
-pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, CommandError> {
+pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, Failure> {
     if let Some(call) = help_call(words, subject) {
         return Ok(call);
     }
     let (name, rest) = words.split_first().unwrap_or((&"", &[]));
-    let command = catalog::find(name).ok_or_else(|| CommandError::UnknownCommand {
-        word: CommandError::excerpt(name),
-        suggestion: suggest::command(name),
-    })?;
+    let command = catalog::find(name).ok_or_else(|| unknown_command(name))?;
     let (action, arguments) = find_action(command, rest)?;
     let call = Call {
         command,
@@ -47,24 +48,18 @@ fn help_call<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
     })
 }
 
-fn check(call: &Call<'_>) -> Result<(), CommandError> {
+fn check(call: &Call<'_>) -> Result<(), Failure> {
     let (command, action) = (call.command, call.action);
     for (index, word) in call.arguments.iter().enumerate() {
         let Some(argument) = argument_at(action, index) else {
-            return Err(CommandError::TooManyArguments {
-                command,
-                action,
-                word: CommandError::excerpt(word),
-            });
+            let (word, usage) = (shown(word), UsageLine { command, action });
+            let text = format_args!("unexpected argument \"{word}\"; usage: {usage}");
+            return Err(Failure::malformed(text));
         };
         check_kind(argument, word)?;
     }
     match action.arguments.get(call.arguments.len()) {
-        Some(argument) if argument.is_required => Err(CommandError::MissingArgument {
-            command,
-            action,
-            argument,
-        }),
+        Some(argument) if argument.is_required => Err(call.missing_argument(call.arguments.len())),
         _ => Ok(()),
     }
 }
@@ -77,17 +72,18 @@ pub fn argument_at(action: &'static Action, index: usize) -> Option<&'static Arg
 
 type Found<'a> = (&'static Action, &'a [&'a str]);
 
-fn find_action<'a>(
-    command: &'static Command,
-    words: &'a [&'a str],
-) -> Result<Found<'a>, CommandError> {
+fn find_action<'a>(command: &'static Command, words: &'a [&'a str]) -> Result<Found<'a>, Failure> {
     if !command.has_actions() {
         return Ok((&command.actions[0], words));
     }
     let Some(word) = words.first() else {
         return match command.has_default {
             true => Ok((&command.actions[0], words)),
-            false => Err(CommandError::MissingAction { command }),
+            false => {
+                let (name, hint) = (command.name, expected_actions(command));
+                let text = format_args!("missing subcommand of {name}; {hint}");
+                Err(Failure::malformed(text))
+            }
         };
     };
     match command.action_of(words) {
@@ -96,44 +92,62 @@ fn find_action<'a>(
     }
 }
 
-pub fn unknown_action(command: &'static Command, word: &str) -> CommandError {
-    CommandError::UnknownAction {
-        command,
-        word: CommandError::excerpt(word),
-        suggestion: closest(word, command.actions.iter().map(|action| action.name)),
-    }
+pub fn unknown_command(word: &str) -> Failure {
+    let hint = suggest::command(word).map_or("see help".into(), did_you_mean);
+    let text = format_args!("unknown command \"{}\"; {hint}", shown(word));
+    Failure::of(Verdict::Unknown, text)
 }
 
-fn check_kind(argument: &'static Argument, word: &str) -> Result<(), CommandError> {
-    let not_one_of = |suggestion| CommandError::NotOneOf {
-        argument,
-        word: CommandError::excerpt(word),
-        suggestion,
-    };
-    match argument.kind {
-        ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Phrase(_) => Ok(()),
-        ArgumentKind::Keyword(words) if words.contains(&word) => Ok(()),
-        ArgumentKind::Keyword(words) => Err(not_one_of(closest(word, words.iter().copied()))),
-        ArgumentKind::Command if catalog::find(word).is_some() => Ok(()),
+pub fn unknown_action(command: &'static Command, word: &str) -> Failure {
+    let suggestion = closest(word, command.actions.iter().map(|action| action.name));
+    let hint = suggestion.map_or_else(|| expected_actions(command), did_you_mean);
+    let (word, name) = (shown(word), command.name);
+    let text = format_args!("unknown subcommand \"{word}\" of {name}; {hint}");
+    Failure::of(Verdict::Unknown, text)
+}
+
+fn check_kind(argument: &'static Argument, word: &str) -> Result<(), Failure> {
+    let excerpt = shown(word);
+    let invalid = |hint: String| format!("invalid {} \"{excerpt}\"; {hint}", argument.name);
+    let text = match argument.kind {
+        ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Phrase(_) => return Ok(()),
+        ArgumentKind::Keyword(words) if words.contains(&word) => return Ok(()),
+        ArgumentKind::Keyword([only]) => format!("unexpected \"{excerpt}\"; expected {only}"),
+        ArgumentKind::Keyword(words) => {
+            let suggestion = closest(word, words.iter().copied());
+            invalid(suggestion.map_or_else(|| expected(words), did_you_mean))
+        }
+        ArgumentKind::Command if catalog::find(word).is_some() => return Ok(()),
         ArgumentKind::Command => {
             let names = catalog::commands().map(|command| command.name);
-            Err(not_one_of(closest(word, names)))
+            invalid(closest(word, names).map_or("see help".into(), did_you_mean))
         }
         ArgumentKind::Tenant { min } => match Tenant::parse(word) {
-            Some(tenant) if tenant.index() >= min => Ok(()),
-            _ => Err(CommandError::NotATenant {
-                min,
-                word: CommandError::excerpt(word),
-            }),
+            Some(tenant) if tenant.index() >= min => return Ok(()),
+            _ => format!(
+                "no tenant \"{excerpt}\"; tenants are tenant-{min} to tenant-{}",
+                TENANTS_MAX - 1
+            ),
         },
         ArgumentKind::Number { min, max } => match word.parse() {
-            Ok(number) if (min..=max).contains(&number) => Ok(()),
-            _ => Err(CommandError::NotANumber {
-                argument,
-                min,
-                max,
-                word: CommandError::excerpt(word),
-            }),
+            Ok(number) if (min..=max).contains(&number) => return Ok(()),
+            _ => invalid(format!("expected a number from {min} to {max}")),
         },
+    };
+    Err(Failure::malformed(format_args!("{text}")))
+}
+
+fn did_you_mean(suggestion: &str) -> String {
+    format!("did you mean \"{suggestion}\"?")
+}
+
+fn expected(words: &[&str]) -> String {
+    format!("expected one of {}", words.join(", "))
+}
+
+fn expected_actions(command: &Command) -> String {
+    match command.has_actions() {
+        true => expected(&Vec::from_iter(command.actions.iter().map(|it| it.name))),
+        false => "it has none".into(),
     }
 }

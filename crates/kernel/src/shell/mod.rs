@@ -3,7 +3,6 @@
 //! Line editing, parsing, paging and report rendering are in `rayos_editor`.
 
 pub mod catalog;
-pub mod command_error;
 pub mod commands;
 pub mod invocation;
 pub mod session;

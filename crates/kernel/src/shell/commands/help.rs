@@ -1,9 +1,7 @@
 //! `help`: lists, explains and searches commands.
 
 use crate::shell::catalog::{self, commands};
-use crate::shell::command_error::CommandError;
-use crate::shell::invocation::unknown_action;
-use crate::shell::suggest;
+use crate::shell::invocation::{unknown_action, unknown_command};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::filter::FILTER_USAGE;
@@ -45,13 +43,7 @@ fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Fa
     match (catalog::find(word), group) {
         (Some(command), _) => explain(command, rest, report)?,
         (None, Some(_)) => {}
-        (None, None) => {
-            return Err(CommandError::UnknownCommand {
-                word: shown(word),
-                suggestion: suggest::command(word),
-            }
-            .into());
-        }
+        (None, None) => return Err(unknown_command(word)),
     }
     if let Some(group) = group.filter(|_| rest.is_empty()) {
         list_group(group, report);
@@ -127,7 +119,7 @@ fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Re
     if let Some(word) = words.first()
         && !command.actions.iter().any(|action| is_selected(&action))
     {
-        return Err(unknown_action(command, word).into());
+        return Err(unknown_action(command, word));
     }
     let mut lines = report.text("");
     lines.line(format_args!("{}: {}", command.name, command.summary));

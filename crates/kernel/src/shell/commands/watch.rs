@@ -1,6 +1,5 @@
 //! `watch SECONDS COMMAND`: a prefix that the parser strips.
 
-use crate::shell::command_error::CommandError;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -20,9 +19,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 /// Reached only by a misplaced `watch`.
-fn run(call: &Call<'_>, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
-    Err(CommandError::MustBeFirst {
-        command: call.command,
-    }
-    .into())
+fn run(_: &Call<'_>, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
+    let text = format_args!("watch must be the first word of a command");
+    Err(Failure::malformed(text))
 }

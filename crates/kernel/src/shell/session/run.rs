@@ -1,11 +1,10 @@
 //! Runs one command of a line into a report.
 
-use crate::shell::command_error::CommandError;
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
-    ActionHandler, Call, CommandOutcome, CommandRequest, DeferredAction, KernelContext, Permit,
-    SessionAction, Task, TaskPurpose, Terminal,
+    ActionHandler, Call, CommandOutcome, CommandRequest, DeferredAction, FullName, KernelContext,
+    Permit, SessionAction, Task, TaskPurpose, Terminal,
 };
 use alloc::boxed::Box;
 use rayos_base::caller::Caller;
@@ -151,17 +150,20 @@ impl CommandInvocation<'_> {
         cx.spans.set_current(Some(open.context()));
         *span = Some(open);
         if action.access.is_change() && !self.caller.may_change {
-            return Err(CommandError::NeedsToken {
+            let name = FullName {
                 command: named,
                 action,
-            }
-            .into());
+            };
+            let text = format_args!("{name} needs POST and the kernel's token");
+            return Err(Failure::of(Verdict::NotReadOnly, text));
         }
         if command.watch.is_some() && !self.is_terminal {
-            return Err(CommandError::WatchNotInteractive.into());
+            return Err(unsupported("watch needs an interactive console"));
         }
         if command.watch.is_some() && action.run.is_change() {
-            return Err(CommandError::WatchNotReadOnly.into());
+            return Err(unsupported(
+                "watch repeats only commands that show something",
+            ));
         }
         let permit = cx.authorize(&CommandRequest {
             subject: self.caller.subject,
@@ -223,17 +225,20 @@ impl CommandInvocation<'_> {
         let task = match &outcome {
             CommandOutcome::Wait(task) => task,
             CommandOutcome::Attach(_) if !self.is_terminal && self.script_depth.is_none() => {
-                return Err(CommandError::NotInteractive.into());
+                return Err(unsupported("this needs an interactive console"));
             }
             _ => return Ok(outcome),
         };
         match (&task.purpose, self.script_depth) {
-            (TaskPurpose::Edit(_), _) if !self.has_screen => {
-                Err(CommandError::NeedsATerminal.into())
-            }
-            (TaskPurpose::Run, None) => Err(CommandError::ScriptNeedsAConsole.into()),
+            (TaskPurpose::Edit(_), _) if !self.has_screen => Err(unsupported(
+                "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
+            )),
+            // A request gets one response, but a script produces many.
+            (TaskPurpose::Run, None) => Err(unsupported("scripts run only at a console")),
             (TaskPurpose::Run, Some(running)) if running >= SCRIPT_DEPTH_MAX => {
-                Err(CommandError::ScriptTooDeep.into())
+                Err(Failure::new(format_args!(
+                    "scripts are nested too deep (at most {SCRIPT_DEPTH_MAX}); does one run itself?"
+                )))
             }
             _ => Ok(outcome),
         }
@@ -274,4 +279,8 @@ pub fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure
     if failure.verdict == Verdict::Failed {
         cx.each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
+}
+
+fn unsupported(reason: &str) -> Failure {
+    Failure::malformed(format_args!("{reason}"))
 }
