@@ -1,9 +1,11 @@
 //! Waiting for the task of a command.
 
-use super::run::{CommandExecution, CommandInvocation, notify_failure};
-use super::{Progress, ShellSession, State};
+use super::run::{CommandExecution, notify_failure};
+use super::{ShellSession, State};
 use crate::subsystem::{ContextOwner, Task, TaskPurpose};
 use alloc::boxed::Box;
+use rayos_editor::parse::ParsedLine;
+use rayos_editor::select;
 
 impl ShellSession {
     /// Returns the line that is about to run, at most once.
@@ -12,12 +14,12 @@ impl ShellSession {
     }
 
     /// Handles a started command, which has produced either its report or a task.
-    pub(super) fn on_started(&mut self, progress: Progress, mut execution: CommandExecution) {
+    pub(super) fn on_started(&mut self, mut execution: CommandExecution) {
         if let Some(terminal) = execution.terminal.take() {
-            return self.attach(progress, terminal);
+            return self.attach(execution.progress, terminal);
         }
         if execution.is_exiting {
-            if self.maybe_exit(progress.verdict) {
+            if self.maybe_exit(execution.progress.verdict) {
                 return;
             }
             self.report
@@ -25,21 +27,14 @@ impl ShellSession {
                 .line("not a remote session; poweroff switches the machine off");
         }
         match execution.task.take() {
-            Some(task) => {
-                self.state = State::Awaiting {
-                    progress,
-                    execution,
-                    task,
-                }
-            }
-            None => self.start_printing(progress, execution),
+            Some(task) => self.state = State::Awaiting { execution, task },
+            None => self.start_printing(execution),
         }
     }
 
     /// Polls the task; returns whether there may be more to do now.
     pub(super) fn poll_task(
         &mut self,
-        progress: Progress,
         mut execution: CommandExecution,
         mut task: Task,
         cx: &mut ContextOwner,
@@ -50,11 +45,7 @@ impl ShellSession {
         cx.spans.set_current(None);
         let permit = execution.permit.take();
         let Some(result) = result else {
-            self.state = State::Awaiting {
-                progress,
-                execution,
-                task,
-            };
+            self.state = State::Awaiting { execution, task };
             return false;
         };
         if let Err(failure) = result {
@@ -71,20 +62,16 @@ impl ShellSession {
             execution.deferred = Some(Box::new(move |cx| cx.request_power(action)));
         }
         match task.purpose {
-            TaskPurpose::Run if has_succeeded => self.begin_script(progress, execution),
-            TaskPurpose::Edit(path) if has_succeeded => self.begin_edit(progress, execution, &path),
+            TaskPurpose::Run if has_succeeded => self.begin_script(execution),
+            TaskPurpose::Edit(path) if has_succeeded => self.begin_edit(execution, &path),
             _ => {
-                let invocation = CommandInvocation {
-                    line: &self.line,
-                    command: progress.command,
-                    history: self.frontend.history(),
-                    is_terminal: self.frontend.is_terminal(),
-                    has_screen: self.frontend.size().is_some(),
-                    script_depth: self.script_depth(),
-                    caller: self.caller,
-                };
-                invocation.apply_filters(&mut self.scratch, &mut self.report);
-                self.start_printing(progress, execution);
+                if self.report.error().is_none()
+                    && let Ok(line) = ParsedLine::parse(&self.line, &mut self.scratch)
+                    && let Some(command) = line.commands().nth(execution.progress.command)
+                {
+                    select::apply(command.filters, &mut self.report);
+                }
+                self.start_printing(execution);
             }
         }
         true

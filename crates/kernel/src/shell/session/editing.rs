@@ -2,7 +2,7 @@
 
 use super::frontend::CLEAR_SCREEN;
 use super::run::CommandExecution;
-use super::{Progress, ShellSession, State};
+use super::{ShellSession, State};
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use rayos_base::report::Value;
@@ -15,29 +15,22 @@ pub struct EditSession {
     pub editor: TextEditor,
     /// The screen is up to date.
     pub is_drawn: bool,
-    progress: Progress,
     execution: CommandExecution,
 }
 
 impl ShellSession {
     /// Opens the editor on the file contents in the report.
-    pub(super) fn begin_edit(
-        &mut self,
-        progress: Progress,
-        execution: CommandExecution,
-        path: &str,
-    ) {
+    pub(super) fn begin_edit(&mut self, execution: CommandExecution, path: &str) {
         let text = match self.report.block(0).map(|block| block.value(0, 0)) {
             Some(Value::Text(text)) => text,
             _ => "",
         };
         let Some(size) = self.frontend.size() else {
-            return self.start_printing(progress, execution);
+            return self.start_printing(execution);
         };
         self.edit = Some(Box::new(EditSession {
             editor: TextEditor::new(path, text, size),
             is_drawn: false,
-            progress,
             execution,
         }));
         self.state = State::EditingText;
@@ -88,7 +81,7 @@ impl ShellSession {
         };
         self.output.push(CLEAR_SCREEN);
         self.report.begin("");
-        self.on_printed(now, edit.progress, edit.execution);
+        self.on_printed(now, edit.execution);
     }
 
     /// When the editor needs a tick even without new input.

@@ -3,7 +3,7 @@
 //! These are authorised and run like any command, but their reports are not printed.
 
 use super::run::{CommandExecution, CommandInvocation};
-use super::{CTRL_C, Progress, ShellSession, State};
+use super::{CTRL_C, ShellSession, State};
 use crate::shell::catalog;
 use crate::storage::commands::files;
 use crate::subsystem::{CommandRequest, KernelContext, TaskPurpose};
@@ -73,7 +73,7 @@ impl ShellSession {
             && execution.task.is_some()
         {
             self.internal_request = Some(InternalRequest::Listing(now + LISTING_TIMEOUT));
-            self.on_started(Progress::default(), execution);
+            self.on_started(execution);
         }
     }
 
@@ -101,7 +101,7 @@ impl ShellSession {
                 };
                 self.report.begin("");
                 self.internal_request = Some(InternalRequest::Saving);
-                self.on_started(Progress::default(), execution);
+                self.on_started(execution);
             }
             _ => edit
                 .editor

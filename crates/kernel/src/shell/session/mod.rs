@@ -73,17 +73,12 @@ enum State {
     Running(Progress),
     /// Waiting for a task to produce the report.
     Awaiting {
-        progress: Progress,
         execution: CommandExecution,
         task: Task,
     },
-    Printing {
-        progress: Progress,
-        execution: CommandExecution,
-    },
+    Printing(CommandExecution),
     /// The user is paging through a report longer than the screen.
     Paging {
-        progress: Progress,
         execution: CommandExecution,
         pager: Box<Pager>,
     },
@@ -95,7 +90,10 @@ enum State {
         terminal: Box<dyn Terminal>,
     },
     /// A watched command is waiting for its next run.
-    Waiting { progress: Progress, until: Instant },
+    Waiting {
+        progress: Progress,
+        until: Instant,
+    },
     /// Draining the output before running the deferred action.
     Draining {
         deferred: DeferredAction,
@@ -165,7 +163,7 @@ impl ShellSession {
             renderer: ReportRenderer::new(RenderMode::Json),
             output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,
-            notices: LogNotices::new(),
+            notices: LogNotices::default(),
             is_interrupted: false,
             has_started_line: false,
             scripts: Vec::new(),
@@ -305,7 +303,7 @@ impl ShellSession {
             State::Editing if !self.has_input() => self.frontend.next_deadline(),
             State::Editing => self.has_space_for_byte().then_some(now),
             State::Running(_) => Some(now),
-            State::Printing { .. } => self.has_space_to_print().then_some(now),
+            State::Printing(_) => self.has_space_to_print().then_some(now),
             State::Paging { pager, .. } if pager.is_drawing() => {
                 self.has_space_to_page().then_some(now)
             }
@@ -353,15 +351,8 @@ impl ShellSession {
                 // A script line waits for the next tick, like a typed one.
                 return !self.has_started_line;
             }
-            State::Printing {
-                progress,
-                execution,
-            } => return self.print(now, progress, execution),
-            State::Paging {
-                progress,
-                execution,
-                pager,
-            } => return self.page(now, progress, execution, pager),
+            State::Printing(execution) => return self.print(now, execution),
+            State::Paging { execution, pager } => return self.page(now, execution, pager),
             State::Waiting { progress, until } => return self.wait(now, progress, until),
             State::EditingText => return self.edit_text(now, cx),
             State::Attached { progress, terminal } => {
@@ -372,11 +363,7 @@ impl ShellSession {
                 execution.end_span(cx, Some("interrupted"));
                 self.stop();
             }
-            State::Awaiting {
-                progress,
-                execution,
-                task,
-            } => return self.poll_task(progress, execution, task, cx),
+            State::Awaiting { execution, task } => return self.poll_task(execution, task, cx),
             other @ (State::Draining { .. } | State::Ended) => {
                 self.state = other;
                 return false;
@@ -395,22 +382,20 @@ impl ShellSession {
             history: self.frontend.history(),
             is_terminal: self.frontend.is_terminal(),
             has_screen: self.frontend.size().is_some(),
-            script_depth: self.script_depth(),
+            script_depth: (!self.is_for_requests).then_some(self.scripts.len()),
             caller: self.caller,
         };
         match invocation.run(&mut self.scratch, cx, &mut self.report) {
-            Some(execution) => self.on_started(progress, execution),
+            Some(execution) => self.on_started(CommandExecution {
+                progress,
+                ..execution
+            }),
             None if self.scripts.is_empty() => self.end_line(progress.verdict),
             None => self.on_script_line(progress.verdict),
         }
     }
 
-    /// The script nesting depth; `None` if scripts are not allowed.
-    fn script_depth(&self) -> Option<usize> {
-        (!self.is_for_requests).then_some(self.scripts.len())
-    }
-
-    fn start_printing(&mut self, progress: Progress, execution: CommandExecution) {
+    fn start_printing(&mut self, execution: CommandExecution) {
         if let Some(internal_request) = self.internal_request.take() {
             return self.on_internal_response(internal_request);
         }
@@ -420,30 +405,23 @@ impl ShellSession {
             _ => RenderMode::Text { columns },
         };
         self.fail_if_truncated();
-        if mode != RenderMode::Json && self.maybe_divert_error(progress, &execution) {
+        if mode != RenderMode::Json && self.maybe_divert_error(&execution) {
             return;
         }
         if let Some(pager) = self.pager_for(mode, &execution) {
-            self.state = State::Paging {
-                progress,
-                execution,
-                pager,
-            };
+            self.state = State::Paging { execution, pager };
             return;
         }
         self.renderer = ReportRenderer::new(mode);
         if execution.watch.is_some() {
             self.output.set_overpainting(true);
-            self.output.push(if progress.is_repeat {
+            self.output.push(if execution.progress.is_repeat {
                 CURSOR_HOME
             } else {
                 CLEAR_SCREEN
             });
         }
-        self.state = State::Printing {
-            progress,
-            execution,
-        };
+        self.state = State::Printing(execution);
     }
 
     /// Repeats a watched command when it is due, until a key is pressed.

@@ -32,15 +32,12 @@ pub fn greet(boot: &BootView, output: &mut SessionOutput) {
 }
 
 /// A cursor over log records of level warn or worse, starting at record `seen`.
+#[derive(Default)]
 pub struct LogNotices {
     seen: u64,
 }
 
 impl LogNotices {
-    pub const fn new() -> Self {
-        Self { seen: 0 }
-    }
-
     pub fn from_now(log: &Log) -> Self {
         Self {
             seen: log.view().written,

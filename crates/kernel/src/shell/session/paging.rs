@@ -1,7 +1,7 @@
 //! Key handling outside line editing, for the pager and `watch`.
 
 use super::run::CommandExecution;
-use super::{Progress, ShellSession, State};
+use super::{ShellSession, State};
 use alloc::boxed::Box;
 use rayos_base::time::Instant;
 use rayos_editor::keys::Key;
@@ -35,7 +35,6 @@ impl ShellSession {
     pub(super) fn page(
         &mut self,
         now: Instant,
-        progress: Progress,
         execution: CommandExecution,
         mut pager: Box<Pager>,
     ) -> bool {
@@ -53,15 +52,11 @@ impl ShellSession {
         if let Some(key) = key {
             let writer = &mut TerminalWriter::new(self.output.queue());
             if pager.on_key(key, &self.report, writer) == PagerOutcome::Quit {
-                self.on_printed(now, progress, execution);
+                self.on_printed(now, execution);
                 return true;
             }
         }
-        self.state = State::Paging {
-            progress,
-            execution,
-            pager,
-        };
+        self.state = State::Paging { execution, pager };
         key.is_some()
     }
 

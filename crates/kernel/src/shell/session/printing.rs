@@ -13,18 +13,13 @@ impl ShellSession {
     }
 
     /// Renders a chunk if it fits in the output; moves on once the report is done.
-    pub(super) fn print(
-        &mut self,
-        now: Instant,
-        progress: Progress,
-        execution: CommandExecution,
-    ) -> bool {
+    pub(super) fn print(&mut self, now: Instant, execution: CommandExecution) -> bool {
         if self.is_interrupted {
             self.stop();
             return true;
         }
         if self.renderer.is_done() {
-            self.on_printed(now, progress, execution);
+            self.on_printed(now, execution);
             return true;
         }
         let has_space = self.has_space_to_print();
@@ -33,19 +28,12 @@ impl ShellSession {
             let count = self.renderer.render(&self.report, &mut chunk);
             self.output.push_lines(&chunk[..count]);
         }
-        self.state = State::Printing {
-            progress,
-            execution,
-        };
+        self.state = State::Printing(execution);
         has_space
     }
 
-    pub(super) fn on_printed(
-        &mut self,
-        now: Instant,
-        progress: Progress,
-        execution: CommandExecution,
-    ) {
+    pub(super) fn on_printed(&mut self, now: Instant, execution: CommandExecution) {
+        let progress = execution.progress;
         let verdict = progress.verdict.and(match self.report.error() {
             Some(_) => execution.on_failure,
             None => Verdict::Succeeded,

@@ -151,11 +151,7 @@ impl ShellSession {
     }
 
     /// Sends an error-only report to the client's standard error; returns whether it did.
-    pub(super) fn maybe_divert_error(
-        &mut self,
-        progress: Progress,
-        execution: &CommandExecution,
-    ) -> bool {
+    pub(super) fn maybe_divert_error(&mut self, execution: &CommandExecution) -> bool {
         let (Some(remote), Some(error)) = (&self.remote, self.report.error()) else {
             return false;
         };
@@ -165,8 +161,8 @@ impl ShellSession {
         let text = format!("error: {}\n", Escaped(error));
         remote.pipe.borrow_mut().errors.extend(text.as_bytes());
         self.state = State::Running(Progress {
-            command: progress.command + 1,
-            verdict: progress.verdict.and(execution.on_failure),
+            command: execution.progress.command + 1,
+            verdict: execution.progress.verdict.and(execution.on_failure),
             is_repeat: false,
         });
         true

@@ -1,5 +1,6 @@
 //! Runs one command of a line into a report.
 
+use super::Progress;
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
@@ -35,6 +36,8 @@ pub struct CommandInvocation<'a> {
 
 /// The state and effects of a started command, other than its report.
 pub struct CommandExecution {
+    /// The command's position in its line.
+    pub(super) progress: Progress,
     /// The task that will produce the report.
     pub task: Option<Task>,
     /// The command's permit, held until the task is first polled.
@@ -59,6 +62,7 @@ pub struct CommandExecution {
 impl Default for CommandExecution {
     fn default() -> Self {
         Self {
+            progress: Progress::default(),
             task: None,
             permit: None,
             deferred: None,
@@ -123,16 +127,6 @@ impl CommandInvocation<'_> {
         Some(execution)
     }
 
-    /// Applies the command's filters to the report of a finished task.
-    pub fn apply_filters(&self, scratch: &mut TokenBuffer, report: &mut Report) {
-        if report.error().is_none()
-            && let Ok(line) = ParsedLine::parse(self.line, scratch)
-            && let Some(command) = line.commands().nth(self.command)
-        {
-            select::apply(command.filters, report);
-        }
-    }
-
     fn execute(
         &self,
         command: &ParsedCommand<'_>,
@@ -173,51 +167,29 @@ impl CommandInvocation<'_> {
             line: command.source,
         })?;
         cx.refresh_snapshot();
-        match action.run {
+        let mut execution = CommandExecution::default();
+        let outcome = match action.run {
             ActionHandler::ReadOnly(handler) => {
-                handler(&call, cx, report).map(|()| CommandExecution::default())
+                return handler(&call, cx, report).map(|()| execution);
             }
-            ActionHandler::ReadOnlyAsync(handler) => {
-                match self.check(handler(&call, cx, report)?)? {
-                    CommandOutcome::Wait(task) => Ok(CommandExecution {
-                        task: Some(task),
-                        ..CommandExecution::default()
-                    }),
-                    CommandOutcome::Attach(terminal) => Ok(CommandExecution {
-                        terminal: Some(terminal),
-                        ..CommandExecution::default()
-                    }),
-                    CommandOutcome::Done | CommandOutcome::AfterOutput(_) => {
-                        Ok(CommandExecution::default())
-                    }
-                }
+            ActionHandler::Session(builtin) => return Ok(self.run_builtin(builtin, &call, report)),
+            ActionHandler::ReadOnlyAsync(handler) => self.check(handler(&call, cx, report)?)?,
+            ActionHandler::Change(change) => change
+                .invoke(&permit, &call, cx, report)
+                .and_then(|outcome| self.check(outcome))
+                .inspect_err(|failure| notify_failure(cx, &permit, failure))?,
+        };
+        let is_change = action.run.is_change();
+        match outcome {
+            CommandOutcome::Done => {}
+            CommandOutcome::Wait(task) => {
+                execution.task = Some(task);
+                execution.permit = is_change.then_some(permit);
             }
-            ActionHandler::Session(builtin) => Ok(self.run_builtin(builtin, &call, report)),
-            ActionHandler::Change(change) => {
-                let result = change.invoke(&permit, &call, cx, report);
-                let result = result.and_then(|outcome| self.check(outcome));
-                match result {
-                    Ok(CommandOutcome::Done) => Ok(CommandExecution::default()),
-                    Ok(CommandOutcome::Wait(task)) => Ok(CommandExecution {
-                        task: Some(task),
-                        permit: Some(permit),
-                        ..CommandExecution::default()
-                    }),
-                    Ok(CommandOutcome::AfterOutput(deferred)) => Ok(CommandExecution {
-                        deferred: Some(deferred),
-                        ..CommandExecution::default()
-                    }),
-                    Ok(CommandOutcome::Attach(terminal)) => Ok(CommandExecution {
-                        terminal: Some(terminal),
-                        ..CommandExecution::default()
-                    }),
-                    Err(failure) => {
-                        notify_failure(cx, &permit, &failure);
-                        Err(failure)
-                    }
-                }
-            }
+            CommandOutcome::AfterOutput(action) => execution.deferred = is_change.then_some(action),
+            CommandOutcome::Attach(terminal) => execution.terminal = Some(terminal),
         }
+        Ok(execution)
     }
 
     /// Checks that this session supports the outcome.

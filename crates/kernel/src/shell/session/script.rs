@@ -19,10 +19,9 @@ pub struct Script {
     at: usize,
     number: usize,
     lines_run: usize,
-    /// The invoking line; `progress` is the position in it.
+    /// The invoking line.
     caller: Box<Text<LINE_MAX>>,
     source: Box<str>,
-    progress: Progress,
     execution: CommandExecution,
 }
 
@@ -64,7 +63,7 @@ fn text_of(report: &Report) -> Option<String> {
 
 impl ShellSession {
     /// Starts the script held in the report; its result becomes the command's report.
-    pub(super) fn begin_script(&mut self, progress: Progress, execution: CommandExecution) {
+    pub(super) fn begin_script(&mut self, execution: CommandExecution) {
         let source = self.report.command().into();
         // Never run a truncated script.
         let text = match self.report.is_truncated() {
@@ -75,7 +74,7 @@ impl ShellSession {
         let Some(text) = text else {
             let reason = format_args!("there is no room for this script; make it shorter");
             self.report.fail(reason);
-            return self.start_printing(progress, execution);
+            return self.start_printing(execution);
         };
         let caller = self.line.clone();
         self.scripts.push(Script {
@@ -85,7 +84,6 @@ impl ShellSession {
             lines_run: 0,
             caller,
             source,
-            progress,
             execution,
         });
         self.run_next_line();
@@ -130,6 +128,6 @@ impl ShellSession {
                     .line(format_args!("{lines} lines were run"));
             }
         }
-        self.start_printing(script.progress, script.execution);
+        self.start_printing(script.execution);
     }
 }

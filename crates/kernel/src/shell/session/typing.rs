@@ -108,7 +108,7 @@ impl ShellSession {
                     on_failure: Verdict::Malformed,
                     ..CommandExecution::default()
                 };
-                self.start_printing(Progress::default(), execution);
+                self.start_printing(execution);
             }
             InputOutcome::Abandoned => self.start_editing(),
             InputOutcome::EndOfInput if self.maybe_exit(Verdict::Succeeded) => {}
