@@ -29,7 +29,7 @@ use buffer::{EditDirection, EditUnit, LineBuffer};
 use display::LineDisplay;
 use pasted::PasteQueue;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{LINE_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
+use rayos_base::limits::{LINE_MAX, PASTE_BYTES_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
 use rayos_base::time::{Duration, Instant};
 use recall::Recall;
 use search::HistorySearch;
@@ -65,13 +65,21 @@ pub enum EditorEvent {
 }
 
 /// Why a line was rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LineError {
     /// Longer than `LINE_MAX`.
+    #[error("line too long (at most {LINE_MAX} bytes)")]
     TooLong,
     /// More than `PASTE_BYTES_MAX`, or a line of it longer than `LINE_MAX`.
+    #[error(
+        "paste too long (at most {PASTE_BYTES_MAX} bytes, {LINE_MAX} per line); nothing was run"
+    )]
     PasteTooLong,
     /// Bytes were lost in transit or are not valid text; U+FFFD marks the position.
+    #[error(
+        "the line was damaged on its way here, see the {}; it was not run",
+        char::REPLACEMENT_CHARACTER
+    )]
     Damaged,
 }
 

@@ -4,9 +4,8 @@ use super::framed::{self, FramedLine};
 use super::output::SessionOutput;
 use crate::config::ShellMode;
 use alloc::boxed::Box;
-use core::fmt;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{HISTORY_MAX, LINE_MAX, PASTE_BYTES_MAX};
+use rayos_base::limits::{HISTORY_MAX, LINE_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_editor::history::History;
@@ -34,29 +33,12 @@ pub enum InputOutcome {
     ClearScreen,
 }
 
+#[derive(Debug, thiserror::Error)]
 pub enum ShellInputError {
+    #[error(transparent)]
     Editor(line::LineError),
+    #[error(transparent)]
     Framed(framed::FramedLineError),
-}
-
-impl fmt::Display for ShellInputError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Editor(line::LineError::TooLong) => {
-                write!(f, "line too long (at most {LINE_MAX} bytes)")
-            }
-            Self::Editor(line::LineError::PasteTooLong) => write!(
-                f,
-                "paste too long (at most {PASTE_BYTES_MAX} bytes, {LINE_MAX} per line); nothing was run"
-            ),
-            Self::Editor(line::LineError::Damaged) => write!(
-                f,
-                "the line was damaged on its way here, see the {}; it was not run",
-                char::REPLACEMENT_CHARACTER
-            ),
-            Self::Framed(error) => error.fmt(f),
-        }
-    }
 }
 
 impl From<EditorEvent> for InputOutcome {
