@@ -67,4 +67,4 @@ pub use response::{HttpResponse, JSON, NO_STORE_HEADERS, StaticBody};
 pub use server::HttpServer;
 pub use service::{HttpAction, HttpJobId, HttpService, JobResponse, JobResponseHead};
 pub use status::StatusCode;
-pub use view::{ApiCounters, ApiView, HttpServerView, RequestRecord, ServerCounters};
+pub use view::{ApiCounters, HttpServerView, RequestRecord, ServerCounters};

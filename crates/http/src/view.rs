@@ -85,15 +85,6 @@ counters! {
     }
 }
 
-/// Snapshot of the API service and its server.
-#[derive(Clone, Debug, Default)]
-pub struct ApiView {
-    pub server: HttpServerView,
-    pub counters: ApiCounters,
-    pub workers_busy: usize,
-    pub has_token: bool,
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct HttpServerView {
     pub connections: usize,

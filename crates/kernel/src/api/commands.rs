@@ -19,26 +19,27 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let view = cx.get::<Web>().view(cx.get::<Network>());
+    let web = cx.get::<Web>();
+    let view = web.view(cx.get::<Network>());
     report
         .fields("server")
         .count("port", HTTP_PORT.into())
         .count("metrics_port", METRICS_PORT.into())
-        .value("token_is_set", view.has_token)
-        .value("connections", view.server.connections)
-        .value("connections_high_water", view.server.connections_high_water)
+        .value("token_is_set", web.api.has_token())
+        .value("connections", view.connections)
+        .value("connections_high_water", view.connections_high_water)
         .value("connections_max", HTTP_CONNECTIONS_MAX)
-        .value("workers_busy", view.workers_busy)
+        .value("workers_busy", web.api.workers_busy())
         .value("workers_max", API_WORKERS_MAX);
-    report.fields("requests").counters(&view.server.counters);
-    report.fields("commands").counters(&view.counters);
+    report.fields("requests").counters(&view.counters);
+    report.fields("commands").counters(&web.api.counters());
     Ok(())
 }
 
 fn requests(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns from method path status took_ns sent_bytes];
     let mut table = report.table("requests", columns);
-    for record in cx.get::<Web>().requests() {
+    for record in cx.get::<Web>().server.records() {
         table.row(cells! {
             record.at, Value::Format(format_args!("{}", record.peer)),
             record .method .map_or(Value::Unknown, |method| method.name().into()),

@@ -1,7 +1,6 @@
 //! Authenticates requests by token, never by address.
 
 use core::net::IpAddr;
-use rayos_base::evidence::EvidenceQueue;
 use rayos_base::offenders::Offenders;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -26,11 +25,12 @@ pub enum ApiAccess {
 }
 
 /// Checks the tokens of requests and throttles guessing.
+#[derive(Default)]
 pub struct Credentials {
     token: Option<Token>,
     /// Reading needs no token (`api=open`).
     is_open: bool,
-    offenders: Offenders,
+    pub offenders: Offenders,
 }
 
 impl Credentials {
@@ -83,14 +83,6 @@ impl Credentials {
 
     pub const fn has_token(&self) -> bool {
         self.token.is_some()
-    }
-
-    pub const fn evidence(&mut self) -> &mut EvidenceQueue {
-        &mut self.offenders.evidence
-    }
-
-    pub const fn offenders(&self) -> &Offenders {
-        &self.offenders
     }
 }
 

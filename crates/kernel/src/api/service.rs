@@ -17,7 +17,6 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
-use rayos_base::evidence::EvidenceQueue;
 use rayos_base::fixed::Queue;
 use rayos_base::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use rayos_base::metric::Usage;
@@ -55,8 +54,22 @@ const TIMED_OUT: &[u8] =
 const UPLOAD_STALLED: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"no data of the file arrived for 60 s\"}\n";
 
+/// `Err` is the action for a request that is rejected or must wait.
+pub(super) type ApiResult = Result<HttpAction, HttpAction>;
+
+pub(super) const fn reject(status: StatusCode, message: &'static str) -> HttpAction {
+    HttpAction::Response(HttpResponse::error(status, message))
+}
+
+impl From<line::ApiLineError> for HttpAction {
+    fn from(error: line::ApiLineError) -> Self {
+        reject(StatusCode::BAD_REQUEST, error.message())
+    }
+}
+
+#[derive(Default)]
 pub struct Api {
-    credentials: Credentials,
+    pub(super) credentials: Credentials,
     /// Names of reverse proxies.
     hosts: HostNames,
     /// The name that the node has in multicast DNS.
@@ -92,18 +105,9 @@ impl Api {
         Self {
             credentials: Credentials::new(token, is_open),
             hosts,
-            local_name: None,
-            retry_at: None,
             pages,
             workers,
-            live: LiveViews::default(),
-            terminals: WebTerminals::default(),
-            high_water: 0,
-            counters: ApiCounters::default(),
-            file_bytes_max: 0,
-            may_store_images: false,
-            denials: Queue::new(),
-            denials_lost: 0,
+            ..Self::default()
         }
     }
 
@@ -135,11 +139,11 @@ impl Api {
     pub fn on_time(&mut self, now: Instant) {
         self.retry_at = self.retry_at.filter(|at| now < *at);
         for worker in &mut self.workers {
-            let timeout = match worker.is_receiving() {
+            let (end, error) = match worker.is_receiving() {
                 true => (WorkerOutcome::UploadStalled, UPLOAD_STALLED),
                 false => (WorkerOutcome::TimedOut, TIMED_OUT),
             };
-            self.counters.timed_out += u64::from(worker.on_time(now, timeout));
+            self.counters.timed_out += u64::from(worker.on_time(now, end, error));
         }
     }
 
@@ -155,10 +159,6 @@ impl Api {
             slow_watchers: self.live.too_slow,
             ..self.counters
         }
-    }
-
-    pub const fn evidence(&mut self) -> &mut EvidenceQueue {
-        self.credentials.evidence()
     }
 
     /// Takes the next denied request, with its source address.
@@ -181,7 +181,7 @@ impl Api {
         visit(&usage!(API_WORKERS_MAX, used: self.workers_busy(), high_water: self.high_water));
         visit(&self.live.usage());
         visit(&self.terminals.usage());
-        visit(&self.credentials.offenders().usage());
+        visit(&self.credentials.offenders.usage());
         visit(&usage!(API_DENIALS_MAX, used: self.denials.len(), refused: self.denials_lost));
     }
 
@@ -270,10 +270,7 @@ impl Api {
         let subject = self.check_credentials(now, request, access)?;
         if request.head.query.is_some() {
             let message = "no query is expected; arguments are parts of the path";
-            return Err(HttpAction::Response(HttpResponse::error(
-                StatusCode::BAD_REQUEST,
-                message,
-            )));
+            return Err(reject(StatusCode::BAD_REQUEST, message));
         }
         Ok(match is_get {
             true => Caller::read_only(subject),
@@ -282,63 +279,30 @@ impl Api {
         .with_trace_context(request.cause))
     }
 
-    fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> HttpAction {
-        let caller = match self.caller_of(now, request) {
-            Ok(caller) => caller,
-            Err(reply) => return reply,
-        };
+    fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> ApiResult {
+        let caller = self.caller_of(now, request)?;
         // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
-        match line::build(path, body) {
-            Ok(line) => self.begin(now, &line, caller, JSON),
-            Err(error) => HttpAction::Response(HttpResponse::error(
-                StatusCode::BAD_REQUEST,
-                error.message(),
-            )),
-        }
+        Ok(self.begin(now, &line::build(path, body)?, caller, JSON))
     }
 
-    fn page(
-        &mut self,
-        now: Instant,
-        page: &subsystem::CommandRoute,
-        request: &HttpRequest<'_>,
-    ) -> HttpAction {
-        match self.caller_of(now, request) {
-            Ok(caller) => self.begin(
-                now,
-                &ApiLine::truncated(page.line),
-                caller,
-                page.content_type,
-            ),
-            Err(reply) => reply,
+    fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
+        let caller = self.caller_of(now, request)?;
+        if request.head.method == Method::Head {
+            return Ok(HttpAction::Response(HttpResponse {
+                content_type: EVENTS,
+                body: Default::default(),
+                ..HttpResponse::error(StatusCode::OK, "")
+            }));
         }
-    }
-
-    fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
-        let caller = match self.caller_of(now, request) {
-            Ok(caller) => caller,
-            Err(reply) => return reply,
-        };
-        let slot = match request.head.method {
-            Method::Head => {
-                return HttpAction::Response(HttpResponse {
-                    content_type: EVENTS,
-                    body: Default::default(),
-                    ..HttpResponse::error(StatusCode::OK, "")
-                });
-            }
-            _ => self
-                .live
-                .reserve(caller.subject, ClientKey::of(request.peer)),
-        };
-        match slot {
+        let client = ClientKey::of(request.peer);
+        Ok(match self.live.reserve(caller.subject, client) {
             Some(slot) => HttpAction::Stream(FIRST_WATCHER + slot, EVENTS),
             None => HttpAction::Response(HttpResponse {
                 retry_after_secs: Some(10),
                 ..HttpResponse::error(StatusCode::UNAVAILABLE, LIVE_VIEWS_FULL)
             }),
-        }
+        })
     }
 
     pub(super) fn begin(
@@ -356,16 +320,12 @@ impl Api {
         self.high_water = self.high_water.max(self.workers_busy());
         HttpAction::Job(index)
     }
-}
 
-impl HttpService for Api {
-    fn request(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
-        if let Err(response) = self.check_origin(request) {
-            return HttpAction::Response(response);
-        }
+    fn route(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
+        self.check_origin(request).map_err(HttpAction::Response)?;
         let path = request.head.path;
         if request.port == METRICS_PORT && path != "/metrics" {
-            return HttpAction::Response(HttpResponse::error(StatusCode::NOT_FOUND, ONLY_METRICS));
+            return Err(reject(StatusCode::NOT_FOUND, ONLY_METRICS));
         }
         let route = route::find(path, request.head.accept, &self.pages);
         let method = request.head.method;
@@ -385,7 +345,11 @@ impl HttpService for Api {
                 ..HttpResponse::error(StatusCode::NO_CONTENT, "")
             },
             ApiRoute::Asset(asset) => asset.response(request.head.if_none_match),
-            ApiRoute::Page(page) => return self.page(now, page, request),
+            ApiRoute::Page(page) => {
+                let caller = self.caller_of(now, request)?;
+                let line = ApiLine::truncated(page.line);
+                return Ok(self.begin(now, &line, caller, page.content_type));
+            }
             ApiRoute::Command(path) => return self.command(now, path, request),
             ApiRoute::Image(name) => return self.store(now, UploadKind::Image, name, request),
             ApiRoute::Secret(name) => return self.store(now, UploadKind::Secret, name, request),
@@ -396,7 +360,13 @@ impl HttpService for Api {
                 HttpResponse::error(StatusCode::BAD_REQUEST, "only OPTIONS can be used with *")
             }
         };
-        HttpAction::Response(response)
+        Ok(HttpAction::Response(response))
+    }
+}
+
+impl HttpService for Api {
+    fn request(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
+        self.route(now, request).unwrap_or_else(|early| early)
     }
 
     fn has_capacity(&self) -> bool {
@@ -411,20 +381,12 @@ impl HttpService for Api {
                 is_complete: true,
             };
         };
-        let head = match worker.end() {
-            Some(end) => Some(head(end, self.would_token_help(worker.caller().subject))),
-            // Assume success: an error response would already be complete instead of streaming.
-            None if worker.is_streaming() => {
-                Some(head(WorkerOutcome::Verdict(Verdict::Succeeded), false))
-            }
-            None => None,
-        };
-        let head = head.map(|head| JobResponseHead {
-            content_type: worker.content_type(),
-            ..head
-        });
+        // Assume success: an error response would already be complete instead of streaming.
+        let assumed = WorkerOutcome::Verdict(Verdict::Succeeded);
+        let end = worker.end().or(worker.is_streaming().then_some(assumed));
+        let would_token_help = self.would_token_help(worker.caller().subject);
         JobResponse {
-            head,
+            head: end.map(|end| head(end, worker.content_type(), would_token_help)),
             bytes: worker.response(),
             is_complete: worker.is_complete(),
         }
@@ -458,7 +420,7 @@ impl HttpService for Api {
     }
 }
 
-fn head(end: WorkerOutcome, would_token_help: bool) -> JobResponseHead {
+fn head(end: WorkerOutcome, content_type: &'static str, would_token_help: bool) -> JobResponseHead {
     let mut headers = NO_STORE_HEADERS;
     let status = match end {
         WorkerOutcome::UploadStalled => StatusCode::REQUEST_TIMEOUT,
@@ -482,7 +444,7 @@ fn head(end: WorkerOutcome, would_token_help: bool) -> JobResponseHead {
     };
     JobResponseHead {
         status,
-        content_type: JSON,
+        content_type,
         headers,
     }
 }

@@ -6,6 +6,7 @@ use super::Api;
 use super::credentials::ApiAccess;
 use super::line::{self, ApiLine};
 use super::live::LIVE_WATCHERS_MAX;
+use super::service::{ApiResult, reject};
 use super::worker::WorkerOutcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -92,13 +93,13 @@ fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> 
 }
 
 impl Api {
-    pub(super) fn start_terminal(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
+    pub(super) fn start_terminal(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
         let mut head = *request.head;
         let (Method::Get, Some(response)) = (head.method, head.websocket.accept(PROTOCOL)) else {
-            return HttpAction::Response(HttpResponse {
+            return Err(HttpAction::Response(HttpResponse {
                 headers: "Sec-WebSocket-Version: 13\r\n",
                 ..HttpResponse::error(StatusCode::BAD_REQUEST, "expected a WebSocket handshake")
-            });
+            }));
         };
         let offered = offered_authorization(&head.websocket);
         head.authorization = head.authorization.or(offered.as_deref());
@@ -106,14 +107,11 @@ impl Api {
             head: &head,
             ..*request
         };
-        let subject = match self.check_credentials(now, &request, ApiAccess::Write) {
-            Ok(subject) => subject,
-            Err(reply) => return reply,
-        };
+        let subject = self.check_credentials(now, &request, ApiAccess::Write)?;
         let Some(index) = self.terminals.slots.iter().position(Option::is_none) else {
             self.terminals.refused += 1;
             let message = "all terminals are in use; send commands to /api/v1/";
-            return HttpAction::Response(HttpResponse::error(StatusCode::UNAVAILABLE, message));
+            return Err(reject(StatusCode::UNAVAILABLE, message));
         };
         self.terminals.slots[index] = Some(Box::new(Terminal {
             caller: Caller::new(subject),
@@ -126,7 +124,7 @@ impl Api {
             out: response.into_bytes(),
             last_progress: now,
         }));
-        HttpAction::Upgrade(FIRST_TERMINAL + index)
+        Ok(HttpAction::Upgrade(FIRST_TERMINAL + index))
     }
 
     pub fn step_terminals(&mut self, now: Instant, streams: &mut dyn Streams) {

@@ -1,14 +1,14 @@
 //! Files by HTTP: uploads of images and secrets, and images for other nodes.
 
 use super::line;
-use super::service::Api;
+use super::service::{Api, ApiResult, reject};
 use super::worker::ApiWorker;
 use crate::subsystem::OCTET_STREAM;
 use crate::workloads::containers::{MANIFEST, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_http::{Framing, HttpAction, HttpRequest, HttpResponse, JSON, StatusCode};
+use rayos_http::{Framing, HttpAction, HttpRequest, JSON, StatusCode};
 
 const NO_FILE: &str = "no file came with the request; use curl -T FILE";
 const TOO_LONG: &str =
@@ -30,14 +30,10 @@ impl Api {
         upload: UploadKind,
         name: &str,
         request: &HttpRequest<'_>,
-    ) -> HttpAction {
-        let caller = match self.caller_of(now, request) {
-            Ok(caller) => caller,
-            Err(reply) => return reply,
-        };
-        let refused = |status, message| HttpAction::Response(HttpResponse::error(status, message));
+    ) -> ApiResult {
+        let caller = self.caller_of(now, request)?;
         let Framing::Length(length) = request.head.framing else {
-            return refused(StatusCode::LENGTH_REQUIRED, NO_FILE);
+            return Err(reject(StatusCode::LENGTH_REQUIRED, NO_FILE));
         };
         let (command, bytes_max, too_long) = match upload {
             UploadKind::Image => ("containers/receive", self.file_bytes_max, TOO_LONG),
@@ -48,25 +44,22 @@ impl Api {
             ),
         };
         if length > bytes_max {
-            return refused(StatusCode::CONTENT_TOO_LARGE, too_long);
+            return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
         }
         // Uploads can take arbitrarily long, so one worker is reserved for commands.
         let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
         let free = self.workers.iter().position(ApiWorker::is_free);
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
-            return HttpAction::Wait;
+            return Err(HttpAction::Wait);
         };
         let name = name.replace('/', "%2F");
-        let line = match line::build(&format!("{command}/{name}/{index}"), &[]) {
-            Ok(line) => line,
-            Err(error) => return refused(StatusCode::BAD_REQUEST, error.message()),
-        };
+        let line = line::build(&format!("{command}/{name}/{index}"), &[])?;
         // An unauthorised sender gets no buffer. Its command still runs, so that the gate denies and records it.
         let is_buffered = upload == UploadKind::Secret || self.may_store_images;
         if !self.workers[index].expect_file(length, is_buffered) {
-            return refused(StatusCode::UNAVAILABLE, NO_MEMORY);
+            return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }
-        self.begin(now, &line, caller, JSON)
+        Ok(self.begin(now, &line, caller, JSON))
     }
 
     /// The part of the OCI distribution protocol that `containers pull` needs.
@@ -75,30 +68,22 @@ impl Api {
         now: Instant,
         path: &str,
         request: &HttpRequest<'_>,
-    ) -> HttpAction {
-        let caller = match self.caller_of(now, request) {
-            Ok(caller) => caller,
-            Err(reply) => return reply,
-        };
+    ) -> ApiResult {
+        let caller = self.caller_of(now, request)?;
         // Serve one request at a time, so that a file cannot be sent to the wrong client.
         if self
             .workers
             .iter()
             .any(|it| it.awaited_path.as_deref() == Some(path))
         {
-            return HttpAction::Wait;
+            return Err(HttpAction::Wait);
         }
-        let reply = match line::build("containers/serve", path.as_bytes()) {
-            Ok(line) => self.begin(now, &line, caller, JSON),
-            Err(error) => HttpAction::Response(HttpResponse::error(
-                StatusCode::BAD_REQUEST,
-                error.message(),
-            )),
-        };
+        let line = line::build("containers/serve", path.as_bytes())?;
+        let reply = self.begin(now, &line, caller, JSON);
         if let HttpAction::Job(index) = reply {
             self.workers[index].awaited_path = Some(path.into());
         }
-        reply
+        Ok(reply)
     }
 
     /// Passes the file read by `containers serve` to the request for `path`, if it is still waiting.

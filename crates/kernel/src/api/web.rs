@@ -17,7 +17,7 @@ use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
-use rayos_http::{ApiView, HttpServer, IDLE_TIME, RequestRecord};
+use rayos_http::{HttpServer, HttpServerView, IDLE_TIME};
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
@@ -39,8 +39,8 @@ pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
 pub struct Web {
-    server: HttpServer,
-    api: Api,
+    pub(super) server: HttpServer,
+    pub(super) api: Api,
     ports: ServicePorts,
     is_open: bool,
 }
@@ -79,7 +79,8 @@ impl Web {
 
     /// Records denied requests in the audit trail.
     fn audit_denials(&mut self, cx: &mut KernelContext) {
-        cx.evidence.take_from(self.api.evidence());
+        cx.evidence
+            .take_from(&mut self.api.credentials.offenders.evidence);
         let now = cx.now();
         while let Some((peer, denied)) = self.api.take_denial() {
             let from = format_args!("{peer}");
@@ -96,9 +97,7 @@ impl Web {
 
     /// Authorises new live views as the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
-        let [command] = history::commands::ROWS else {
-            return;
-        };
+        let command = &history::commands::ROWS[0];
         while let Some((slot, subject)) = self.api.live.next_pending() {
             let permit = cx.authorize(&CommandRequest {
                 arguments: &[],
@@ -111,28 +110,16 @@ impl Web {
         }
     }
 
-    pub fn view(&self, network: &Network) -> ApiView {
+    pub fn view(&self, network: &Network) -> HttpServerView {
         let mut server = self.server.view();
         // TCP holds idle connections and times them out.
         server.counters.idle_timeouts = PORTS
             .map(|port| network.tcp().idle_closed(port))
             .iter()
             .sum();
-        ApiView {
-            server,
-            counters: self.api.counters(),
-            workers_busy: self.api.workers_busy(),
-            has_token: self.api.has_token(),
-        }
+        server
     }
 
-    /// The last HTTP requests, oldest first.
-    pub fn requests(&self) -> impl Iterator<Item = &RequestRecord> {
-        self.server.records()
-    }
-}
-
-impl Web {
     /// Hands uploaded files to the commands that store them, and drops unclaimed ones.
     fn forward_uploads(&mut self, cx: &mut KernelContext) {
         let uploads = &mut cx.get_mut::<Containers>().uploads;
@@ -203,8 +190,8 @@ impl Subsystem for Web {
 
     fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
         let view = self.view(cx.get::<Network>());
-        view.server.counters.visit(&[], visit);
         view.counters.visit(&[], visit);
+        self.api.counters().visit(&[], visit);
     }
 
     fn retire(&mut self, cx: &mut KernelContext) {

@@ -229,7 +229,7 @@ impl ApiWorker {
     }
 
     /// Returns whether the command has timed out, in which case `error` becomes its response.
-    pub fn on_time(&mut self, now: Instant, (end, error): (WorkerOutcome, &[u8])) -> bool {
+    pub fn on_time(&mut self, now: Instant, end: WorkerOutcome, error: &[u8]) -> bool {
         let has_lingered = |released| now >= released + LINGER_TIME;
         self.released = self.released.filter(|released| !has_lingered(*released));
         let is_late = self.busy_until.is_some_and(|deadline| deadline <= now);
