@@ -138,24 +138,17 @@ impl Fetch {
     /// Advances without blocking. Returns whether more work is ready.
     pub fn step(&mut self, cx: &mut FetchContext<'_>) -> bool {
         for _ in 0..READS_PER_STEP {
-            match self.advance(cx) {
-                Ok(true) => {}
-                Ok(false) => {
-                    let is_late = self.next_deadline().is_some_and(|late| late <= cx.now);
-                    if is_late {
-                        let error = match self.phase {
-                            Phase::Connecting(_) => FetchError::NotConnected(CONNECT_TIMED_OUT),
-                            _ => FetchError::TimedOut,
-                        };
-                        self.finish(Err(error), cx);
-                    }
-                    return false;
-                }
-                Err(error) => {
-                    self.finish(Err(error), cx);
-                    return false;
-                }
-            }
+            let error = match self.advance(cx) {
+                Ok(true) => continue,
+                Ok(false) if self.next_deadline().is_none_or(|at| cx.now < at) => return false,
+                Ok(false) => match self.phase {
+                    Phase::Connecting(_) => FetchError::NotConnected(CONNECT_TIMED_OUT),
+                    _ => FetchError::TimedOut,
+                },
+                Err(error) => error,
+            };
+            self.finish(Err(error), cx);
+            return false;
         }
         true
     }
@@ -181,23 +174,19 @@ impl Fetch {
             Phase::Sending(..) => self.send(cx),
             Phase::Head(stream) => self.receive_head(stream, cx),
             Phase::Body(..) => self.receive_body(cx),
-            Phase::Saving(file) => match self.poll_file(file, cx)? {
-                true => {
+            Phase::Saving(file) => {
+                if self.poll_file(file, cx)? {
                     self.finish(Ok(()), cx);
-                    Ok(false)
                 }
-                false => Ok(false),
-            },
+                Ok(false)
+            }
             Phase::Done(_) => Ok(false),
         }
     }
 
     fn start(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
         match &self.summary.url.host {
-            Host::Address(address) => {
-                let address = *address;
-                self.dial(address, cx)?;
-            }
+            Host::Address(address) => self.dial(*address, cx)?,
             Host::Name(name) => {
                 let lookup = HostLookup::begin(cx.now, name, cx.resolver);
                 self.phase = Phase::Resolving(lookup.map_err(FetchError::Name)?);
@@ -377,12 +366,11 @@ impl Fetch {
             return Ok(self.on_body_end(stream, cx));
         }
         if arrived.is_empty() {
-            let is_over = cx.streams.state(stream) == StreamState::Ended;
             return match cx.streams.state(stream) {
                 StreamState::Ended if matches!(end, BodyFraming::Stream) => {
                     Ok(self.on_body_end(stream, cx))
                 }
-                _ if is_over => Err(FetchError::Broken(
+                StreamState::Ended => Err(FetchError::Broken(
                     "the server closed the connection before all of the body had arrived",
                 )),
                 StreamState::Closed => Err(broken(stream, cx)),
@@ -408,17 +396,14 @@ impl Fetch {
             BodyFraming::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,
             BodyFraming::Stream => (0, arrived.len()),
         };
+        let body = &arrived[framing_bytes..][..data];
         if self.has_preview {
             let space = self.preview.capacity() - self.preview.len();
-            let appended = self
-                .preview
-                .extend_from_slice(&arrived[framing_bytes..framing_bytes + data.min(space)]);
+            let appended = self.preview.extend_from_slice(&body[..data.min(space)]);
             invariant!(appended.is_ok(), "a body outgrew the room that was checked");
         }
         if let Some(file) = self.file {
-            let taken = cx
-                .files
-                .write(file, &arrived[framing_bytes..framing_bytes + data]);
+            let taken = cx.files.write(file, body);
             invariant!(taken == data, "a file had less room than it said");
         }
         self.summary.body_bytes += data as u64;

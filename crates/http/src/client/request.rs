@@ -2,9 +2,8 @@
 
 use super::url::{Authority, Url};
 use alloc::boxed::Box;
-use alloc::string::String;
+use alloc::format;
 use alloc::vec::Vec;
-use core::fmt::Write;
 use rayos_socket::stream::{StreamId, Streams};
 
 pub struct PostBody {
@@ -19,21 +18,15 @@ pub(crate) struct OutgoingRequest {
 
 impl OutgoingRequest {
     pub(crate) fn new(url: &Url, post_body: Option<&PostBody>, headers: &str) -> Self {
-        let mut head = String::new();
         let method = if post_body.is_some() { "POST" } else { "GET" };
         let (path, host) = (&url.path, Authority(url));
-        // Writing to a string cannot fail.
-        let _ = write!(
-            head,
+        let mut head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"
         );
         head.push_str(headers);
         if let Some(PostBody { content_type, body }) = post_body {
             let length = body.len();
-            let _ = write!(
-                head,
-                "Content-Type: {content_type}\r\nContent-Length: {length}\r\n"
-            );
+            head += &format!("Content-Type: {content_type}\r\nContent-Length: {length}\r\n");
         }
         head.push_str("\r\n");
         let mut bytes = head.into_bytes();

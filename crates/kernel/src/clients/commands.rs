@@ -79,7 +79,7 @@ pub fn name(word: &str) -> Result<Box<DomainName>, Failure> {
     name.ok_or_else(|| invalid_argument(word, "not a host name or address"))
 }
 
-fn invalid_argument(word: &str, reason: &'static str) -> Failure {
+pub fn invalid_argument(word: &str, reason: &'static str) -> Failure {
     Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
 }
 
@@ -91,7 +91,7 @@ pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAd
         kernel.get_mut::<NetClients>().resolve(now, name, reply)
     });
     let found = found.await?;
-    found.map_err(|failure| Failure::new(format_args!("{}", report::Unresolved(&shown, failure))))
+    found.map_err(|failure| report::Unresolved(&shown, failure).into())
 }
 
 fn fetch(
@@ -136,9 +136,11 @@ pub async fn get(
         let file = file.map(|request| files.start(request, None)).transpose()?;
         let headers = span.map(|open| kernel.spans.headers(open.context()));
         let headers = headers.unwrap_or_default() + more_headers;
-        let begun = kernel
-            .get_mut::<NetClients>()
-            .fetch(now, url, (file, headers), reply);
+        let mut fetch = Fetch::new(now, url).with_headers(headers);
+        if let Some(file) = file {
+            fetch = fetch.into_file(file);
+        }
+        let begun = kernel.get_mut::<NetClients>().fetch(fetch, reply);
         if let (Err(_), Some(file)) = (&begun, file) {
             kernel.get_mut::<Storage>().files.cancel(file);
         }
@@ -201,15 +203,8 @@ fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         .counters(&view.counters);
     let mut table = report.table("remembered", &["name", "kind", "address", "ttl_ns"]);
     resolver.visit_cache(now, &mut |entry| {
-        let text;
-        let address = match entry.address {
-            Some(address) => {
-                text = rayos_base::fixed::Text::<48>::format(format_args!("{address}"));
-                text.as_str().into()
-            }
-            None => Value::Unknown,
-        };
-        table.row(cells! { entry.name.as_str(), entry.kind.name(), address, entry.ttl });
+        let address = entry.address.map(|it| alloc::format!("{it}"));
+        table.row(cells! { entry.name.as_str(), entry.kind.name(), address.as_deref(), entry.ttl });
     });
     Ok(())
 }
@@ -233,8 +228,7 @@ fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
     };
     let limit = LOOKUP_TIMEOUT.plus(request.max_duration());
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
-        let known = address;
-        cx.until(|kernel| kernel.get::<Network>().is_ready_for(known))
+        cx.until(|kernel| kernel.get::<Network>().is_ready_for(address))
             .await;
         if let Some(name) = name {
             request.target = resolve(&mut cx, name).await?;

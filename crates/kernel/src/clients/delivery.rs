@@ -60,7 +60,7 @@ impl HttpDelivery {
         let now = cx.now();
         let (reply, response) = channel();
         let clients = cx.get_mut::<NetClients>();
-        match clients.post(now, url.clone(), body, reply) {
+        match clients.fetch(Fetch::new(now, url.clone()).with_body(body), reply) {
             Ok(()) => {
                 self.response = Some(response);
                 None

@@ -13,16 +13,14 @@ pub use subsystem::ENTRY;
 use crate::config::BootView;
 use crate::net::ntp::{self, TimeKeeper};
 use alloc::boxed::Box;
-use alloc::string::String;
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::file_sink::{FileId, FileSink};
+use rayos_base::file_sink::FileSink;
 use rayos_base::fixed::{Table, Vec};
 use rayos_base::limits::{DNS_LOOKUPS_MAX, HTTP_FETCHES_MAX};
-use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
-use rayos_http::{Fetch, FetchContext, PostBody, Url};
+use rayos_http::{Fetch, FetchContext};
 use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
@@ -49,13 +47,6 @@ struct PendingResolution {
     reply: Sender<Result<IpAddr, DnsError>>,
     name: Box<DomainName>,
     lookup: HostLookup,
-}
-
-/// The servers to query, in order of preference.
-pub struct UpstreamServers<'a> {
-    pub dns: &'a [IpAddr],
-    /// Time servers from DHCP leases.
-    pub ntp: &'a [Ipv4Addr],
 }
 
 pub struct NetClients {
@@ -124,80 +115,38 @@ impl NetClients {
         Ok(())
     }
 
-    /// Starts a GET request; the body is saved to `file` if one is given.
-    pub fn fetch(
-        &mut self,
-        now: Instant,
-        url: Url,
-        (file, headers): (Option<FileId>, String),
-        reply: Sender<Box<Fetch>>,
-    ) -> Result<(), &'static str> {
-        let fetch = Fetch::new(now, url).with_headers(headers);
-        self.run(
-            reply,
-            match file {
-                Some(file) => fetch.into_file(file),
-                None => fetch,
-            },
-        )
-    }
-
-    /// Starts a POST request.
-    pub fn post(
-        &mut self,
-        now: Instant,
-        url: Url,
-        body: PostBody,
-        reply: Sender<Box<Fetch>>,
-    ) -> Result<(), &'static str> {
-        self.run(reply, Fetch::new(now, url).with_body(body))
-    }
-
-    fn run(&mut self, reply: Sender<Box<Fetch>>, fetch: Fetch) -> Result<(), &'static str> {
+    /// Starts a fetch; `reply` gets it back once it has finished.
+    pub fn fetch(&mut self, fetch: Fetch, reply: Sender<Box<Fetch>>) -> Result<(), &'static str> {
         let fetch = Box::new(fetch);
         let pushed = self.fetches.push(PendingFetch { reply, fetch });
         pushed.map_err(|_| Self::BUSY)
     }
 
-    pub fn step(
+    fn poll(
         &mut self,
         now: Instant,
-        servers: &UpstreamServers<'_>,
-        (datagrams, streams): (&mut dyn DatagramSockets, &mut dyn Streams),
+        name_servers: &[IpAddr],
+        time_servers: &[Ipv4Addr],
+        datagrams: &mut dyn DatagramSockets,
+        streams: &mut dyn Streams,
         files: &mut dyn FileSink,
     ) {
-        self.drop_abandoned(now, (datagrams, streams), files);
+        self.drop_abandoned(now, streams, files);
+        self.release_lookups(datagrams, streams);
         // Step fetches before and after the resolver, so that a cached name resolves within this step.
         self.step_fetches(now, streams, files);
-        self.resolver.step(now, servers.dns, datagrams, streams);
+        self.resolver.step(now, name_servers, datagrams, streams);
         self.step_fetches(now, streams, files);
         self.step_resolutions(now);
         self.send_results();
         self.release_lookups(datagrams, streams);
         self.time.step(&mut ntp::NtpContext {
             now,
-            leased: servers.ntp,
+            leased: time_servers,
             resolver: &mut self.resolver,
             datagrams,
             streams,
         });
-    }
-
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.has_more {
-            return Some(now);
-        }
-        let fetches = self.fetches.iter();
-        let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
-        let others = [self.resolver.next_deadline(), self.time.next_deadline()];
-        fetches.chain(others.into_iter().flatten()).min()
-    }
-
-    /// Whether no request is waiting for the network.
-    fn is_idle(&self) -> bool {
-        self.fetches.iter().next().is_none()
-            && self.resolver.next_deadline().is_none()
-            && !self.time.is_querying()
     }
 
     pub fn flush_dns_cache(&mut self) {
@@ -206,11 +155,6 @@ impl NetClients {
 
     pub const fn resolver(&self) -> &Resolver {
         &self.resolver
-    }
-
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        self.resolver.visit_usages(visit);
-        visit(&self.fetches.usage("HTTP_FETCHES_MAX"));
     }
 
     fn step_fetches(&mut self, now: Instant, streams: &mut dyn Streams, files: &mut dyn FileSink) {
@@ -272,7 +216,7 @@ impl NetClients {
     fn drop_abandoned(
         &mut self,
         now: Instant,
-        (datagrams, streams): (&mut dyn DatagramSockets, &mut dyn Streams),
+        streams: &mut dyn Streams,
         files: &mut dyn FileSink,
     ) {
         let is_abandoned = |pending: &PendingFetch| pending.reply.is_closed();
@@ -303,7 +247,6 @@ impl NetClients {
             }
             !is_abandoned
         });
-        self.release_lookups(datagrams, streams);
     }
 
     fn release_lookups(&mut self, datagrams: &mut dyn DatagramSockets, streams: &mut dyn Streams) {

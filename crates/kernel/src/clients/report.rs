@@ -2,7 +2,6 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
-use core::fmt::{self, Display};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -49,12 +48,8 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
         .value("server", Value::Format(format_args!("{}", fetched.server)))
         .value("redirects", fetched.redirects)
         .count("status", u64::from(fetched.status))
-        .text("reason", &fetched.reason);
-    match &fetched.content_type {
-        Some(content_type) => fields.text("content_type", content_type),
-        None => fields.unknown("content_type"),
-    };
-    fields
+        .text("reason", &fetched.reason)
+        .value("content_type", fetched.content_type.as_deref())
         .count("head_bytes", fetched.head_bytes)
         .count("body_bytes", fetched.body_bytes)
         .value("looked_up_ns", fetched.looked_up)
@@ -72,13 +67,9 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
 }
 
 /// The error message for a host name that could not be resolved.
+#[derive(Debug, thiserror::Error)]
+#[error("could not resolve host {0}: {1}")]
 pub struct Unresolved<H>(pub H, pub DnsError);
-
-impl<H: Display> Display for Unresolved<H> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "could not resolve host {}: {}", self.0, self.1)
-    }
-}
 
 /// Why a fetch has failed.
 pub fn failure(error: FetchError, fetch: &Fetch) -> String {
@@ -97,30 +88,18 @@ pub fn failure(error: FetchError, fetch: &Fetch) -> String {
 }
 
 /// The transfer rate of the body, measured from the first response byte.
-fn rate(fetched: &FetchSummary) -> Value<'static> {
-    let span = fetched
-        .total
-        .as_nanos()
-        .saturating_sub(fetched.first_byte.as_nanos());
-    let nanos_per_second = u128::from(Duration::from_secs(1).as_nanos());
-    match u128::from(fetched.body_bytes) * nanos_per_second / u128::from(span.max(1)) {
-        // Too short to measure.
-        _ if span == 0 => Value::Unknown,
-        rate => Value::Count(u64::try_from(rate).unwrap_or(u64::MAX)),
-    }
+fn rate(fetched: &FetchSummary) -> Option<u64> {
+    let (first, last) = (fetched.first_byte.as_nanos(), fetched.total.as_nanos());
+    let scaled = u128::from(fetched.body_bytes) * u128::from(Duration::from_secs(1).as_nanos());
+    let rate = scaled.checked_div(last.saturating_sub(first).into())?;
+    Some(rate.try_into().unwrap_or(u64::MAX))
 }
 
 fn body(shown: &[u8], whole_bytes: u64, report: &mut Report) {
     let mut lines = report.text("body");
     for line in shown.split(|byte| *byte == b'\n') {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let mut text = Text::<LINE_MAX>::new();
-        for chunk in line.utf8_chunks() {
-            text.push_truncated(chunk.valid());
-            if !chunk.invalid().is_empty() {
-                text.push_truncated("\u{fffd}");
-            }
-        }
+        let text = Text::<LINE_MAX>::truncated(&String::from_utf8_lossy(line));
         let ellipsis = if text.is_truncated() { "..." } else { "" };
         lines.line(Value::Format(format_args!("{text}{ellipsis}")));
     }

@@ -1,6 +1,6 @@
 //! The network clients' `Subsystem` implementation and registry entry.
 
-use super::{NetClients, UpstreamServers};
+use super::NetClients;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::TrailEvent;
@@ -34,10 +34,6 @@ impl Subsystem for NetClients {
         cx.with(|network: &mut Network, cx| {
             let leased = network.time_servers();
             let names = network.name_servers(&cx.boot().config.dns);
-            let servers = UpstreamServers {
-                dns: &names,
-                ntp: &leased,
-            };
             cx.with(|storage: &mut Storage, cx| {
                 storage.files.clock = *self.time.clock();
                 let files = &mut *storage.files;
@@ -47,7 +43,7 @@ impl Subsystem for NetClients {
                     ports,
                     &ServicePorts::default(),
                     |streams, datagrams| {
-                        NetClients::step(self, now, &servers, (datagrams, streams), files);
+                        self.poll(now, &names, &leased, datagrams, streams, files);
                     },
                 );
             });
@@ -59,19 +55,28 @@ impl Subsystem for NetClients {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        Subsystem::step(self, cx);
+        self.step(cx);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        NetClients::next_deadline(self, cx.now())
+        if self.has_more {
+            return Some(cx.now());
+        }
+        let fetches = self.fetches.iter();
+        let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
+        let others = [self.resolver.next_deadline(), self.time.next_deadline()];
+        fetches.chain(others.into_iter().flatten()).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.is_idle()
+        self.fetches.is_empty()
+            && self.resolver.next_deadline().is_none()
+            && !self.time.is_querying()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
-        NetClients::visit_usages(self, visit);
+        self.resolver.visit_usages(visit);
+        visit(&self.fetches.usage("HTTP_FETCHES_MAX"));
     }
 
     fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {

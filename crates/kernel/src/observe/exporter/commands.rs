@@ -3,6 +3,7 @@
 use super::Exporter;
 use super::spans::parse_url;
 use super::syslog::{SyslogTarget, end_cursor};
+use crate::clients::commands::invalid_argument;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -25,10 +26,6 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn invalid(word: &str, reason: &str) -> Failure {
-    Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
-}
-
 fn syslog(
     call: &Call<'_>,
     cx: &mut KernelContext,
@@ -37,7 +34,7 @@ fn syslog(
     let word = call.text(0).unwrap_or_default();
     let target = match word {
         "off" => None,
-        _ => Some(SyslogTarget::parse(word).map_err(|reason| invalid(word, reason))?),
+        _ => Some(SyslogTarget::parse(word).map_err(|reason| invalid_argument(word, reason))?),
     };
     let mut lines = report.text("");
     match &target {
@@ -60,7 +57,7 @@ fn export(
     };
     let url = match word {
         "off" => None,
-        _ => Some(parse_url(word).map_err(|reason| invalid(word, reason))?),
+        _ => Some(parse_url(word).map_err(|reason| invalid_argument(word, reason))?),
     };
     let mut lines = report.text("");
     match &url {
