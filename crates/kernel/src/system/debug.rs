@@ -15,11 +15,15 @@ pub const ROWS: CommandTable = &[Command {
         "make the kernel fail on purpose",
         "This needs debug=1 on the command line.",
         actions! {
-            "panic" [] "panic", ADMINISTER, change(panic);
-            "fault" [] "read unmapped memory", ADMINISTER, change(fault);
-            "overflow" [] "overflow a stack", ADMINISTER, change(overflow);
+            "panic" [] "panic", ADMINISTER,
+                change(|_, cx, report| inject_failure(DebugAction::Panic, cx, report));
+            "fault" [] "read unmapped memory", ADMINISTER,
+                change(|_, cx, report| inject_failure(DebugAction::Fault, cx, report));
+            "overflow" [] "overflow a stack", ADMINISTER,
+                change(|_, cx, report| inject_failure(DebugAction::Overflow, cx, report));
             "hang" [] "stop the control loop, which triggers the watchdog",
-                ADMINISTER, change(hang);
+                ADMINISTER,
+                change(|_, cx, report| inject_failure(DebugAction::Hang, cx, report));
             "job" [] "panic in a job on another core, which ends only that job",
                 ADMINISTER, change(job);
         },
@@ -29,45 +33,13 @@ pub const ROWS: CommandTable = &[Command {
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
 
-fn panic(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    inject_failure(DebugAction::Panic, cx, report)
-}
-
-fn fault(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    inject_failure(DebugAction::Fault, cx, report)
-}
-
-fn overflow(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    inject_failure(DebugAction::Overflow, cx, report)
-}
-
-fn hang(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
-    inject_failure(DebugAction::Hang, cx, report)
-}
-
 fn inject_failure(
     action: DebugAction,
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     if !cx.boot().config.is_debug {
-        return Err(Failure::new(format_args!("{OFF}")));
+        return Err(OFF.into());
     }
     report.text("").line("failing on purpose");
     Ok(CommandOutcome::AfterOutput(Box::new(move |cx| {
@@ -81,7 +53,7 @@ fn job(
     _: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     if !kernel.boot().config.is_debug {
-        return Err(Failure::new(format_args!("{OFF}")));
+        return Err(OFF.into());
     }
     let job =
         kernel.start_job::<()>(JobOptions::normal(Duration::ZERO), || panic!("on purpose"))?;

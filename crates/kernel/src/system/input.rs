@@ -11,22 +11,10 @@ pub const ROWS: CommandTable = &[command(
     "input",
     "show events from mice, tablets and touch screens",
     "Key presses go to the console and are not shown here.",
-    &[
-        action(
-            "status",
-            "count the events",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "events",
-            "list the newest events",
-            &[],
-            READ_ONLY,
-            read_only(events),
-        ),
-    ],
+    actions! {
+        "status" [] "count the events", READ_ONLY, read_only(status);
+        "events" [] "list the newest events", READ_ONLY, read_only(events);
+    },
 )];
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

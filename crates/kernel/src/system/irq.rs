@@ -19,14 +19,8 @@ fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         .count("undelivered", undelivered);
     let mut table = report.table("interrupts", &["vector", "source", "line", "core", "count"]);
     for source in &cx.interrupts().sources {
-        let line = match source.line {
-            Some(line) => line.into(),
-            None => Value::Text("none"),
-        };
-        let core = match source.core {
-            Some(core) => core.into(),
-            None => Value::Text("all"),
-        };
+        let line = source.line.map_or(Value::Text("none"), Value::from);
+        let core = source.core.map_or(Value::Text("all"), Value::from);
         table.row(cells! { source.vector, source.source, line, core, source.count });
     }
     Ok(())

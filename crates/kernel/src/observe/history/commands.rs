@@ -7,13 +7,10 @@ use rayos_base::report::{Report, Value};
 
 pub const ROWS: CommandTable = &[extend_command(
     "observe",
-    &[action(
-        "history",
-        "show how measurements have changed, or all that is remembered of one",
-        &[optional("SERIES", ArgumentKind::Keyword(RECORDED))],
-        READ_ONLY,
-        read_only(history),
-    )],
+    actions! {
+        "history" [optional("SERIES", ArgumentKind::Keyword(RECORDED))]
+            "show how measurements have changed, or all that is remembered of one", READ_ONLY, read_only(history);
+    },
 )];
 
 /// Seconds per sparkline bar.
@@ -98,16 +95,11 @@ fn add_sparklines<'h>(
         let highest = values().max();
         let newest = history.seconds().next_back();
         let now = newest.and_then(|row| amount(series, &row));
-        table.row(&[
-            series.name.into(),
-            series.label.as_str().into(),
-            shown(series, now),
-            shown(series, values().min()),
+        table.row(cells! {
+            series.name, series.label.as_str(), shown(series, now), shown(series, values().min()),
             shown(series, highest),
-            sparkline(history, series, highest.unwrap_or_default())
-                .as_str()
-                .into(),
-        ]);
+            sparkline(history, series, highest.unwrap_or_default()).as_str()
+        });
     }
 }
 

@@ -4,17 +4,21 @@ use super::Monitor;
 use super::reading::AlertReading;
 use super::series::AlertPhase;
 use super::units::RuleMetrics;
-use super::watcher::{ActiveRule, RuleOrigin};
+use super::watcher::RuleOrigin;
 use crate::config::alert_rule::AlertRule;
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::quantity::parse_duration;
-use rayos_base::report::Report;
+use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_http::Url;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
+const COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: super::ALERT_EVENTS_MAX as u64,
+};
 /// Events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
@@ -23,71 +27,20 @@ pub const ROWS: CommandTable = &[command(
     "monitor",
     "show alerts and change the rules that they come from",
     "A rule is MEASUREMENT < LIMIT, MEASUREMENT > LIMIT or MEASUREMENT absent. LIMIT is a number, a rate such as 10/s, or a share such as 10% of MEASUREMENT. Behind it may stand for TIME, until LIMIT, quiet TIME, info, warning or critical, and critical after TIME.",
-    &[
-        action(
-            "status",
-            "count rules, alerts and deliveries to the webhook",
-            &[],
-            READ_ONLY,
-            read_only(status),
-        ),
-        action(
-            "alerts",
-            "list pending and firing alerts",
-            &[],
-            READ_ONLY,
-            read_only(alerts),
-        ),
-        action("rules", "list the rules", &[], READ_ONLY, read_only(rules)),
-        action(
-            "history",
-            "list what has happened to alerts, newest first",
-            &[optional(
-                "COUNT",
-                ArgumentKind::Number {
-                    min: 1,
-                    max: super::ALERT_EVENTS_MAX as u64,
-                },
-            )],
-            READ_ONLY,
-            read_only(history),
-        ),
-        action(
-            "add",
-            "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m",
-            &[NAME, any_number_of("RULE", ArgumentKind::Phrase(offer))],
-            ADMINISTER,
-            change(add),
-        ),
-        action(
-            "remove",
-            "remove a rule",
-            &[NAME],
-            ADMINISTER,
-            change(remove),
-        ),
-        action(
-            "ack",
-            "acknowledge the alerts of a rule: they do not become critical",
-            &[NAME],
-            ADMINISTER,
-            change(acknowledge),
-        ),
-        action(
-            "silence",
-            "tell nobody about a rule for TIME, such as 1h; 0s ends the silence",
-            &[NAME, required("TIME", ArgumentKind::Text)],
-            ADMINISTER,
-            change(silence),
-        ),
-        action(
-            "webhook",
-            "post alerts to URL; off stops it",
-            &[required("URL", ArgumentKind::Text)],
-            ADMINISTER,
-            change(webhook),
-        ),
-    ],
+    actions! {
+        "status" [] "count rules, alerts and deliveries to the webhook", READ_ONLY, read_only(status);
+        "alerts" [] "list pending and firing alerts", READ_ONLY, read_only(alerts);
+        "rules" [] "list the rules", READ_ONLY, read_only(rules);
+        "history" [optional("COUNT", COUNT)] "list what has happened to alerts, newest first",
+            READ_ONLY, read_only(history);
+        "add" [NAME, any_number_of("RULE", ArgumentKind::Phrase(offer))]
+            "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m", ADMINISTER, change(add);
+        "remove" [NAME] "remove a rule", ADMINISTER, change(remove);
+        "ack" [NAME] "acknowledge the alerts of a rule: they do not become critical", ADMINISTER, change(acknowledge);
+        "silence" [NAME, required("TIME", ArgumentKind::Text)]
+            "tell nobody about a rule for TIME, such as 1h; 0s ends the silence", ADMINISTER, change(silence);
+        "webhook" [required("URL", ArgumentKind::Text)] "post alerts to URL; off stops it", ADMINISTER, change(webhook);
+    },
 )];
 
 /// Offers completions for a partly typed rule.
@@ -120,9 +73,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .fields("monitor")
         .value("rules", monitor.watcher.watches().len())
         .value("alerts_firing", firing)
-        .count("fired", counters.fired)
-        .count("escalated", counters.escalated)
-        .count("resolved", counters.resolved);
+        .counters(counters);
     let webhook = &monitor.sinks.webhook;
     let mut fields = report.fields("webhook");
     match &monitor.sinks.url {
@@ -131,9 +82,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     };
     fields
         .value("waiting", webhook.waiting())
-        .count("delivered", webhook.counters.delivered)
-        .count("retried", webhook.counters.retried)
-        .count("refused", webhook.counters.refused);
+        .counters(&webhook.counters);
     if !webhook.sender.last_error.is_empty() {
         fields.text("problem", &webhook.sender.last_error);
     }
@@ -141,16 +90,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
 }
 
 fn alerts(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = &[
-        "alert",
-        "about",
-        "state",
-        "severity",
-        "value",
-        "rule",
-        "for_ns",
-        "acknowledged",
-    ];
+    let columns = columns![alert about state severity value rule for_ns acknowledged];
     let mut table = report.table("alerts", columns);
     for (watch, series) in cx.get::<Monitor>().watcher.alerts() {
         let rule = &watch.rule;
@@ -159,16 +99,11 @@ fn alerts(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
             AlertPhase::Pending { since } => ("pending", since, rule.severity, false),
             AlertPhase::Firing(it) => ("firing", &it.since, it.severity, it.is_acknowledged),
         };
-        table.row(&[
-            rule.name.as_str().into(),
-            series.labels.as_str().into(),
-            state.into(),
-            severity.name().into(),
-            format_reading(series.reading).as_deref().into(),
-            rule.text.as_str().into(),
-            cx.now().since(*since).into(),
-            is_acknowledged.into(),
-        ]);
+        table.row(cells! {
+            rule.name.as_str(), series.labels.as_str(), state, severity.name(),
+            format_reading(series.reading).as_deref(), rule.text.as_str(), cx.now().since(*since),
+            is_acknowledged
+        });
     }
     Ok(())
 }
@@ -179,27 +114,18 @@ fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
 
 fn rules(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("rules", &["name", "rule", "from", "silent_for_ns"]);
-    for ActiveRule {
-        rule,
-        origin,
-        silent_until,
-        ..
-    } in cx.get::<Monitor>().watcher.watches()
-    {
+    for watch in cx.get::<Monitor>().watcher.watches() {
         let now = cx.now();
-        let silent_for = silent_until.filter(|until| *until > now);
-        let silent_for = silent_for.map_or("no".into(), |until| until.since(now).into());
-        let from = match origin {
+        let silent_for = watch.silent_until.filter(|until| *until > now);
+        let silent_for = silent_for.map_or(Value::Text("no"), |until| until.since(now).into());
+        let from = match watch.origin {
             RuleOrigin::Shipped => "shipped",
             RuleOrigin::Settings => "settings",
             RuleOrigin::Added => "shell",
         };
-        table.row(&[
-            rule.name.as_str().into(),
-            rule.text.as_str().into(),
-            from.into(),
-            silent_for,
-        ]);
+        table.row(cells! {
+            watch.rule.name.as_str(), watch.rule.text.as_str(), from, silent_for
+        });
     }
     Ok(())
 }
@@ -215,15 +141,10 @@ fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     let events = cx.get::<Monitor>().sinks.history.iter().rev();
     for event in events.take(count) {
         let time = cx.clock.at(event.at).map(|time| time.text());
-        table.row(&[
-            time.as_deref().into(),
-            event.at.into(),
-            event.rule.as_str().into(),
-            event.labels.as_str().into(),
-            event.change.name().into(),
-            event.severity.name().into(),
-            format_reading(event.reading).as_deref().into(),
-        ]);
+        table.row(cells! {
+            time.as_deref(), event.at, event.rule.as_str(), event.labels.as_str(),
+            event.change.name(), event.severity.name(), format_reading(event.reading).as_deref()
+        });
     }
     Ok(())
 }
@@ -353,12 +274,9 @@ pub fn add_firing(cx: &KernelContext, report: &mut Report) {
     }
     let mut table = report.table("alerts", &["alert", "about", "severity", "value", "for_ns"]);
     for (watch, series, firing) in firing {
-        table.row(&[
-            watch.rule.name.as_str().into(),
-            series.labels.as_str().into(),
-            firing.severity.name().into(),
-            format_reading(series.reading).as_deref().into(),
-            cx.now().since(firing.since).into(),
-        ]);
+        table.row(cells! {
+            watch.rule.name.as_str(), series.labels.as_str(), firing.severity.name(),
+            format_reading(series.reading).as_deref(), cx.now().since(firing.since)
+        });
     }
 }

@@ -80,16 +80,9 @@ fn latency(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
         let retained = ended.filter(|span| span.name == latency.name);
         let slowest = retained.max_by_key(|span| span.duration());
         let slowest = slowest.map(|span| span.context.trace.text());
-        table.row(&[
-            latency.name.into(),
-            times.count().into(),
-            p50.into(),
-            p90.into(),
-            p99.into(),
-            p999.into(),
-            times.longest().into(),
-            slowest.as_deref().into(),
-        ]);
+        table.row(cells! {
+            latency.name, times.count(), p50, p90, p99, p999, times.longest(), slowest.as_deref()
+        });
     }
     Ok(())
 }

@@ -37,13 +37,9 @@ pub fn draw(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
     let mut table = report.table("spans", columns);
     for it in &aligned {
         let (name, bar) = (IndentedName(it), Bar(it, total));
-        table.row(&[
-            Value::Format(format_args!("{name}")),
-            node(it.span),
-            it.start.into(),
-            it.duration().into(),
-            Value::Format(format_args!("{bar}")),
-        ]);
+        table.row(cells! {
+            format_args!("{name}"), node(it.span), it.start, it.duration(), format_args!("{bar}")
+        });
     }
     let failed = aligned.iter().filter(|it| it.span.error.is_some());
     let mut failed = failed.peekable();
@@ -70,19 +66,10 @@ fn add_data(aligned: &[AlignedSpan<'_>], report: &mut Report) {
             .parent
             .map(|parent| Text::<16>::format(format_args!("{parent}")));
         let (attributes, events) = (attributes(span), events(it));
-        table.row(&[
-            Value::Format(id),
-            parent.as_deref().into(),
-            node(span),
-            it.depth.into(),
-            span.name.as_str().into(),
-            span.kind.name().into(),
-            it.start.into(),
-            it.duration().into(),
-            span.error.as_deref().into(),
-            attributes.as_str().into(),
-            events.as_str().into(),
-        ]);
+        table.row(cells! {
+            id, parent.as_deref(), node(span), it.depth, span.name.as_str(), span.kind.name(),
+            it.start, it.duration(), span.error.as_deref(), attributes.as_str(), events.as_str()
+        });
     }
 }
 

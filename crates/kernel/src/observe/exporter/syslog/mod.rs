@@ -293,8 +293,7 @@ impl Syslog {
         let mut fields = report.fields("syslog");
         fields
             .value("server", format_args!("{target}"))
-            .count("sent", self.counters.sent)
-            .count("dropped", self.counters.dropped);
+            .counters(&self.counters);
         if !self.problem.is_empty() {
             fields.text("problem", &self.problem);
         }
