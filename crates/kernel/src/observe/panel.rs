@@ -1,5 +1,6 @@
 //! Updates the status panel of the virtual display once a second.
 
+use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use core::fmt;
 use rayos_base::fixed::Text;
@@ -9,8 +10,6 @@ use rayos_platform::arch::view::CpuView;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const MEBIBYTE: u64 = 1 << 20;
-
-pub type AddressText = Text<40>;
 
 #[derive(Default)]
 pub struct PanelWriter {
@@ -22,12 +21,8 @@ pub struct PanelWriter {
 }
 
 impl PanelWriter {
-    /// Updates the panel if due; `address` provides the machine's first address.
-    pub fn maybe_show(
-        &mut self,
-        cx: &mut KernelContext,
-        address: impl FnOnce(&KernelContext) -> Option<AddressText>,
-    ) {
+    /// Updates the panel if due.
+    pub fn maybe_show(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if self.next.is_some_and(|next| now < next) {
             return;
@@ -37,8 +32,7 @@ impl PanelWriter {
             return;
         }
         self.next = Some(now + UPDATE_INTERVAL);
-        let address = address(cx);
-        let items = self.items(cx, address);
+        let items = self.items(cx);
         if let Some(display) = cx.machine.display() {
             display.show_panel(&items);
         }
@@ -64,19 +58,24 @@ impl PanelWriter {
         });
     }
 
-    fn items(&mut self, cx: &mut KernelContext, address: Option<AddressText>) -> PanelItems {
+    fn items(&mut self, cx: &mut KernelContext) -> PanelItems {
         let (now, cpu, memory) = (cx.now(), cx.cpu(), cx.memory());
         self.update_load(&cpu);
         let cores = cpu.cores.len();
         let plural = if cores == 1 { "" } else { "s" };
         let used = memory.total_bytes.saturating_sub(memory.free_bytes) / MEBIBYTE;
         let total = memory.total_bytes / MEBIBYTE;
+        let address = cx.get::<Network>().view().first_address();
+        let address = address.map(|(ip, length)| Text::format(format_args!("{ip}/{length}")));
         let port = cx.machine.port(0).map(|port| port.info());
+        let seconds = now.as_nanos() / 1_000_000_000;
+        let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+        let uptime = format_args!("{hours}:{minutes:02}:{:02}", seconds % 60);
         let item = |label, value| PanelItem { label, value };
         let text = |text: fmt::Arguments<'_>| Some(Text::format(text));
         [
             item("machine", text(format_args!("rayos, {cores} core{plural}"))),
-            item("uptime", text(format_args!("{}", Clock(now)))),
+            item("uptime", text(uptime)),
             item("address", address),
             item(
                 "load",
@@ -92,16 +91,5 @@ impl PanelWriter {
                 },
             ),
         ]
-    }
-}
-
-/// Formats an instant as hours, minutes and seconds.
-struct Clock(Instant);
-
-impl fmt::Display for Clock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0.as_nanos() / 1_000_000_000;
-        let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
-        write!(f, "{hours}:{minutes:02}:{:02}", seconds % 60)
     }
 }

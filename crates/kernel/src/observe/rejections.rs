@@ -155,16 +155,8 @@ impl fmt::Display for RejectionNotice<'_> {
 
 impl fmt::Display for LimitName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = self.0.strip_suffix("_MAX").unwrap_or(self.0).split('_');
-        for (index, word) in words.enumerate() {
-            if index > 0 {
-                f.write_str(" ")?;
-            }
-            for letter in word.chars() {
-                write!(f, "{}", letter.to_ascii_lowercase())?;
-            }
-        }
-        Ok(())
+        let name = self.0.strip_suffix("_MAX").unwrap_or(self.0);
+        f.write_str(&name.replace('_', " ").to_ascii_lowercase())
     }
 }
 

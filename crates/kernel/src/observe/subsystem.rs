@@ -5,10 +5,8 @@
 use super::commands::metrics;
 use super::panel::PanelWriter;
 use super::rejections::RejectionTracker;
-use crate::net::network::Network;
 use crate::subsystem::{CommandRoute, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use rayos_base::fixed::Text;
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
@@ -66,10 +64,7 @@ impl Subsystem for Observer {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        self.panel.maybe_show(cx, |cx| {
-            let address = cx.get::<Network>().view().first_address();
-            address.map(|(address, length)| Text::format(format_args!("{address}/{length}")))
-        });
+        self.panel.maybe_show(cx);
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {

@@ -85,12 +85,9 @@ fn set(
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let word = call.text(2).unwrap_or_default();
-    let tenant = call.tenant(0);
+    let tenant = call.tenant(0).ok_or_else(|| call.missing_argument(0))?;
     let resource = call.text(1).and_then(Resource::parse);
-    let (Some(tenant), Some(resource)) = (tenant, resource) else {
-        // Unreachable: both arguments were validated against the command table.
-        return Ok(CommandOutcome::Done);
-    };
+    let resource = resource.ok_or_else(|| call.missing_argument(1))?;
     let limit = match word {
         NONE => None,
         word => Some(
@@ -150,16 +147,11 @@ fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {
             requested,
             times,
         } => {
+            let (name, unit) = (resource.name(), resource.unit());
             let what = match resource.kind() {
-                QuotaKind::Rate => Text::format(format_args!(
-                    "{}: exceeded {limit} {}",
-                    resource.name(),
-                    resource.unit()
-                )),
+                QuotaKind::Rate => Text::format(format_args!("{name}: exceeded {limit} {unit}")),
                 QuotaKind::Held | QuotaKind::Bound => Text::format(format_args!(
-                    "{}: requested {requested}, limit {limit} {}",
-                    resource.name(),
-                    resource.unit()
+                    "{name}: requested {requested}, limit {limit} {unit}"
                 )),
             };
             ("denied", what, *times)
@@ -182,24 +174,12 @@ fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {
             before,
             after,
         } => {
-            let what = Text::format(format_args!(
-                "{}: changed from {} to {}",
-                resource.name(),
-                Limit(*before, resource.unit()),
-                Limit(*after, resource.unit())
-            ));
+            let (name, unit) = (resource.name(), resource.unit());
+            let show =
+                |limit: &Option<u64>| limit.map_or(NONE.into(), |it| alloc::format!("{it} {unit}"));
+            let (before, after) = (show(before), show(after));
+            let what = Text::format(format_args!("{name}: changed from {before} to {after}"));
             ("quota set", what, 1)
-        }
-    }
-}
-
-struct Limit(Option<u64>, &'static str);
-
-impl core::fmt::Display for Limit {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self.0 {
-            Some(limit) => write!(f, "{limit} {}", self.1),
-            None => f.write_str(NONE),
         }
     }
 }

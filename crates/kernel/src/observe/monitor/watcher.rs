@@ -60,38 +60,19 @@ pub struct AlertEvent {
 
 impl AlertEvent {
     /// A human-readable summary.
-    pub const fn summary<'a>(&'a self, rule: &'a AlertRule) -> AlertSummary<'a> {
-        AlertSummary { event: self, rule }
-    }
-}
-
-pub struct AlertSummary<'a> {
-    event: &'a AlertEvent,
-    rule: &'a AlertRule,
-}
-
-impl fmt::Display for AlertSummary<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let AlertEvent {
-            labels,
-            reading,
-            change,
-            ..
-        } = self.event;
-        let AlertRule {
-            name,
-            measurement,
-            condition,
-            ..
-        } = self.rule;
-        let blank = if labels.is_empty() { "" } else { " " };
-        write!(f, "{name}{blank}{labels}: {measurement} is ")?;
-        let is_back = *condition == AlertCondition::Absent && *change == AlertTransition::Resolved;
-        match reading {
-            Some(reading) => reading.fmt(f),
-            None if is_back => f.write_str("measured again"),
-            None => f.write_str("not measured"),
-        }
+    pub fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
+        fmt::from_fn(move |f| {
+            let (name, labels, measurement) = (&rule.name, &self.labels, &rule.measurement);
+            let blank = if labels.is_empty() { "" } else { " " };
+            write!(f, "{name}{blank}{labels}: {measurement} is ")?;
+            let is_back = rule.condition == AlertCondition::Absent
+                && self.change == AlertTransition::Resolved;
+            match self.reading {
+                Some(reading) => write!(f, "{reading}"),
+                None if is_back => f.write_str("measured again"),
+                None => f.write_str("not measured"),
+            }
+        })
     }
 }
 
@@ -145,17 +126,9 @@ impl AlertEvaluator {
         for series in self.series.iter().filter(|it| it.rule == watch.number) {
             if let Some(firing) = series.firing() {
                 self.events += 1;
-                notify(
-                    &event(
-                        self.events,
-                        now,
-                        &watch,
-                        series,
-                        firing,
-                        AlertTransition::Resolved,
-                    ),
-                    &watch.rule,
-                );
+                let change = AlertTransition::Resolved;
+                let event = event(self.events, now, &watch, series, firing, change);
+                notify(&event, &watch.rule);
             }
         }
         self.series.retain(|it| it.rule != watch.number);

@@ -2,8 +2,9 @@
 
 use super::Profile;
 use alloc::rc::Rc;
+use alloc::string::ToString;
 use alloc::vec::Vec;
-use core::fmt::{self, Write};
+use core::fmt;
 use rayos_base::profiler::address_of;
 use rayos_base::report::LazyLines;
 use rayos_base::symbols::Symbols;
@@ -12,12 +13,16 @@ use rayos_base::symbols::Symbols;
 #[derive(Clone, Copy)]
 pub struct Symbolizer(pub Option<Symbols<'static>>);
 
-/// Displays a function's name, or else its address.
-pub struct FunctionName(Symbolizer, u32);
-
 impl Symbolizer {
-    pub const fn of(self, function: u32) -> FunctionName {
-        FunctionName(self, function)
+    /// Displays a function's name, or else its address.
+    pub fn of(self, function: u32) -> impl fmt::Display {
+        let address = address_of(function);
+        fmt::from_fn(
+            move |f| match self.0.and_then(|it| it.function_at(address)) {
+                Some((_, name)) => f.write_str(name),
+                None => write!(f, "{address:#x}"),
+            },
+        )
     }
 
     /// The function that an address is in.
@@ -31,17 +36,6 @@ impl Symbolizer {
     pub fn source(self, function: u32) -> Option<(&'static str, u32)> {
         let source = self.0?.lookup(address_of(function))?.source?;
         Some((source.file, source.line))
-    }
-}
-
-impl fmt::Display for FunctionName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(Symbolizer(symbols), function) = *self;
-        let address = address_of(function);
-        match symbols.and_then(|symbols| symbols.function_at(address)) {
-            Some((_, name)) => f.write_str(name),
-            None => write!(f, "{address:#x}"),
-        }
     }
 }
 
@@ -78,7 +72,8 @@ impl LazyLines for FoldedStacks {
         let depth = callers.clone().count();
         for level in (0..depth).rev() {
             if let Some(node) = callers.clone().nth(level) {
-                write!(EscapeSeparator(f), "{}", self.names.of(node.function))?;
+                // The separator also occurs in types such as `[u8; 4]`.
+                f.write_str(&self.names.of(node.function).to_string().replace(';', ","))?;
                 f.write_str(if level > 0 { ";" } else { "" })?;
             }
         }
@@ -86,18 +81,5 @@ impl LazyLines for FoldedStacks {
             f.write_str("unknown")?;
         }
         write!(f, " {}", tree.nodes[end].self_samples)
-    }
-}
-
-/// Replaces the separator `;` in function names, where it occurs in types such as `[u8; 4]`.
-struct EscapeSeparator<'a, 'b>(&'a mut fmt::Formatter<'b>);
-
-impl Write for EscapeSeparator<'_, '_> {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        for (index, part) in text.split(';').enumerate() {
-            self.0.write_str(if index > 0 { "," } else { "" })?;
-            self.0.write_str(part)?;
-        }
-        Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! `echo`: prints its arguments.
 
 use crate::subsystem::*;
-use core::fmt;
 use rayos_base::report::Report;
 
 pub const ROWS: CommandTable = &[command(
@@ -17,20 +16,6 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    report
-        .text("")
-        .line(format_args!("{}", SpaceSeparated(call.arguments)));
+    report.text("").line(call.arguments.join(" ").as_str());
     Ok(())
-}
-
-struct SpaceSeparated<'a>(&'a [&'a str]);
-
-impl fmt::Display for SpaceSeparated<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, word) in self.0.iter().enumerate() {
-            let separator = if index == 0 { "" } else { " " };
-            write!(f, "{separator}{word}")?;
-        }
-        Ok(())
-    }
 }

@@ -5,16 +5,10 @@ use rayos_base::json::Quoted;
 use rayos_base::log::Record;
 use rayos_base::wall_time::WallTime;
 
-pub struct JsonLine<'a> {
-    pub record: &'a Record,
-    pub time: Option<WallTime>,
-}
-
-impl fmt::Display for JsonLine<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let record = self.record;
+pub fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
         write!(f, "{{\"number\":{},\"time\":", record.number)?;
-        match self.time {
+        match time {
             Some(time) => write!(f, "\"{time}\"")?,
             None => f.write_str("null")?,
         }
@@ -25,22 +19,16 @@ impl fmt::Display for JsonLine<'_> {
             write!(f, ",\"trace\":\"{trace}\"")?;
         }
         write!(f, ",\"text\":{}}}", Quoted(&record.text))
-    }
+    })
 }
 
-pub struct TextLine<'a> {
-    pub record: &'a Record,
-    pub time: Option<WallTime>,
-}
-
-impl fmt::Display for TextLine<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let record = self.record;
-        match self.time {
+pub fn text_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        match time {
             Some(time) => write!(f, "{time}")?,
             None => write!(f, "{} s", record.at)?,
         }
         let (level, source, text) = (record.level.name(), record.source, &record.text);
         write!(f, " {level} {source}: {text}")
-    }
+    })
 }

@@ -6,7 +6,7 @@ mod lines;
 use crate::observe::exporter::Exporter;
 use crate::subsystem::*;
 use filter::LogFilter;
-use lines::{JsonLine, TextLine};
+use lines::{json_line, text_line};
 use rayos_base::fixed::Text;
 use rayos_base::limits::LOG_RECORDS_MAX;
 use rayos_base::log::{Level, Log, Record};
@@ -14,14 +14,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::wall_time::WallTime;
 
-const LEVELS: &[&str] = &[
-    Level::Critical.name(),
-    Level::Error.name(),
-    Level::Warn.name(),
-    Level::Info.name(),
-    Level::Debug.name(),
-    Level::Trace.name(),
-];
+const LEVELS: &[&str] = &names!(Level::ALL);
 const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
     max: LOG_RECORDS_MAX as u64,
@@ -123,8 +116,8 @@ fn export(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), F
     visit(cx.log(), call.number(1).unwrap_or(0), |record| {
         let time = clock.at(record.at);
         match is_text {
-            true => lines.line(format_args!("{}", TextLine { record, time })),
-            false => lines.line(format_args!("{}", JsonLine { record, time })),
+            true => lines.line(format_args!("{}", text_line(record, time))),
+            false => lines.line(format_args!("{}", json_line(record, time))),
         };
     });
     Ok(())
