@@ -93,7 +93,7 @@ impl RecoveryStrategy {
 }
 
 /// The recovery strategies that may run automatically.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StrategySet(u16);
 
 impl StrategySet {
@@ -113,6 +113,11 @@ impl StrategySet {
             }
         }
         Ok(set)
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = RecoveryStrategy> {
+        let all = RecoveryStrategy::ALL.into_iter();
+        all.filter(move |it| self.contains(*it))
     }
 
     pub const fn contains(self, strategy: RecoveryStrategy) -> bool {

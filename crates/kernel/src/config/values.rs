@@ -152,41 +152,24 @@ pub(super) fn parse_name_servers(
     value: &str,
 ) -> Result<Vec<IpAddr, LEASE_ADDRESSES_MAX>, &'static str> {
     let reason = "must be off or up to 4 addresses, separated by commas";
-    let mut servers = Vec::new();
-    if value == "off" {
-        return Ok(servers);
-    }
-    for word in value.split(',') {
-        let address = word.parse().map_err(|_| reason)?;
-        let is_valid = match address {
+    parse_list(value, reason, |word| {
+        word.parse().ok().filter(|address| match *address {
             IpAddr::V4(address) => is_host_address(address),
             IpAddr::V6(address) => !address.is_multicast() && !address.is_unspecified(),
-        };
-        if !is_valid || servers.push(address).is_err() {
-            return Err(reason);
-        }
-    }
-    Ok(servers)
+        })
+    })
 }
 
 pub(super) fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
     let reason = "must be off or up to 4 host names without ports, separated by commas";
-    let mut hosts = HostNames::new();
-    if value == "off" {
-        return Ok(hosts);
-    }
-    for name in value.split(',') {
+    parse_list(value, reason, |name| {
         let is_name = name.len() <= DNS_NAME_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-        let is_valid = is_name || name.parse::<IpAddr>().is_ok();
-        if !is_valid || hosts.push(Text::truncated(name)).is_err() {
-            return Err(reason);
-        }
-    }
-    Ok(hosts)
+        (is_name || name.parse::<IpAddr>().is_ok()).then(|| Text::truncated(name))
+    })
 }
 
 pub(super) fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>>, &'static str> {
@@ -198,17 +181,25 @@ pub(super) fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>
 }
 
 pub(super) fn parse_time_servers(value: &str) -> Result<TimeServers, &'static str> {
-    let mut servers = Vec::new();
-    if value == "off" {
-        return Ok(Some(servers));
-    }
+    let reason = "must be off or up to 4 names or addresses, separated by commas";
     let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
-    for word in value.split(',') {
+    parse_list(value, reason, |word| {
         let name = Text::truncated(word);
         let is_name = !word.is_empty() && !name.is_truncated() && word.bytes().all(is_name_char);
-        if !is_name || servers.push(name).is_err() {
-            return Err("must be off or up to 4 names or addresses, separated by commas");
-        }
+        is_name.then_some(name)
+    })
+    .map(Some)
+}
+
+/// Parses `off`, or up to `N` comma-separated items.
+fn parse_list<T, const N: usize>(
+    value: &str,
+    reason: &'static str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<T, N>, &'static str> {
+    let mut items = Vec::new();
+    for word in value.split(',').filter(|_| value != "off") {
+        items.push(parse(word).ok_or(reason)?).map_err(|_| reason)?;
     }
-    Ok(Some(servers))
+    Ok(items)
 }

@@ -251,7 +251,10 @@ impl Command {
         &'static self,
         words: &'w [&'t str],
     ) -> Option<(&'static Action, &'w [&'t str])> {
-        let fits = |action: &&Action| action.is_named_by(words);
+        let fits = |it: &&Action| {
+            let name = words.get(..it.words().count());
+            name.is_some_and(|name| it.begins_with(name))
+        };
         let fitting = self.actions.iter().filter(fits);
         match fitting.max_by_key(|action| action.name.len()) {
             Some(action) => Some((action, &words[action.words().count()..])),
@@ -275,13 +278,6 @@ impl Action {
         self.name.split(' ')
     }
 
-    /// Whether `words` start with the action's full name.
-    fn is_named_by(&self, words: &[&str]) -> bool {
-        let own = self.words();
-        own.clone().count() <= words.len()
-            && own.eq(words.iter().copied().take(self.words().count()))
-    }
-
     /// Whether `words` are a prefix of the action's name, or all of it.
     pub fn begins_with(&self, words: &[&str]) -> bool {
         let mut own = self.words();
@@ -290,11 +286,8 @@ impl Action {
 
     /// The next word of the action's name, if `words` are a prefix of it.
     pub fn next_word(&self, words: &[&str]) -> Option<&'static str> {
-        let mut own = self.words();
-        words
-            .iter()
-            .all(|word| own.next() == Some(*word))
-            .then(|| own.next())?
+        let next = self.words().nth(words.len());
+        next.filter(|_| self.begins_with(words))
     }
 }
 
@@ -405,18 +398,14 @@ pub const fn optional(name: &'static str, kind: ArgumentKind) -> Argument {
 
 pub const fn required(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
-        name,
-        kind,
         is_required: true,
-        is_repeated: false,
+        ..optional(name, kind)
     }
 }
 
 pub const fn any_number_of(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
-        name,
-        kind,
-        is_required: false,
         is_repeated: true,
+        ..optional(name, kind)
     }
 }

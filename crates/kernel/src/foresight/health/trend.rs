@@ -3,6 +3,7 @@
 //! A model is a logistic regression over a few interpretable features; `weights.rs` has its parameters. Levels and
 //! features are fractions of `ONE`.
 
+use crate::foresight::push_bounded;
 use alloc::collections::VecDeque;
 
 /// Fixed-point 1.0: a level at its limit, or a probability of 100%.
@@ -37,10 +38,7 @@ pub struct Trend {
 
 impl Trend {
     pub fn push(&mut self, level: i64) {
-        if self.levels.len() == WINDOW {
-            self.levels.pop_front();
-        }
-        self.levels.push_back(level.clamp(0, ONE) as i32);
+        push_bounded(&mut self.levels, WINDOW, level.clamp(0, ONE) as i32);
         let level = self.level();
         self.peak = self.peak.max(level);
         if level < self.peak * 2 / 3 {

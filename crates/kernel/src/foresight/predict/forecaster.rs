@@ -5,6 +5,7 @@
 //!
 //! Invariant: an error is always that of a forecast made before its sample was known.
 
+use crate::foresight::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -65,7 +66,7 @@ impl Model {
 }
 
 /// Lengths in samples; `0 < horizon < season < retained`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SeriesLengths {
     pub horizon: usize,
     pub season: usize,
@@ -94,6 +95,7 @@ struct Pending {
     radius: Option<i64>,
 }
 
+#[derive(Default)]
 pub struct Forecaster {
     lengths: SeriesLengths,
     samples: VecDeque<i64>,
@@ -117,18 +119,8 @@ impl Forecaster {
     pub fn new(lengths: SeriesLengths) -> Self {
         Self {
             lengths,
-            samples: VecDeque::new(),
-            count: 0,
-            smoothed: 0,
-            holt_winters: HoltWinters::default(),
-            pending: VecDeque::new(),
-            scored: 0,
-            errors: [0; Model::ALL.len()],
-            error: 0,
-            median_residual: 0,
             width: WIDTH_INITIAL,
-            outliers: 0,
-            covered: (0, 0),
+            ..Self::default()
         }
     }
 
@@ -142,10 +134,7 @@ impl Forecaster {
             anomaly = self.detect_anomaly(value, due.values[due.model as usize], to_fixed(noise));
             self.score(value, &due);
         }
-        if self.samples.len() == self.lengths.retained {
-            self.samples.pop_front();
-        }
-        self.samples.push_back(value);
+        push_bounded(&mut self.samples, self.lengths.retained, value);
         self.count += 1;
         self.smoothed += (value - self.smoothed) / self.count.min(8) as i64;
         self.holt_winters

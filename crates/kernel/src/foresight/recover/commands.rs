@@ -42,17 +42,9 @@ fn listed(strategies: impl Iterator<Item = RecoveryStrategy>) -> String {
 }
 
 fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (
-        Foresight {
-            recovery, health, ..
-        },
-        containers,
-    ) = (cx.get(), cx.get::<Containers>());
-    let automatic = listed(
-        RecoveryStrategy::ALL
-            .into_iter()
-            .filter(|it| recovery.automatic.contains(*it)),
-    );
+    let (foresight, containers) = (cx.get::<Foresight>(), cx.get::<Containers>());
+    let (recovery, health) = (&foresight.recovery, &foresight.health);
+    let automatic = listed(recovery.automatic.iter());
     report
         .fields("recovery")
         .text("automatic", &automatic)
@@ -191,11 +183,7 @@ fn auto(
     let set = StrategySet::parse(call.text(0).unwrap_or_default())
         .map_err(|reason| Failure::malformed(format_args!("STRATEGIES {reason}")))?;
     cx.get_mut::<Foresight>().recovery.automatic = set;
-    let names = listed(
-        RecoveryStrategy::ALL
-            .into_iter()
-            .filter(|it| set.contains(*it)),
-    );
+    let names = listed(set.iter());
     report
         .text("")
         .line(format_args!("automatic strategies: {names}"));

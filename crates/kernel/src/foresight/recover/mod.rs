@@ -95,6 +95,7 @@ pub enum Decision {
 /// The target of a strategy for a warning, if its precondition holds.
 pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &SignalTracker) -> Option<Name> + 'a;
 
+#[derive(Default)]
 pub struct Recovery {
     pub automatic: StrategySet,
     pub incidents: Vec<RecoveryIncident>,
@@ -110,11 +111,7 @@ impl Recovery {
     pub fn new(automatic: StrategySet) -> Self {
         Self {
             automatic,
-            incidents: Vec::new(),
-            history: VecDeque::new(),
-            counters: Counters::default(),
-            has_restricted: false,
-            started: None,
+            ..Self::default()
         }
     }
 

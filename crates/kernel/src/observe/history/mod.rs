@@ -69,7 +69,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 /// A time interval for which every series has a value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HistoryRow {
     pub from: Instant,
     pub to: Instant,
@@ -91,15 +91,10 @@ pub struct History {
 
 impl Default for History {
     fn default() -> Self {
-        let none = HistoryRow {
-            from: Instant::ZERO,
-            to: Instant::ZERO,
-            slot: 0,
-        };
         Self {
             series: Vec::new(),
             refused: 0,
-            rows: Box::new([none; SLOTS]),
+            rows: Box::new([HistoryRow::default(); SLOTS]),
             seconds: 0,
             tens: 0,
             seen: None,

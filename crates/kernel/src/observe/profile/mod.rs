@@ -161,12 +161,10 @@ impl Profiles {
         let Some(profiler) = cx.machine.profiler() else {
             return;
         };
-        if let Some(running) = &mut self.running {
-            running.drain(cx, profiler);
-        }
         let Some(mut running) = self.running.take() else {
             return;
         };
+        running.drain(cx, profiler);
         profiler.stop();
         if let Some(rule) = running.rule {
             let slow_ticks = cx.tick.overruns() - running.before.slow_ticks;
@@ -193,19 +191,13 @@ impl Profiles {
     /// The profile with that number, or else the newest, preferring a finished one while the current one has no
     /// samples.
     fn find(&self, number: Option<u64>) -> Option<Rc<Profile>> {
-        let running = self.running.iter().map(|running| &running.profile);
-        let mut retained = self.retained.iter().rev();
-        match number {
-            Some(number) => {
-                let mut running = running.filter(|it| it.number == number);
-                let running = running.next().map(|it| Rc::new(it.clone()));
-                running.or_else(|| retained.find(|it| it.number == number).cloned())
+        let is_wanted = |it: &Profile| number.is_none_or(|number| it.number == number);
+        let retained = self.retained.iter().rfind(|it| is_wanted(it));
+        match self.running.as_ref().map(|it| &it.profile) {
+            Some(it) if is_wanted(it) && (it.tree.samples > 0 || retained.is_none()) => {
+                Some(Rc::new(it.clone()))
             }
-            None => {
-                let running = running.map(|it| Rc::new(it.clone())).next();
-                let newest = running.clone().filter(|it| it.tree.samples > 0);
-                newest.or_else(|| retained.next().cloned()).or(running)
-            }
+            _ => retained.cloned(),
         }
     }
 }

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 /// The null index; 0 is free for this because the root is never a child.
 const NONE: u16 = 0;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct CallNode {
     /// The function's start address, encoded as a frame.
     pub function: u32,
@@ -40,15 +40,8 @@ pub struct Hotspot {
 
 impl Default for CallTree {
     fn default() -> Self {
-        let root = CallNode {
-            function: 0,
-            self_samples: 0,
-            caller: NONE,
-            first_callee: NONE,
-            next_sibling: NONE,
-        };
         Self {
-            nodes: alloc::vec![root],
+            nodes: alloc::vec![CallNode::default()],
             samples: 0,
             truncated: 0,
         }
