@@ -85,7 +85,7 @@ fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut R
             .block(index)
             .is_some_and(|block| is_comparable(&block, position, value))
         {
-            retain(index, position, (relation, value), report);
+            retain(index, position, relation, value, report);
         }
     }
 }
@@ -104,11 +104,11 @@ fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report
         if !check_comparable(index, position, value, report) {
             return;
         }
-        retain(index, position, (relation, value), report);
+        retain(index, position, relation, value, report);
     }
 }
 
-fn retain(index: usize, position: usize, (relation, value): (Relation, &str), report: &mut Report) {
+fn retain(index: usize, position: usize, relation: Relation, value: &str, report: &mut Report) {
     report.retain_rows(index, |block, row| {
         let cell = block.value(row, position);
         let unit = Unit::of_key(block.key(row, position));

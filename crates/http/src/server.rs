@@ -204,7 +204,7 @@ impl HttpServer {
                 continue;
             };
             let send_capacity = streams.write_space(stream);
-            connection.begin(now, (stream, send_capacity), (remote.address, port));
+            connection.begin(now, stream, send_capacity, (remote.address, port));
             connection.is_encrypted = !streams.has_tls_mode(stream, &Protection::None);
             self.connections.push(connection);
             self.counters.accepted += 1;

@@ -172,7 +172,8 @@ impl Connection {
     pub(crate) fn begin(
         &mut self,
         now: Instant,
-        (stream, send_capacity): (StreamId, usize),
+        stream: StreamId,
+        send_capacity: usize,
         from: (IpAddr, u16),
     ) {
         self.stream = stream;

@@ -108,14 +108,8 @@ impl Quic {
             streams: [requests, 0],
             ..TransportParameters::DEFAULT
         };
-        self.add(
-            (
-                path,
-                PeerAccount::Client(ClientKey::of(path.remote.address)),
-            ),
-            own,
-            None,
-        )
+        let account = PeerAccount::Client(ClientKey::of(path.remote.address));
+        self.add(path, account, own, None)
     }
 }
 

@@ -103,7 +103,8 @@ impl QuicConnection {
     /// `own` holds our ids and the peer's limit of concurrent requests. Only a client has a `server_name`.
     pub(super) fn new(
         now: Instant,
-        (path, account): (QuicPath, PeerAccount),
+        path: QuicPath,
+        account: PeerAccount,
         mut own: TransportParameters,
         server_name: Option<Box<str>>,
     ) -> Self {

@@ -189,14 +189,15 @@ impl Quic {
             ..TransportParameters::DEFAULT
         };
         let account = PeerAccount::Server(ClientKey::of(path.remote.address), path.remote.port);
-        let serial = self.add((path, account), own, Some(name))?;
+        let serial = self.add(path, account, own, Some(name))?;
         self.track_handshake(serial);
         Some(serial)
     }
 
     fn add(
         &mut self,
-        (path, account): (QuicPath, PeerAccount),
+        path: QuicPath,
+        account: PeerAccount,
         own: TransportParameters,
         name: Option<Box<str>>,
     ) -> Option<u32> {
@@ -215,7 +216,7 @@ impl Quic {
                 break self.last_serial;
             }
         };
-        let connection = QuicConnection::new(self.shared.now, (path, account), own, name);
+        let connection = QuicConnection::new(self.shared.now, path, account, own, name);
         self.by_id.insert(connection.local_id, serial);
         if !connection.is_client {
             self.by_id.insert(connection.first_id(), serial);

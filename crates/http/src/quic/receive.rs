@@ -70,7 +70,7 @@ impl QuicConnection {
                     Ok(false)
                 }
                 (QuicPacketKind::Protected(level), Some(source)) => {
-                    self.on_packet((level, path, source), packet, number_at, shared)
+                    self.on_packet(level, path, source, packet, number_at, shared)
                 }
                 _ => Ok(false),
             };
@@ -108,7 +108,9 @@ impl QuicConnection {
     /// Returns whether the packet was accepted.
     fn on_packet(
         &mut self,
-        (level, path, source): (Level, QuicPath, ConnectionId),
+        level: Level,
+        path: QuicPath,
+        source: ConnectionId,
         packet: &mut [u8],
         number_at: usize,
         shared: &mut QuicShared,
@@ -217,7 +219,7 @@ impl QuicConnection {
                 offset,
                 data,
                 is_last,
-            } => return streams.on_data(id, (offset, data), is_last, shared),
+            } => return streams.on_data(id, offset, data, is_last, shared),
             QuicFrame::ResetStream { id, size } => streams.on_reset(id, size, shared)?,
             QuicFrame::StopSending { id, code } => streams.on_stop(id, code, shared)?,
             QuicFrame::MaxData(limit) => streams.on_max_data(limit),

@@ -360,7 +360,7 @@ pub fn reschedule() {
     let from = CURRENT[core].load(Relaxed);
     let to = CORES[core]
         .queue
-        .with(|queue| choose(queue, core, (from, idle), now));
+        .with(|queue| choose(queue, core, from, idle, now));
     if to == from {
         return;
     }
@@ -379,7 +379,7 @@ pub fn reschedule() {
 
 /// Under the core's lock: wakes due sleepers, chooses the thread to run, and sets the
 /// timer.
-fn choose(queue: &mut RunQueue, core: usize, (from, idle): (usize, usize), now: Instant) -> usize {
+fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Instant) -> usize {
     while let Some((_, slot)) = queue
         .sleepers
         .last()

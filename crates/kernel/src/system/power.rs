@@ -36,7 +36,7 @@ fn reboot(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    switch((PowerAction::Reboot, "rebooting"), call, cx, report)
+    switch(PowerAction::Reboot, "rebooting", call, cx, report)
 }
 
 fn power_off(
@@ -44,11 +44,12 @@ fn power_off(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
-    switch((PowerAction::PowerOff, "powering off"), call, cx, report)
+    switch(PowerAction::PowerOff, "powering off", call, cx, report)
 }
 
 fn switch(
-    (action, message): (PowerAction, &'static str),
+    action: PowerAction,
+    message: &'static str,
     call: &Call<'_>,
     kernel: &KernelContext,
     report: &mut Report,

@@ -61,13 +61,14 @@ impl fmt::Display for ThreatRequest {
 impl ThreatRequest {
     pub fn audit(&self, cx: &mut KernelContext, number: u64) {
         let text = format_args!("threat {number}: {self}");
-        audit(cx, (self.by, Verb::Respond), &self.suspect, text);
+        audit(cx, self.by, Verb::Respond, &self.suspect, text);
     }
 }
 
 fn audit(
     cx: &mut KernelContext,
-    (by, verb): (Subject, Verb),
+    by: Subject,
+    verb: Verb,
     suspect: &Suspect,
     text: fmt::Arguments<'_>,
 ) {
@@ -194,7 +195,7 @@ impl Threats {
             (ThreatResponse::LockDown, Suspect::Node) => Some(ACTION_TTL),
             (ThreatResponse::Shutdown, Suspect::Node) => Some(SHUTDOWN_AFTER),
             _ => {
-                apply_to_workload(cx, request.by, (response, suspect), Some(rate))?;
+                apply_to_workload(cx, request.by, response, suspect, Some(rate))?;
                 None
             }
         };
@@ -228,13 +229,13 @@ impl Threats {
         } = self.actions.remove(index);
         let is_workload = matches!(suspect, Suspect::Container(_) | Suspect::Machine(_));
         let error = match is_workload && response.is_action() {
-            true => apply_to_workload(cx, by, (response, &suspect), None).err(),
+            true => apply_to_workload(cx, by, response, &suspect, None).err(),
             false => None,
         };
         self.accept(&suspect);
         self.on_actions_changed(cx);
         let text = format_args!("threat {number}: {} undone", response.name());
-        audit(cx, (by, Verb::Undo), &suspect, text);
+        audit(cx, by, Verb::Undo, &suspect, text);
         Ok(error)
     }
 
@@ -263,7 +264,7 @@ impl Threats {
                 action.number,
                 action.response.name()
             );
-            audit(cx, (Subject::KERNEL, Verb::Undo), &action.suspect, text);
+            audit(cx, Subject::KERNEL, Verb::Undo, &action.suspect, text);
         }
         self.on_actions_changed(cx);
     }
@@ -300,11 +301,12 @@ impl Threats {
 fn apply_to_workload(
     cx: &mut KernelContext,
     by: Subject,
-    action: (ThreatResponse, &Suspect),
+    response: ThreatResponse,
+    suspect: &Suspect,
     rate: Option<u64>,
 ) -> Result<(), &'static str> {
     let (now, is_on) = (cx.now(), rate.is_some());
-    match action {
+    match (response, suspect) {
         (ThreatResponse::Throttle, Suspect::Container(name)) => {
             cx.get_mut::<Containers>().cap_cpu(name, rate)
         }

@@ -169,13 +169,13 @@ impl Threats {
             SuspectAction::MemoryTrap => (Sign::MemoryTraps, ThreatAttempt::Times(1)),
             SuspectAction::MiningProtocol => (Sign::MiningProtocol, ThreatAttempt::Times(1)),
         };
-        self.count(cx, at, (sign, suspect), attempt);
+        self.count(cx, at, sign, suspect, attempt);
         let node_wide = match sign {
             Sign::Guessing => Sign::Spraying,
             Sign::PortScan => Sign::SpreadScan,
             _ => return,
         };
-        self.count(cx, at, (node_wide, Suspect::Node), attempt);
+        self.count(cx, at, node_wide, Suspect::Node, attempt);
     }
 
     fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
@@ -198,19 +198,19 @@ impl Threats {
         &mut self,
         cx: &mut KernelContext,
         at: Instant,
-        case: (Sign, Suspect),
+        sign: Sign,
+        suspect: Suspect,
         attempt: ThreatAttempt,
     ) {
-        let (sign, suspect) = (case.0, &case.1);
         let DetectionMethod::Tally(mut tolerance) = sign.test() else {
             return;
         };
-        if !sign.is_forgeable() && self.action(ThreatResponse::Monitor, suspect).is_some() {
+        if !sign.is_forgeable() && self.action(ThreatResponse::Monitor, &suspect).is_some() {
             tolerance.limit = tolerance.limit.div_ceil(2);
         }
         let tallies = &mut self.tallies[usize::from(sign.is_forgeable())];
-        if let Some(count) = tallies.add(at, (sign, suspect), attempt, tolerance) {
-            self.on_finding(cx, at, case, count.into());
+        if let Some(count) = tallies.add(at, sign, &suspect, attempt, tolerance) {
+            self.on_finding(cx, at, sign, suspect, count.into());
         }
     }
 
@@ -218,10 +218,10 @@ impl Threats {
         &mut self,
         cx: &mut KernelContext,
         at: Instant,
-        case: (Sign, Suspect),
+        sign: Sign,
+        suspect: Suspect,
         amount: u64,
     ) {
-        let (sign, suspect) = case;
         let mut recent = self
             .events
             .iter()

@@ -56,7 +56,7 @@ impl Round<'_> {
     }
 
     /// A counter's increase per second.
-    fn rate(&mut self, sign: Sign, (suspect, program): (&Suspect, &Digest), total: u64) -> u64 {
+    fn rate(&mut self, sign: Sign, suspect: &Suspect, program: &Digest, total: u64) -> u64 {
         let millis = self.span.as_millis().max(1);
         let before = core::mem::replace(&mut self.next(sign, suspect, program).total, total);
         // A counter that has decreased was reset.
@@ -82,31 +82,37 @@ impl Round<'_> {
     /// Samples a workload. Time in which it is not running does not affect its baselines.
     fn workload(
         &mut self,
-        identity: (&Suspect, &Digest),
+        suspect: &Suspect,
+        program: &Digest,
         is_running: bool,
         totals: &[(Sign, u64)],
     ) {
         for &(sign, total) in totals {
-            let rate = self.rate(sign, identity, total);
+            let rate = self.rate(sign, suspect, program, total);
             if is_running || rate > 0 {
-                self.evaluate(rate, identity.0);
+                self.evaluate(rate, suspect);
             }
         }
     }
 
     fn network(&mut self, network: &Network, handshakes: &mut (u64, u64)) {
-        let node = (&Suspect::Node, &Digest::default());
+        let (node, program) = (&Suspect::Node, &Digest::default());
         let (begun, completed) = network.tcp().handshakes();
         let unfinished = (begun - handshakes.0).saturating_sub(completed - handshakes.1);
         *handshakes = (begun, completed);
-        self.next(Sign::SynFlood, node.0, node.1);
-        self.evaluate(unfinished * 1000 / self.span.as_millis().max(1), node.0);
-        let denied = self.rate(Sign::PacketFlood, node, network.firewall().counts().denied);
-        self.evaluate(denied, node.0);
-        self.next(Sign::Hoarding, node.0, node.1);
+        self.next(Sign::SynFlood, node, program);
+        self.evaluate(unfinished * 1000 / self.span.as_millis().max(1), node);
+        let denied = self.rate(
+            Sign::PacketFlood,
+            node,
+            program,
+            network.firewall().counts().denied,
+        );
+        self.evaluate(denied, node);
+        self.next(Sign::Hoarding, node, program);
         match network.tcp().top_client(HOARDING_FLOOR as usize) {
             Some((client, held)) => self.evaluate(held as u64, &Suspect::Address(client)),
-            None => self.evaluate(0, node.0),
+            None => self.evaluate(0, node),
         }
     }
 }
@@ -128,7 +134,7 @@ impl Threats {
                 (Sign::ClockReads, it.clock_reads),
             ];
             let suspect = Suspect::Container(it.name.clone());
-            round.workload((&suspect, it.program), it.is_running, &totals);
+            round.workload(&suspect, it.program, it.is_running, &totals);
         }
         for it in cx.get::<Guests>().behaviour() {
             let totals = [
@@ -136,7 +142,7 @@ impl Threats {
                 (Sign::DeviceErrors, it.protocol_errors),
             ];
             let suspect = Suspect::Machine(it.name.clone());
-            round.workload((&suspect, it.program), it.is_running, &totals);
+            round.workload(&suspect, it.program, it.is_running, &totals);
         }
         let Round {
             done, mut found, ..
@@ -149,8 +155,8 @@ impl Threats {
         for (sign, suspect, amount) in found {
             let times = ThreatAttempt::Times(amount.try_into().unwrap_or(u16::MAX));
             match sign.test() {
-                DetectionMethod::Tally(_) => self.count(cx, now, (sign, suspect), times),
-                DetectionMethod::Baseline(_) => self.on_finding(cx, now, (sign, suspect), amount),
+                DetectionMethod::Tally(_) => self.count(cx, now, sign, suspect, times),
+                DetectionMethod::Baseline(_) => self.on_finding(cx, now, sign, suspect, amount),
             }
         }
     }

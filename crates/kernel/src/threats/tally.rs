@@ -67,7 +67,8 @@ impl Tallies {
     pub fn add(
         &mut self,
         now: Instant,
-        (sign, suspect): (Sign, &Suspect),
+        sign: Sign,
+        suspect: &Suspect,
         attempt: ThreatAttempt,
         tolerance: Tolerance,
     ) -> Option<u32> {
@@ -126,7 +127,8 @@ mod tests {
         let now = Instant::ZERO + Duration::from_secs(second);
         tallies.add(
             now,
-            (Sign::PortScan, &suspect),
+            Sign::PortScan,
+            &suspect,
             ThreatAttempt::Distinct(port),
             tolerance,
         )

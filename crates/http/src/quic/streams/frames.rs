@@ -53,7 +53,8 @@ impl StreamTable {
     pub(crate) fn on_data(
         &mut self,
         id: u64,
-        (offset, data): (u64, &[u8]),
+        offset: u64,
+        data: &[u8],
         is_last: bool,
         shared: &mut QuicShared,
     ) -> Result<bool, QuicError> {

@@ -110,7 +110,7 @@ pub async fn run(
         }
         ResetNetwork | ResetDisplay | RestartSubsystem => {
             match cx.with(|kernel, _| kernel.find_service(target)) {
-                Some(service) => restart_service(cx, service).await,
+                Some((index, port)) => restart_service(cx, index, port).await,
                 None => reset(cx, strategy, target).await,
             }
         }
@@ -258,7 +258,7 @@ fn is_listening(cx: &KernelContext, port: u16) -> bool {
 }
 
 /// Restarts a service, even if it does not close its connections in time.
-async fn restart_service(cx: &mut TaskContext, (index, port): (usize, u16)) -> Result<(), Failure> {
+async fn restart_service(cx: &mut TaskContext, index: usize, port: u16) -> Result<(), Failure> {
     cx.with(|kernel, _| kernel.retire(index));
     cx.until(|kernel| kernel.is_idle(index)).await;
     cx.with(|kernel, _| kernel.restart(index));
