@@ -15,14 +15,6 @@ pub struct History {
 }
 
 impl History {
-    pub(crate) const fn new() -> Self {
-        Self {
-            text: Text::new(),
-            lengths: Vec::new(),
-            evicted: 0,
-        }
-    }
-
     /// Adds a line unless it is empty, begins with whitespace, or repeats the newest. Secret settings are redacted,
     /// because others may read the history later.
     pub(crate) fn add(&mut self, line: &str) {
@@ -103,7 +95,7 @@ mod tests {
 
     #[test]
     fn a_secret_that_was_typed_is_not_remembered() {
-        let mut history = History::new();
+        let mut history = History::default();
         history.add("echo token=correct-horse tpm-owner=battery-staple");
         let stored = history.get(0).unwrap();
         assert_eq!(stored, "echo token=(hidden) tpm-owner=(hidden)");
@@ -117,7 +109,7 @@ mod tests {
 
     #[test]
     fn repeated_and_space_prefixed_lines_are_skipped() {
-        let mut history = History::new();
+        let mut history = History::default();
         for line in ["a", "a", "", " secret", "b", "a"] {
             history.add(line);
         }
@@ -131,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_oldest_lines_are_evicted() {
-        let mut history = History::new();
+        let mut history = History::default();
         for number in 0..HISTORY_MAX + 2 {
             history.add(&std::format!("line {number}"));
         }

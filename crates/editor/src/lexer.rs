@@ -55,13 +55,6 @@ pub struct TokenBuffer {
 }
 
 impl TokenBuffer {
-    pub const fn new() -> Self {
-        Self {
-            text: Text::new(),
-            tokens: Vec::new(),
-        }
-    }
-
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -175,7 +168,7 @@ mod tests {
     use std::vec::Vec as StdVec;
 
     fn words(line: &str) -> (StdVec<String>, LexerState) {
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let ending = scratch.tokenize(line).unwrap();
         let words = scratch.tokens().iter().map(|token| match token {
             Token::Word { text, .. } => scratch.text()[text.clone()].into(),
@@ -222,7 +215,7 @@ mod tests {
     fn line_length_token_count_and_control_characters_are_checked() {
         let line = "a".repeat(LINE_MAX);
         assert_eq!(words(&line).0, [line]);
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let letters = "a ".repeat(LINE_MAX / 2);
         assert_eq!(scratch.tokenize(&letters), Err(ParseError::TooManyTokens));
         let long = "a".repeat(LINE_MAX + 1);

@@ -32,7 +32,7 @@ pub struct ParsedCommand<'l> {
 }
 
 /// The commands of one line, in their order; none in an empty line or a comment (`# ...`).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ParsedLine<'a> {
     words: Vec<&'a str, LINE_TOKENS_MAX>,
     filters: Vec<Filter<'a>, LINE_FILTERS_MAX>,
@@ -68,11 +68,7 @@ impl<'a> ParsedLine<'a> {
                 });
             }
         }
-        let mut line = Self {
-            words: Vec::new(),
-            filters: Vec::new(),
-            commands: Vec::new(),
-        };
+        let mut line = Self::default();
         let source = Source {
             typed: text,
             words: scratch.text(),
@@ -251,14 +247,14 @@ mod tests {
     use std::string::{String, ToString};
 
     fn check(line: &str, inspect: impl FnOnce(&[ParsedCommand<'_>])) {
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let line = ParsedLine::parse(line, &mut scratch).unwrap();
         let commands: std::vec::Vec<_> = line.commands().collect();
         inspect(&commands);
     }
 
     fn error(line: &str) -> String {
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         ParsedLine::parse(line, &mut scratch)
             .unwrap_err()
             .to_string()

@@ -285,7 +285,7 @@ mod tests {
     /// The names left after applying the filters of the report's command.
     fn names(report: &mut Report) -> Vec<String> {
         let command = report.command().to_string();
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let line = ParsedLine::parse(&command, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, report);
         let table = report.block(0).unwrap();
@@ -299,7 +299,7 @@ mod tests {
     /// The names that are left in the table, or the error.
     fn run(filters: &str) -> Result<Vec<String>, String> {
         let mut report = sample();
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let text = std::format!("x {filters}");
         let line = ParsedLine::parse(&text, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, &mut report);

@@ -55,30 +55,23 @@ pub struct KeysView {
     pub ignored_controls: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 enum State {
+    #[default]
     Ground,
     /// The first bytes of a character.
-    Character {
-        bytes: [u8; 4],
-        length: usize,
-    },
+    Character { bytes: [u8; 4], length: usize },
     /// ESC, or ESC ESC, which some terminals send before a sequence for Alt.
-    Escape {
-        is_alt: bool,
-    },
+    Escape { is_alt: bool },
     /// ESC `[` or ESC `O` and what follows up to a final byte (ECMA-48, 5.4).
     Sequence(Sequence),
     /// ESC `[[`: one more letter, a function key of the Linux console.
     LinuxFunction,
     /// A control string (OSC, DCS, ...) up to BEL or ESC `\`.
-    ControlString {
-        length: usize,
-        is_ending: bool,
-    },
+    ControlString { length: usize, is_ending: bool },
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sequence {
     is_alt: bool,
     is_ss3: bool,
@@ -96,7 +89,7 @@ enum Disposition {
     Reprocess,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeyDecoder {
     state: State,
     deadline: Option<Instant>,
@@ -105,27 +98,7 @@ pub struct KeyDecoder {
     view: KeysView,
 }
 
-impl Default for KeyDecoder {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl KeyDecoder {
-    pub const fn new() -> Self {
-        Self {
-            state: State::Ground,
-            deadline: None,
-            was_carriage_return: false,
-            view: KeysView {
-                bad_utf8: 0,
-                unknown_sequences: 0,
-                overlong_sequences: 0,
-                ignored_controls: 0,
-            },
-        }
-    }
-
     /// Returns two keys only if `byte` interrupts a UTF-8 sequence and is itself a key.
     pub fn step(&mut self, now: Instant, byte: u8) -> Vec<Key, 2> {
         let mut keys = Vec::new();
@@ -254,10 +227,7 @@ impl KeyDecoder {
                 self.state = State::Sequence(Sequence {
                     is_alt,
                     is_ss3: byte == b'O',
-                    is_unsupported: false,
-                    numbers: [0; 2],
-                    numbers_seen: 0,
-                    length: 0,
+                    ..Sequence::default()
                 });
                 (None, Disposition::Consumed)
             }
@@ -281,22 +251,17 @@ impl KeyDecoder {
         let is_first = sequence.length == 0;
         sequence.length = sequence.length.saturating_add(1);
         match byte {
-            b'[' if is_first && !sequence.is_ss3 => self.state = State::LinuxFunction,
-            b'0'..=b'9' => {
-                sequence.add_digit(byte - b'0');
-                self.state = State::Sequence(sequence);
+            b'[' if is_first && !sequence.is_ss3 => {
+                self.state = State::LinuxFunction;
+                return (None, Disposition::Consumed);
             }
-            b';' => {
-                sequence.numbers_seen = (sequence.numbers_seen + 1).max(2);
-                self.state = State::Sequence(sequence);
-            }
-            b' '..=b'?' => {
-                sequence.is_unsupported = true;
-                self.state = State::Sequence(sequence);
-            }
+            b'0'..=b'9' => sequence.add_digit(byte - b'0'),
+            b';' => sequence.numbers_seen = (sequence.numbers_seen + 1).max(2),
+            b' '..=b'?' => sequence.is_unsupported = true,
             b'@'..=b'~' => return (self.end_sequence(&sequence, byte), Disposition::Consumed),
             _ => return (None, self.abandon(byte)),
         }
+        self.state = State::Sequence(sequence);
         (None, Disposition::Consumed)
     }
 

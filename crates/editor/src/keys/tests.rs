@@ -5,7 +5,7 @@ use super::*;
 const LATER: Instant = Instant::from_nanos(1_000_000_000);
 
 fn decode(bytes: &[u8]) -> (std::vec::Vec<Key>, KeyDecoder) {
-    let mut decoder = KeyDecoder::new();
+    let mut decoder = KeyDecoder::default();
     let mut keys = std::vec::Vec::new();
     for byte in bytes {
         keys.extend_from_slice(&decoder.step(Instant::ZERO, *byte));

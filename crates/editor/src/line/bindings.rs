@@ -16,7 +16,7 @@ impl LineEditor {
         complete: &dyn Complete,
         writer: &mut TerminalWriter<'_>,
     ) -> Option<EditorEvent> {
-        if self.has_ended {
+        if !self.is_editing {
             self.begin_line();
         }
         let had_rung = core::mem::take(&mut self.has_rung);
@@ -247,6 +247,6 @@ impl LineEditor {
     fn leave_row(&mut self, writer: &mut TerminalWriter<'_>) {
         writer.new_row();
         self.display.on_new_row();
-        self.has_ended = true;
+        self.is_editing = false;
     }
 }

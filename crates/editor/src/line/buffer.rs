@@ -39,15 +39,6 @@ pub(crate) enum EditUnit {
 }
 
 impl LineBuffer {
-    pub(crate) const fn new() -> Self {
-        Self {
-            text: Text::new(),
-            cursor: 0,
-            cut: Text::new(),
-            is_cutting: false,
-        }
-    }
-
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
@@ -245,7 +236,7 @@ mod tests {
     use super::*;
 
     fn buffer(before: &str, after: &str) -> LineBuffer {
-        let mut buffer = LineBuffer::new();
+        let mut buffer = LineBuffer::default();
         buffer.set(&[before, after].concat());
         buffer.set_cursor(before.len());
         buffer

@@ -17,6 +17,7 @@ pub(crate) const LIST_BYTES_MAX: usize = CANDIDATES_BYTES
     + "... and 18446744073709551615 more\r\n".len();
 
 /// Collects the offered words that begin with the typed prefix.
+#[derive(Default)]
 pub struct Candidates<'p> {
     prefix: &'p str,
     common: Text<LINE_MAX>,
@@ -27,14 +28,10 @@ pub struct Candidates<'p> {
 }
 
 impl<'p> Candidates<'p> {
-    pub(crate) const fn new(prefix: &'p str) -> Self {
+    pub(crate) fn new(prefix: &'p str) -> Self {
         Self {
             prefix,
-            common: Text::new(),
-            text: Text::new(),
-            ends: Vec::new(),
-            unlisted: 0,
-            is_waiting: false,
+            ..Self::default()
         }
     }
 

@@ -43,7 +43,7 @@ struct CompletionTarget<'s> {
 
 /// Completes the word before the cursor as far as it is unambiguous.
 pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
-    let mut scratch = TokenBuffer::new();
+    let mut scratch = TokenBuffer::default();
     let Some(target) = find_target(buffer.before_cursor(), &mut scratch) else {
         return Completion::Nothing;
     };
@@ -79,7 +79,7 @@ pub(crate) fn with_candidates(
     complete: &dyn Complete,
     visit: impl FnOnce(&Candidates<'_>),
 ) {
-    let mut scratch = TokenBuffer::new();
+    let mut scratch = TokenBuffer::default();
     if let Some(target) = find_target(before, &mut scratch) {
         let mut candidates = Candidates::new(target.prefix);
         target.collect_candidates(complete, &mut candidates);
@@ -224,7 +224,7 @@ mod tests {
             ("mem pools|limit ", Nothing, "mem pools|limit "),
         ];
         for (line, completion, expected) in cases {
-            let mut buffer = LineBuffer::new();
+            let mut buffer = LineBuffer::default();
             buffer.set(line);
             assert_eq!(extend(&mut buffer, &TestCompleter), completion, "{line}");
             assert_eq!(buffer.before_cursor(), expected, "{line}");
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn text_after_the_cursor_is_unchanged() {
-        let mut buffer = LineBuffer::new();
+        let mut buffer = LineBuffer::default();
         buffer.set("he mem");
         buffer.set_cursor(2);
         assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Extended);
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_completed_word_that_does_not_fit_is_left_as_it_was() {
-        let mut buffer = LineBuffer::new();
+        let mut buffer = LineBuffer::default();
         let line = std::format!("{};h", "x".repeat(LINE_MAX - 3));
         buffer.set(&line);
         assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Nothing);

@@ -35,31 +35,25 @@ pub(crate) struct LineDisplay {
     window_start: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Row {
     text: Text<ROW_BYTES_MAX>,
     cells: usize,
     cursor: usize,
 }
 
-impl Row {
-    const EMPTY: Self = Self {
-        text: Text::new(),
-        cells: 0,
-        cursor: 0,
-    };
-}
-
-impl LineDisplay {
-    pub(crate) const fn new() -> Self {
+impl Default for LineDisplay {
+    fn default() -> Self {
         Self {
             columns: COLUMNS_ASSUMED,
-            shown: Row::EMPTY,
+            shown: Row::default(),
             is_dirty: false,
             window_start: 0,
         }
     }
+}
 
+impl LineDisplay {
     pub(crate) fn set_columns(&mut self, columns: Option<u16>) {
         self.columns = columns.unwrap_or(COLUMNS_ASSUMED).max(COLUMNS_MIN);
     }
@@ -70,7 +64,7 @@ impl LineDisplay {
 
     /// The cursor is on a new empty row.
     pub(crate) fn on_new_row(&mut self) {
-        self.shown = Row::EMPTY;
+        self.shown = Row::default();
         self.is_dirty = false;
         self.window_start = 0;
     }
@@ -85,7 +79,7 @@ impl LineDisplay {
         if self.is_dirty || !self.shown.text.is_empty() {
             writer.text("\r");
             writer.erase_rest_of_row();
-            self.shown = Row::EMPTY;
+            self.shown = Row::default();
             self.is_dirty = false;
         }
     }

@@ -106,7 +106,7 @@ struct Paste {
     deadline: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LineEditor {
     decoder: KeyDecoder,
     prompt: Text<PROMPT_MAX>,
@@ -120,8 +120,8 @@ pub struct LineEditor {
     paste: Option<Paste>,
     pasted: PasteQueue,
     size: SizeDetector,
-    /// The line has ended and the next one was not started.
-    has_ended: bool,
+    /// A line was started and has not ended.
+    is_editing: bool,
     /// Characters were dropped from this line, and no later key shows that the user noticed.
     is_overlong: bool,
     /// The last key was a Tab that found several candidates.
@@ -138,43 +138,7 @@ impl Complete for NoCompletion {
     fn candidates(&self, _: &[&str], _: &str, _: &mut Candidates<'_>) {}
 }
 
-impl Default for LineEditor {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl LineEditor {
-    pub(crate) const fn new() -> Self {
-        Self {
-            decoder: KeyDecoder::new(),
-            prompt: Text::new(),
-            buffer: LineBuffer::new(),
-            display: LineDisplay::new(),
-            history: History::new(),
-            unsaved: Text::new(),
-            recall: None,
-            search: None,
-            paste: None,
-            pasted: PasteQueue::new(),
-            size: SizeDetector::new(),
-            has_ended: true,
-            is_overlong: false,
-            is_list_next: false,
-            has_rung: false,
-            view: EditorView {
-                keys: KeyDecoder::new().view(),
-                lines: 0,
-                refused_characters: 0,
-                refused_lines: 0,
-                ignored_keys: 0,
-                lost_output_bytes: 0,
-                history_lines: 0,
-                history_evicted: 0,
-            },
-        }
-    }
-
     /// The terminal size, if known.
     pub const fn size(&self) -> Option<TerminalSize> {
         self.size.size()
@@ -280,13 +244,13 @@ impl LineEditor {
     fn on_size(&mut self, size: TerminalSize, writer: &mut TerminalWriter<'_>) {
         if self.size.on_response(size) {
             self.display.set_columns(Some(size.columns));
-            if !self.has_ended {
+            if self.is_editing {
                 // Terminals reflow their contents when the width changes.
                 self.display.invalidate();
                 self.show(writer);
             }
         }
-        if !self.has_ended {
+        if self.is_editing {
             self.size.enable_bracketed_paste(writer);
         }
     }
@@ -306,20 +270,14 @@ impl LineEditor {
             let event = self.on_key(key, &NoCompletion, &mut writer);
             invariant!(event.is_none(), "a silence ended a line");
         }
-        if self
-            .paste
-            .as_ref()
-            .is_some_and(|paste| now >= paste.deadline)
-        {
-            self.paste = None;
-        }
+        self.paste.take_if(|paste| now >= paste.deadline);
         self.record_lost_output(&writer);
     }
 
     /// Erases the prompt and line to make way for other output.
     pub fn hide(&mut self, out: &mut Output) {
         let mut writer = TerminalWriter::new(out);
-        if !self.has_ended {
+        if self.is_editing {
             self.display.hide(&mut writer);
         }
         self.record_lost_output(&writer);
@@ -328,7 +286,7 @@ impl LineEditor {
     /// Draws the prompt and line again after `hide` and any other output.
     pub fn redraw(&mut self, out: &mut Output) {
         let mut writer = TerminalWriter::new(out);
-        if !self.has_ended {
+        if self.is_editing {
             self.display.invalidate();
             self.show(&mut writer);
         }
@@ -362,7 +320,7 @@ impl LineEditor {
         self.buffer.set("");
         self.recall = None;
         self.search = None;
-        self.has_ended = false;
+        self.is_editing = true;
         self.is_overlong = false;
     }
 

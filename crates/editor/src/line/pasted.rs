@@ -8,7 +8,7 @@
 use alloc::string::String;
 use rayos_base::limits::PASTE_BYTES_MAX;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PasteQueue {
     /// Each line ends in a line feed.
     text: String,
@@ -22,16 +22,6 @@ pub(crate) struct PasteQueue {
 }
 
 impl PasteQueue {
-    pub(crate) const fn new() -> Self {
-        Self {
-            text: String::new(),
-            count: 0,
-            at: 0,
-            is_running: false,
-            is_overlong: false,
-        }
-    }
-
     /// Number of lines waiting for Enter.
     pub(crate) const fn held(&self) -> usize {
         if self.is_running { 0 } else { self.count }
@@ -80,6 +70,6 @@ impl PasteQueue {
     }
 
     pub(crate) fn clear(&mut self) {
-        *self = Self::new();
+        *self = Self::default();
     }
 }

@@ -5,7 +5,7 @@ use crate::keys::Key;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{PROMPT_MAX, SEARCH_MAX};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HistorySearch {
     query: Text<SEARCH_MAX>,
     /// The age of the line that was found.
@@ -28,11 +28,7 @@ impl LineEditor {
     pub(super) fn begin_search(&mut self) {
         self.unsaved.set_truncated(self.buffer.text());
         self.recall = None;
-        self.search = Some(HistorySearch {
-            query: Text::new(),
-            age: 0,
-            is_failing: false,
-        });
+        self.search = Some(HistorySearch::default());
     }
 
     /// Returns whether the key ended the search and should also be handled normally.

@@ -20,13 +20,13 @@ pub(crate) const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len()
 const ROWS: RangeInclusive<u16> = 2..=1000;
 const COLUMNS: RangeInclusive<u16> = 10..=1000;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TerminalSize {
     pub columns: u16,
     pub rows: u16,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SizeDetector {
     size: Option<TerminalSize>,
     /// The console supplied the size, so there is no terminal to query.
@@ -37,15 +37,6 @@ pub(crate) struct SizeDetector {
 }
 
 impl SizeDetector {
-    pub(crate) const fn new() -> Self {
-        Self {
-            size: None,
-            is_explicit: false,
-            has_terminal: false,
-            unanswered: 0,
-        }
-    }
-
     pub(crate) const fn size(&self) -> Option<TerminalSize> {
         self.size
     }

@@ -81,7 +81,7 @@ impl ReportRenderer {
             mode,
             part: ReportPart::Start,
             emitted: 0,
-            layout: ColumnLayout::new(),
+            layout: ColumnLayout::default(),
         }
     }
 

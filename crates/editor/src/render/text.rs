@@ -25,6 +25,7 @@ struct Column {
 }
 
 /// Column widths of the block being rendered.
+#[derive(Default)]
 pub(crate) struct ColumnLayout {
     columns: Vec<Column, REPORT_COLUMNS_MAX>,
     /// Width of the names, if the table is too wide and is shown as records.
@@ -34,14 +35,6 @@ pub(crate) struct ColumnLayout {
 }
 
 impl ColumnLayout {
-    pub(crate) const fn new() -> Self {
-        Self {
-            columns: Vec::new(),
-            record_name_width: None,
-            line_width: None,
-        }
-    }
-
     /// Measures the block that `part` opens; does nothing inside a block.
     pub(crate) fn prepare(
         &mut self,

@@ -15,6 +15,7 @@ use display::{cell_at, offset_at};
 use rayos_base::fixed::Text;
 use rayos_base::limits::TEXT_FILE_BYTES_MAX;
 
+#[derive(Default)]
 pub struct TextEditor {
     path: Box<str>,
     text: String,
@@ -56,17 +57,9 @@ impl TextEditor {
                 true => text.replace("\r\n", "\n"),
                 false => text.to_string(),
             },
-            cursor: 0,
-            column: None,
-            cut: String::new(),
             has_carriage_returns,
-            is_changed: false,
-            is_warned: false,
-            message: Text::new(),
             size,
-            top: 0,
-            left: 0,
-            shown: Vec::new(),
+            ..Self::default()
         }
     }
 

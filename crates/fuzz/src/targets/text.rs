@@ -33,7 +33,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("shell", |it| {
         accepted(
-            ParsedLine::parse(text(it)?, &mut TokenBuffer::new())
+            ParsedLine::parse(text(it)?, &mut TokenBuffer::default())
                 .ok()?
                 .commands()
                 .last(),
@@ -55,7 +55,7 @@ fn cloud_init(input: &[u8]) -> Option<()> {
 }
 
 fn keys(input: &[u8]) -> Option<()> {
-    let mut decoder = KeyDecoder::new();
+    let mut decoder = KeyDecoder::default();
     let counts = input
         .iter()
         .map(|it| decoder.step(Instant::ZERO, *it).len());

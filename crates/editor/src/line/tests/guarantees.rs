@@ -48,7 +48,7 @@ fn lost_output_is_counted_and_redrawn_on_the_next_key() {
 
 #[test]
 fn a_key_without_a_start_begins_a_line_of_its_own() {
-    let mut editor = LineEditor::new();
+    let mut editor = LineEditor::default();
     let mut out = std::boxed::Box::default();
     let complete = super::rig::TestCompleter;
     let now = rayos_base::time::Instant::ZERO;

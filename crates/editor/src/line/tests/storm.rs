@@ -254,7 +254,7 @@ fn quoted(words: &[&str]) -> String {
 #[test]
 fn the_parser_survives_any_input_and_parsed_words_round_trip() {
     let mut prng = Prng::new(7);
-    let mut scratch = [Box::new(TokenBuffer::new()), Box::new(TokenBuffer::new())];
+    let mut scratch = [Box::<TokenBuffer>::default(), Box::<TokenBuffer>::default()];
     let [first, second] = &mut scratch;
     let (mut typed, mut understood) = (0, 0);
     while typed < STORM_BYTES {
