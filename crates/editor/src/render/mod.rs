@@ -101,7 +101,8 @@ impl ReportRenderer {
                 RenderMode::Text { .. } if self.part.is_json_only(report) => Ok(()),
                 RenderMode::Text { columns } => {
                     self.layout.prepare(report, self.part, columns);
-                    text::write_part(report, self.part, &self.layout, &mut window)
+                    let (layout, out) = (&self.layout, &mut window);
+                    text::TextWriter { layout, out }.write_part(report, self.part)
                 }
             };
             filled += window.filled();

@@ -109,27 +109,14 @@ fn measure_column(block: &BlockView<'_>, column: usize) -> Column {
 }
 
 /// A cell as displayed; field keys are formatted like headings.
-enum DisplayCell<'a> {
-    Key(Heading<'a>),
-    Value(HumanValue<'a>),
-}
-
-impl fmt::Display for DisplayCell<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key(key) => key.fmt(f),
-            Self::Value(value) => value.fmt(f),
+fn display_cell(block: &BlockView<'_>, row: usize, column: usize) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        if block.kind() == BlockKind::Fields && column == 0 {
+            return fmt::Display::fmt(&Heading(block.key(row, 1)), f);
         }
-    }
-}
-
-fn display_cell<'a>(block: &BlockView<'a>, row: usize, column: usize) -> DisplayCell<'a> {
-    if block.kind() == BlockKind::Fields && column == 0 {
-        return DisplayCell::Key(Heading(block.key(row, 1)));
-    }
-    DisplayCell::Value(HumanValue {
-        unit: Unit::of_key(block.key(row, column)),
-        value: block.value(row, column),
+        let unit = Unit::of_key(block.key(row, column));
+        let value = block.value(row, column);
+        fmt::Display::fmt(&HumanValue { unit, value }, f)
     })
 }
 
@@ -140,27 +127,163 @@ fn width_of(item: &impl fmt::Display) -> usize {
     width.0
 }
 
-pub(crate) fn write_part(
-    report: &Report,
-    part: ReportPart,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    match part {
-        ReportPart::Start => write_error(report, layout, out),
-        ReportPart::Open(index) => write_open(report, index, layout, out),
-        ReportPart::Row(index, row) => match report.block(index) {
-            Some(block) => write_row(&block, row, layout, out),
-            None => Ok(()),
-        },
-        ReportPart::Close(index) => match report.block(index) {
-            Some(block) if needs_placeholder(&block) => out.write_str("none\n"),
-            _ => Ok(()),
-        },
-        ReportPart::End if report.is_truncated() => {
-            out.write_str("(cut: the answer did not fit its memory; narrow what is asked for)\n")
+pub(crate) struct TextWriter<'a> {
+    pub layout: &'a ColumnLayout,
+    pub out: &'a mut dyn Write,
+}
+
+impl TextWriter<'_> {
+    pub(crate) fn write_part(&mut self, report: &Report, part: ReportPart) -> fmt::Result {
+        match part {
+            ReportPart::Start => self.write_error(report),
+            ReportPart::Open(index) => self.write_open(report, index),
+            ReportPart::Row(index, row) => match report.block(index) {
+                Some(block) => self.write_row(&block, row),
+                None => Ok(()),
+            },
+            ReportPart::Close(index) => match report.block(index) {
+                Some(block) if needs_placeholder(&block) => self.out.write_str("none\n"),
+                _ => Ok(()),
+            },
+            ReportPart::End if report.is_truncated() => self
+                .out
+                .write_str("(cut: the answer did not fit its memory; narrow what is asked for)\n"),
+            ReportPart::End | ReportPart::Done => Ok(()),
         }
-        ReportPart::End | ReportPart::Done => Ok(()),
+    }
+
+    fn write_error(&mut self, report: &Report) -> fmt::Result {
+        let Some(error) = report.error() else {
+            return Ok(());
+        };
+        let label = "error: ";
+        self.out.write_str(label)?;
+        write_wrapped(error, label.len(), self.layout.line_width, self.out)?;
+        self.out.write_char('\n')
+    }
+
+    fn write_open(&mut self, report: &Report, index: usize) -> fmt::Result {
+        let Some(block) = report.block(index) else {
+            return Ok(());
+        };
+        if index > 0 {
+            self.out.write_char('\n')?;
+        }
+        if report.block_count() > 1 && !block.title().is_empty() {
+            writeln!(self.out, "{}:", block.title())?;
+        }
+        let has_headings =
+            block.kind() == BlockKind::Table && self.layout.record_name_width.is_none();
+        if !has_headings || block.row_count() == 0 {
+            return Ok(());
+        }
+        for (column, measured) in self.layout.columns.iter().enumerate() {
+            let heading = Heading(block.key(0, column));
+            self.write_cell(&heading, column, *measured)?;
+        }
+        self.out.write_char('\n')
+    }
+
+    fn write_row(&mut self, block: &BlockView<'_>, row: usize) -> fmt::Result {
+        match block.kind() {
+            BlockKind::Table => match self.layout.record_name_width {
+                Some(width) => return self.write_record(block, row, width),
+                None => self.write_table_row(block, row)?,
+            },
+            BlockKind::Fields => self.write_field(block, row)?,
+            _ => match block.value(row, 0) {
+                Value::Text(line) => write_wrapped(line, 0, self.layout.line_width, self.out)?,
+                value => {
+                    let unit = Unit::Plain;
+                    write!(self.out, "{}", HumanValue { unit, value })?;
+                }
+            },
+        }
+        self.out.write_char('\n')
+    }
+
+    fn write_table_row(&mut self, block: &BlockView<'_>, row: usize) -> fmt::Result {
+        let mut used = 0;
+        for (column, measured) in self.layout.columns.iter().enumerate() {
+            if column + 1 == self.layout.columns.len()
+                && let Value::Text(text) = block.value(row, column)
+            {
+                let gap = if column > 0 { GAP } else { 0 };
+                write_blanks(gap, self.out)?;
+                return write_wrapped(text, used + gap, self.layout.line_width, self.out);
+            }
+            self.write_cell(&display_cell(block, row, column), column, *measured)?;
+            used += measured.width + if column > 0 { GAP } else { 0 };
+        }
+        Ok(())
+    }
+
+    /// Writes a row as a block of lines: `name: value`.
+    fn write_record(
+        &mut self,
+        block: &BlockView<'_>,
+        row: usize,
+        name_width: usize,
+    ) -> fmt::Result {
+        if row > 0 {
+            self.out.write_char('\n')?;
+        }
+        for column in 0..block.columns().len() {
+            let name = Heading(block.key(row, column));
+            write!(self.out, "{name}:")?;
+            write_blanks(name_width + 1 - width_of(&name), self.out)?;
+            self.write_value(block, row, column, name_width + GAP)?;
+            self.out.write_char('\n')?;
+        }
+        Ok(())
+    }
+
+    fn write_field(&mut self, block: &BlockView<'_>, row: usize) -> fmt::Result {
+        let key_width = self.layout.columns.first().map_or(0, |column| column.width);
+        let key = display_cell(block, row, 0);
+        write!(self.out, "{key}")?;
+        write_blanks(key_width + GAP - width_of(&key).min(key_width), self.out)?;
+        self.write_value(block, row, 1, key_width + GAP)
+    }
+
+    /// Writes a value after its name, aligning continuation lines with the first.
+    fn write_value(
+        &mut self,
+        block: &BlockView<'_>,
+        row: usize,
+        column: usize,
+        indent: usize,
+    ) -> fmt::Result {
+        match block.value(row, column) {
+            Value::Text(text) => {
+                let line_width = self
+                    .layout
+                    .line_width
+                    .filter(|width| indent + WRAP_WIDTH_MIN <= *width);
+                write_wrapped(text, indent, line_width, self.out)
+            }
+            _ => write!(self.out, "{}", display_cell(block, row, column)),
+        }
+    }
+
+    /// Writes one cell of a table with the gap before it; the last is not padded.
+    fn write_cell(
+        &mut self,
+        cell: &impl fmt::Display,
+        column: usize,
+        measured: Column,
+    ) -> fmt::Result {
+        if column > 0 {
+            write_blanks(GAP, self.out)?;
+        }
+        let padding = measured.width.saturating_sub(width_of(cell));
+        if measured.is_number {
+            write_blanks(padding, self.out)?;
+            return write!(self.out, "{cell}");
+        }
+        write!(self.out, "{cell}")?;
+        let is_last = column + 1 == self.layout.columns.len();
+        write_blanks(if is_last { 0 } else { padding }, self.out)
     }
 }
 
@@ -168,179 +291,13 @@ fn needs_placeholder(block: &BlockView<'_>) -> bool {
     block.row_count() == 0 && block.kind() != BlockKind::Text
 }
 
-fn write_error(report: &Report, layout: &ColumnLayout, out: &mut dyn Write) -> fmt::Result {
-    let Some(error) = report.error() else {
-        return Ok(());
-    };
-    let label = "error: ";
-    out.write_str(label)?;
-    write_wrapped(error, label.len(), label.len(), layout.line_width, out)?;
-    out.write_char('\n')
-}
-
-fn write_open(
-    report: &Report,
-    index: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    let Some(block) = report.block(index) else {
-        return Ok(());
-    };
-    if index > 0 {
-        out.write_char('\n')?;
-    }
-    if report.block_count() > 1 && !block.title().is_empty() {
-        writeln!(out, "{}:", block.title())?;
-    }
-    let has_headings = block.kind() == BlockKind::Table && layout.record_name_width.is_none();
-    if !has_headings || block.row_count() == 0 {
-        return Ok(());
-    }
-    for (column, measured) in layout.columns.iter().enumerate() {
-        let heading = Heading(block.key(0, column));
-        write_cell(&heading, column, *measured, layout, out)?;
-    }
-    out.write_char('\n')
-}
-
-fn write_row(
-    block: &BlockView<'_>,
-    row: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    match block.kind() {
-        BlockKind::Table => match layout.record_name_width {
-            Some(width) => return write_record(block, row, width, layout, out),
-            None => write_table_row(block, row, layout, out)?,
-        },
-        BlockKind::Fields => write_field(block, row, layout, out)?,
-        _ => match block.value(row, 0) {
-            Value::Text(line) => write_wrapped(line, 0, 0, layout.line_width, out)?,
-            value => write!(
-                out,
-                "{}",
-                HumanValue {
-                    unit: Unit::Plain,
-                    value
-                }
-            )?,
-        },
-    }
-    out.write_char('\n')
-}
-
-fn write_table_row(
-    block: &BlockView<'_>,
-    row: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    let mut used = 0;
-    for (column, measured) in layout.columns.iter().enumerate() {
-        if column + 1 == layout.columns.len()
-            && let Value::Text(text) = block.value(row, column)
-        {
-            let gap = if column > 0 { GAP } else { 0 };
-            write_blanks(gap, out)?;
-            return write_wrapped(text, used + gap, used + gap, layout.line_width, out);
-        }
-        write_cell(
-            &display_cell(block, row, column),
-            column,
-            *measured,
-            layout,
-            out,
-        )?;
-        used += measured.width + if column > 0 { GAP } else { 0 };
-    }
-    Ok(())
-}
-
-/// Writes a row as a block of lines: `name: value`.
-fn write_record(
-    block: &BlockView<'_>,
-    row: usize,
-    name_width: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    if row > 0 {
-        out.write_char('\n')?;
-    }
-    for column in 0..block.columns().len() {
-        let name = Heading(block.key(row, column));
-        write!(out, "{name}:")?;
-        write_blanks(name_width + 1 - width_of(&name), out)?;
-        write_value(block, row, column, name_width + GAP, layout, out)?;
-        out.write_char('\n')?;
-    }
-    Ok(())
-}
-
-fn write_field(
-    block: &BlockView<'_>,
-    row: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    let key_width = layout.columns.first().map_or(0, |column| column.width);
-    let key = display_cell(block, row, 0);
-    write!(out, "{key}")?;
-    write_blanks(key_width + GAP - width_of(&key).min(key_width), out)?;
-    write_value(block, row, 1, key_width + GAP, layout, out)
-}
-
-/// Writes a value after its name, aligning continuation lines with the first.
-fn write_value(
-    block: &BlockView<'_>,
-    row: usize,
-    column: usize,
-    indent: usize,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    match block.value(row, column) {
-        Value::Text(text) => {
-            let line_width = layout
-                .line_width
-                .filter(|width| indent + WRAP_WIDTH_MIN <= *width);
-            write_wrapped(text, indent, indent, line_width, out)
-        }
-        _ => write!(out, "{}", display_cell(block, row, column)),
-    }
-}
-
-/// Writes one cell of a table with the gap before it; the last is not padded.
-fn write_cell(
-    cell: &impl fmt::Display,
-    column: usize,
-    measured: Column,
-    layout: &ColumnLayout,
-    out: &mut dyn Write,
-) -> fmt::Result {
-    if column > 0 {
-        write_blanks(GAP, out)?;
-    }
-    let padding = measured.width.saturating_sub(width_of(cell));
-    if measured.is_number {
-        write_blanks(padding, out)?;
-        return write!(out, "{cell}");
-    }
-    write!(out, "{cell}")?;
-    let is_last = column + 1 == layout.columns.len();
-    write_blanks(if is_last { 0 } else { padding }, out)
-}
-
 fn write_blanks(count: usize, out: &mut dyn Write) -> fmt::Result {
     write!(out, "{:count$}", "")
 }
 
-/// Writes text starting at column `used`, indenting continuation lines by `indent`. Breaks at spaces where possible.
+/// Writes text starting at column `indent`, and aligns continuation lines with it. Breaks at spaces where possible.
 fn write_wrapped(
     text: &str,
-    used: usize,
     indent: usize,
     line_width: Option<usize>,
     out: &mut dyn Write,
@@ -348,7 +305,7 @@ fn write_wrapped(
     let Some(line_width) = line_width else {
         return write!(out, "{}", Escaped(text));
     };
-    let mut max_cells = line_width.saturating_sub(used).max(1);
+    let max_cells = line_width.saturating_sub(indent).max(1);
     let mut rest = text;
     loop {
         let fitting = fitting_prefix(rest, max_cells);
@@ -364,7 +321,6 @@ fn write_wrapped(
         };
         write!(out, "{}\n{:indent$}", Escaped(line.trim_end()), "")?;
         rest = rest[line.len()..].trim_start();
-        max_cells = line_width.saturating_sub(indent).max(1);
     }
 }
 
