@@ -256,35 +256,21 @@ impl<'a> Fields<'a> {
         // Matching on the length first avoids most comparisons.
         let is = |other: &str| name.eq_ignore_ascii_case(other);
         match name.len() {
-            4 if is("host") => self.set_host(value),
-            6 if is("accept") => {
-                self.accept = Some(value);
-                Ok(())
-            }
-            6 if is("expect") => self.set_expectation(value),
-            6 if is("origin") => only_once(&mut self.origin, value),
-            10 if is("tracestate") => {
-                self.trace_state = Some(value);
-                Ok(())
-            }
-            11 if is("traceparent") => {
-                self.has_two_traces |= self.trace.replace(value).is_some();
-                Ok(())
-            }
-            13 if is("authorization") => only_once(&mut self.authorization, value),
-            13 if is("if-none-match") => {
-                self.if_none_match = Some(value);
-                Ok(())
-            }
-            7 if is("upgrade") => {
-                self.websocket.upgrade = Some(value);
-                Ok(())
-            }
-            17 if is("sec-websocket-key") => only_once(&mut self.websocket.key, value),
-            21 if is("sec-websocket-version") => only_once(&mut self.websocket.version, value),
-            22 if is("sec-websocket-protocol") => only_once(&mut self.websocket.protocols, value),
-            _ => Ok(()),
+            4 if is("host") => self.set_host(value)?,
+            6 if is("accept") => self.accept = Some(value),
+            6 if is("expect") => self.set_expectation(value)?,
+            6 if is("origin") => only_once(&mut self.origin, value)?,
+            10 if is("tracestate") => self.trace_state = Some(value),
+            11 if is("traceparent") => self.has_two_traces |= self.trace.replace(value).is_some(),
+            13 if is("authorization") => only_once(&mut self.authorization, value)?,
+            13 if is("if-none-match") => self.if_none_match = Some(value),
+            7 if is("upgrade") => self.websocket.upgrade = Some(value),
+            17 if is("sec-websocket-key") => only_once(&mut self.websocket.key, value)?,
+            21 if is("sec-websocket-version") => only_once(&mut self.websocket.version, value)?,
+            22 if is("sec-websocket-protocol") => only_once(&mut self.websocket.protocols, value)?,
+            _ => {}
         }
+        Ok(())
     }
 
     fn set_host(&mut self, value: &'a [u8]) -> Result<(), HttpError> {

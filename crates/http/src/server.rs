@@ -37,6 +37,12 @@ pub struct HttpServer {
     /// Source of the `Date` header.
     pub clock: WallClock,
     date: DateLine,
+    slots: Slots,
+    counters: ServerCounters,
+    records: Box<Ring<RequestRecord, HTTP_REQUESTS_SHOWN>>,
+}
+
+struct Slots {
     ports: &'static [u16],
     /// Connections in use; unused ones stay allocated in `spare`.
     connections: Vec<Box<Connection>>,
@@ -46,8 +52,6 @@ pub struct HttpServer {
     last_round: Instant,
     high_water: usize,
     has_more: bool,
-    counters: ServerCounters,
-    records: Box<Ring<RequestRecord, HTTP_REQUESTS_SHOWN>>,
 }
 
 impl HttpServer {
@@ -58,13 +62,15 @@ impl HttpServer {
         Self {
             clock: WallClock::default(),
             date: DateLine::default(),
-            ports,
-            connections: Vec::with_capacity(HTTP_CONNECTIONS_MAX),
-            spare,
-            deferred: 0,
-            last_round: Instant::ZERO,
-            high_water: 0,
-            has_more: false,
+            slots: Slots {
+                ports,
+                connections: Vec::with_capacity(HTTP_CONNECTIONS_MAX),
+                spare,
+                deferred: 0,
+                last_round: Instant::ZERO,
+                high_water: 0,
+                has_more: false,
+            },
             counters: ServerCounters::default(),
             records: Box::default(),
         }
@@ -79,22 +85,70 @@ impl HttpServer {
         spans: &mut SpanRecorder,
     ) {
         self.date.refresh(now, &self.clock);
+        self.slots.step(&mut ConnectionContext {
+            now,
+            date: self.date.as_str(),
+            streams,
+            service,
+            counters: &mut self.counters,
+            records: &mut self.records,
+            spans,
+        });
+    }
+
+    /// Returns `now` if more work is ready.
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        if self.slots.has_more {
+            return Some(now);
+        }
+        let active = &self.slots.connections[self.slots.deferred..];
+        let is_waiting = active.iter().any(|it| it.is_waiting());
+        let deadlines = active.iter().filter_map(|it| it.next_deadline());
+        let recheck = is_waiting.then(|| now + RECHECK_INTERVAL);
+        let round = (self.slots.deferred > 0).then(|| self.slots.last_round + ROUND_INTERVAL);
+        deadlines.chain(recheck).chain(round).min()
+    }
+
+    pub fn view(&self) -> HttpServerView {
+        HttpServerView {
+            connections: self.slots.connections.len(),
+            connections_high_water: self.slots.high_water,
+            counters: self.counters.clone(),
+        }
+    }
+
+    /// The last requests, oldest first.
+    pub fn records(&self) -> impl Iterator<Item = &RequestRecord> {
+        self.records.iter()
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(
+            HTTP_CONNECTIONS_MAX, used: self.slots.connections.len(), high_water: self.slots.high_water,
+            refused: self.counters.connections_refused + self.counters.made_room
+        )
+    }
+}
+
+impl Slots {
+    fn step(&mut self, cx: &mut ConnectionContext<'_>) {
+        let now = cx.now;
         if now.since(self.last_round) >= ROUND_INTERVAL {
             (self.deferred, self.last_round) = (0, now);
         }
-        self.has_more = self.accept(now, streams, service, spans);
+        self.has_more = self.accept(cx);
         if let Some(index) = self.next_waiting() {
-            if !service.has_capacity() {
-                self.interrupt_slow_reader(now, index, streams, service, spans);
+            if !cx.service.has_capacity() {
+                self.interrupt_slow_reader(index, cx);
             }
-            self.step_one(index, now, streams, service, spans);
+            self.step_one(index, cx);
         }
         // Rotate for fairness.
         let active = self.deferred..self.connections.len();
         self.connections[active.clone()].rotate_left(active.len().min(1));
         // In reverse, because finished connections are removed with `swap_remove`.
         for index in active.rev() {
-            self.step_one(index, now, streams, service, spans);
+            self.step_one(index, cx);
         }
         if now.since(self.last_round) >= ROUND_DURATION {
             self.defer_stalled(now);
@@ -110,104 +164,50 @@ impl HttpServer {
         }
     }
 
-    fn step_one(
-        &mut self,
-        index: usize,
-        now: Instant,
-        streams: &mut dyn Streams,
-        service: &mut dyn HttpService,
-        spans: &mut SpanRecorder,
-    ) {
+    fn step_one(&mut self, index: usize, cx: &mut ConnectionContext<'_>) {
         let connection = &mut self.connections[index];
-        let poll = connection.step(&mut ConnectionContext {
-            now,
-            date: self.date.as_str(),
-            streams,
-            service,
-            counters: &mut self.counters,
-            records: &mut self.records,
-            spans,
-        });
+        let poll = connection.step(cx);
         match poll {
             ConnectionPoll::Pending => return,
             ConnectionPoll::More => {
                 self.has_more = true;
                 return;
             }
-            ConnectionPoll::Idle => streams.park(connection.stream(), connection.port()),
+            ConnectionPoll::Idle => cx.streams.park(connection.stream(), connection.port()),
             ConnectionPoll::HandedOver | ConnectionPoll::Closed => {}
         }
         self.spare.push(self.connections.swap_remove(index));
     }
 
-    /// Returns `now` if more work is ready.
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.has_more {
-            return Some(now);
-        }
-        let active = &self.connections[self.deferred..];
-        let is_waiting = active.iter().any(|it| it.is_waiting());
-        let deadlines = active.iter().filter_map(|it| it.next_deadline());
-        let recheck = is_waiting.then(|| now + RECHECK_INTERVAL);
-        let round = (self.deferred > 0).then(|| self.last_round + ROUND_INTERVAL);
-        deadlines.chain(recheck).chain(round).min()
-    }
-
-    pub fn view(&self) -> HttpServerView {
-        HttpServerView {
-            connections: self.connections.len(),
-            connections_high_water: self.high_water,
-            counters: self.counters.clone(),
-        }
-    }
-
-    /// The last requests, oldest first.
-    pub fn records(&self) -> impl Iterator<Item = &RequestRecord> {
-        self.records.iter()
-    }
-
-    pub fn usage(&self) -> Usage {
-        usage!(
-            HTTP_CONNECTIONS_MAX, used: self.connections.len(), high_water: self.high_water,
-            refused: self.counters.connections_refused + self.counters.made_room
-        )
-    }
-
     /// Assigns slots to incoming requests. Returns whether more may be pending.
-    fn accept(
-        &mut self,
-        now: Instant,
-        streams: &mut dyn Streams,
-        service: &mut dyn HttpService,
-        spans: &mut SpanRecorder,
-    ) -> bool {
+    fn accept(&mut self, cx: &mut ConnectionContext<'_>) -> bool {
         for attempt in 0..ACCEPTS_PER_STEP {
             // Round-robin over the ports, so that none starves the others.
             let (before, after) = self.ports.split_at(attempt % self.ports.len());
             let mut ports = after.iter().chain(before);
-            let accepted = ports.find_map(|port| Some((streams.accept(*port)?, *port)));
+            let accepted = ports.find_map(|port| Some((cx.streams.accept(*port)?, *port)));
             let Some((stream, port)) = accepted else {
                 return false;
             };
-            let Some(remote) = streams.remote(stream) else {
-                streams.release(stream);
+            let Some(remote) = cx.streams.remote(stream) else {
+                cx.streams.release(stream);
                 continue;
             };
             if self.spare.is_empty()
-                && let Some(index) = self.pick_victim(now, ClientKey::of(remote.address))
+                && let Some(index) = self.pick_victim(cx.now, ClientKey::of(remote.address))
             {
-                self.counters.made_room += 1;
-                self.evict(index, now, streams, service, spans);
+                cx.counters.made_room += 1;
+                self.evict(index, cx);
             }
             let Some(mut connection) = self.spare.pop() else {
-                self.reject_busy(stream, streams);
+                Self::reject_busy(stream, cx);
                 continue;
             };
-            let send_capacity = streams.write_space(stream);
-            connection.begin(now, stream, send_capacity, (remote.address, port));
-            connection.is_encrypted = !streams.has_tls_mode(stream, &Protection::None);
+            let send_capacity = cx.streams.write_space(stream);
+            connection.begin(cx.now, stream, send_capacity, remote.address, port);
+            connection.is_encrypted = !cx.streams.has_tls_mode(stream, &Protection::None);
             self.connections.push(connection);
-            self.counters.accepted += 1;
+            cx.counters.accepted += 1;
             self.high_water = self.high_water.max(self.connections.len());
         }
         true
@@ -247,63 +247,33 @@ impl HttpServer {
 
     /// Frees a worker whose client is not reading its response, for the request at index `waiting`. Called when all
     /// workers are busy.
-    fn interrupt_slow_reader(
-        &mut self,
-        now: Instant,
-        waiting: usize,
-        streams: &mut dyn Streams,
-        service: &mut dyn HttpService,
-        spans: &mut SpanRecorder,
-    ) {
+    fn interrupt_slow_reader(&mut self, waiting: usize, cx: &mut ConnectionContext<'_>) {
         let incoming = self.connections[waiting].client();
         let with_job = self.connections.iter().filter(|it| it.has_job());
         let greedy = greediest(with_job.map(|it| it.client()), incoming);
         let slow = || {
             self.stalest(|connection| {
                 let is_greedy = Some(connection.client()) == greedy;
-                connection.has_job() && connection.is_slow(now, is_greedy)
+                connection.has_job() && connection.is_slow(cx.now, is_greedy)
             })
         };
-        let abandoned = self.stalest(|connection| connection.is_abandoned(now, streams));
+        let abandoned = self.stalest(|connection| connection.is_abandoned(cx.now, cx.streams));
         if let Some(index) = abandoned.or_else(slow) {
-            self.counters.stalled += 1;
-            self.connections[index].evict(&mut ConnectionContext {
-                now,
-                date: self.date.as_str(),
-                streams,
-                service,
-                counters: &mut self.counters,
-                records: &mut self.records,
-                spans,
-            });
+            cx.counters.stalled += 1;
+            self.connections[index].evict(cx);
         }
     }
 
-    fn evict(
-        &mut self,
-        index: usize,
-        now: Instant,
-        streams: &mut dyn Streams,
-        service: &mut dyn HttpService,
-        spans: &mut SpanRecorder,
-    ) {
+    fn evict(&mut self, index: usize, cx: &mut ConnectionContext<'_>) {
         let mut connection = self.connections.remove(index);
         self.deferred -= usize::from(index < self.deferred);
-        connection.evict(&mut ConnectionContext {
-            now,
-            date: self.date.as_str(),
-            streams,
-            service,
-            counters: &mut self.counters,
-            records: &mut self.records,
-            spans,
-        });
+        connection.evict(cx);
         self.spare.push(connection);
     }
 
     /// Sends a best-effort 503 and closes the stream.
-    fn reject_busy(&mut self, stream: StreamId, streams: &mut dyn Streams) {
-        self.counters.connections_refused += 1;
+    fn reject_busy(stream: StreamId, cx: &mut ConnectionContext<'_>) {
+        cx.counters.connections_refused += 1;
         let response = HttpResponse::error(
             StatusCode::UNAVAILABLE,
             "too many requests at the same time; try again",
@@ -315,17 +285,17 @@ impl HttpServer {
             headers: response.headers,
             etag: response.etag,
             retry_after_secs: Some(1),
-            date: self.date.as_str(),
+            date: cx.date,
             framing: ResponseFraming::Length(response.length()),
             trace: None,
             connection: ConnectionLine::Close,
         }
         .write(None, &mut header);
-        streams.write(stream, &header);
+        cx.streams.write(stream, &header);
         for part in response.body {
-            streams.write(stream, part);
+            cx.streams.write(stream, part);
         }
-        streams.finish(stream);
-        streams.release(stream);
+        cx.streams.finish(stream);
+        cx.streams.release(stream);
     }
 }

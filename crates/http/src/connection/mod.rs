@@ -174,11 +174,11 @@ impl Connection {
         now: Instant,
         stream: StreamId,
         send_capacity: usize,
-        from: (IpAddr, u16),
+        peer: IpAddr,
+        port: u16,
     ) {
         self.stream = stream;
         self.send_capacity = send_capacity;
-        let (peer, port) = from;
         (self.peer, self.port) = (peer, port);
         self.client = ClientKey::of(peer);
         self.enter_phase(Phase::Idle, now);

@@ -53,7 +53,8 @@ impl Connection {
             0,
             (self.peer, self.port),
             cx.now,
-            (cx.service, cx.spans),
+            cx.service,
+            cx.spans,
             &mut self.exchange,
         );
         match read {
@@ -100,7 +101,8 @@ impl Connection {
             self.scanned,
             (self.peer, self.port),
             cx.now,
-            (cx.service, cx.spans),
+            cx.service,
+            cx.spans,
             &mut self.exchange,
         );
         // Bytes after the head stay in the stream.
@@ -282,7 +284,8 @@ fn read(
     scanned: usize,
     (peer, port): (IpAddr, u16),
     now: Instant,
-    (service, spans): (&mut dyn HttpService, &mut SpanRecorder),
+    service: &mut dyn HttpService,
+    spans: &mut SpanRecorder,
     exchange: &mut Exchange,
 ) -> HeadOutcome {
     let end = match head::find_end(bytes, scanned) {
