@@ -85,7 +85,7 @@ fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut R
             .block(index)
             .is_some_and(|block| is_comparable(&block, position, value))
         {
-            retain(index, position, (relation, value), report);
+            retain(index, position, relation, value, report);
         }
     }
 }
@@ -104,11 +104,11 @@ fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report
         if !check_comparable(index, position, value, report) {
             return;
         }
-        retain(index, position, (relation, value), report);
+        retain(index, position, relation, value, report);
     }
 }
 
-fn retain(index: usize, position: usize, (relation, value): (Relation, &str), report: &mut Report) {
+fn retain(index: usize, position: usize, relation: Relation, value: &str, report: &mut Report) {
     report.retain_rows(index, |block, row| {
         let cell = block.value(row, position);
         let unit = Unit::of_key(block.key(row, position));
@@ -285,7 +285,7 @@ mod tests {
     /// The names left after applying the filters of the report's command.
     fn names(report: &mut Report) -> Vec<String> {
         let command = report.command().to_string();
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let line = ParsedLine::parse(&command, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, report);
         let table = report.block(0).unwrap();
@@ -299,7 +299,7 @@ mod tests {
     /// The names that are left in the table, or the error.
     fn run(filters: &str) -> Result<Vec<String>, String> {
         let mut report = sample();
-        let mut scratch = TokenBuffer::new();
+        let mut scratch = TokenBuffer::default();
         let text = std::format!("x {filters}");
         let line = ParsedLine::parse(&text, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, &mut report);

@@ -172,12 +172,13 @@ impl Connection {
     pub(crate) fn begin(
         &mut self,
         now: Instant,
-        (stream, send_capacity): (StreamId, usize),
-        from: (IpAddr, u16),
+        stream: StreamId,
+        send_capacity: usize,
+        peer: IpAddr,
+        port: u16,
     ) {
         self.stream = stream;
         self.send_capacity = send_capacity;
-        let (peer, port) = from;
         (self.peer, self.port) = (peer, port);
         self.client = ClientKey::of(peer);
         self.enter_phase(Phase::Idle, now);

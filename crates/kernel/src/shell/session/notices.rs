@@ -1,8 +1,7 @@
 //! Unsolicited console output: the greeting, and warnings from the log.
 
 use super::output::SessionOutput;
-use crate::config::BootView;
-use crate::observe::commands::version::VERSION;
+use crate::config::{BootView, VERSION};
 use core::fmt::{self, Write};
 use rayos_base::limits::LOG_TEXT_MAX;
 use rayos_base::log::{Level, Log};
@@ -33,15 +32,12 @@ pub fn greet(boot: &BootView, output: &mut SessionOutput) {
 }
 
 /// A cursor over log records of level warn or worse, starting at record `seen`.
+#[derive(Default)]
 pub struct LogNotices {
     seen: u64,
 }
 
 impl LogNotices {
-    pub const fn new() -> Self {
-        Self { seen: 0 }
-    }
-
     pub fn from_now(log: &Log) -> Self {
         Self {
             seen: log.view().written,

@@ -1,11 +1,11 @@
 //! Runs one command of a line into a report.
 
-use crate::shell::command_error::CommandError;
+use super::Progress;
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
-    ActionHandler, Call, CommandOutcome, CommandRequest, DeferredAction, KernelContext, Permit,
-    SessionAction, Task, TaskPurpose, Terminal,
+    ActionHandler, Call, CommandOutcome, CommandRequest, DeferredAction, FullName, KernelContext,
+    Permit, SessionAction, Task, TaskPurpose, Terminal,
 };
 use alloc::boxed::Box;
 use rayos_base::caller::Caller;
@@ -36,6 +36,8 @@ pub struct CommandInvocation<'a> {
 
 /// The state and effects of a started command, other than its report.
 pub struct CommandExecution {
+    /// The command's position in its line.
+    pub(super) progress: Progress,
     /// The task that will produce the report.
     pub task: Option<Task>,
     /// The command's permit, held until the task is first polled.
@@ -60,6 +62,7 @@ pub struct CommandExecution {
 impl Default for CommandExecution {
     fn default() -> Self {
         Self {
+            progress: Progress::default(),
             task: None,
             permit: None,
             deferred: None,
@@ -124,16 +127,6 @@ impl CommandInvocation<'_> {
         Some(execution)
     }
 
-    /// Applies the command's filters to the report of a finished task.
-    pub fn apply_filters(&self, scratch: &mut TokenBuffer, report: &mut Report) {
-        if report.error().is_none()
-            && let Ok(line) = ParsedLine::parse(self.line, scratch)
-            && let Some(command) = line.commands().nth(self.command)
-        {
-            select::apply(command.filters, report);
-        }
-    }
-
     fn execute(
         &self,
         command: &ParsedCommand<'_>,
@@ -151,17 +144,20 @@ impl CommandInvocation<'_> {
         cx.spans.set_current(Some(open.context()));
         *span = Some(open);
         if action.access.is_change() && !self.caller.may_change {
-            return Err(CommandError::NeedsToken {
+            let name = FullName {
                 command: named,
                 action,
-            }
-            .into());
+            };
+            let text = format_args!("{name} needs POST and the kernel's token");
+            return Err(Failure::of(Verdict::NotReadOnly, text));
         }
         if command.watch.is_some() && !self.is_terminal {
-            return Err(CommandError::WatchNotInteractive.into());
+            return Err(unsupported("watch needs an interactive console"));
         }
         if command.watch.is_some() && action.run.is_change() {
-            return Err(CommandError::WatchNotReadOnly.into());
+            return Err(unsupported(
+                "watch repeats only commands that show something",
+            ));
         }
         let permit = cx.authorize(&CommandRequest {
             subject: self.caller.subject,
@@ -171,51 +167,29 @@ impl CommandInvocation<'_> {
             line: command.source,
         })?;
         cx.refresh_snapshot();
-        match action.run {
+        let mut execution = CommandExecution::default();
+        let outcome = match action.run {
             ActionHandler::ReadOnly(handler) => {
-                handler(&call, cx, report).map(|()| CommandExecution::default())
+                return handler(&call, cx, report).map(|()| execution);
             }
-            ActionHandler::ReadOnlyAsync(handler) => {
-                match self.check(handler(&call, cx, report)?)? {
-                    CommandOutcome::Wait(task) => Ok(CommandExecution {
-                        task: Some(task),
-                        ..CommandExecution::default()
-                    }),
-                    CommandOutcome::Attach(terminal) => Ok(CommandExecution {
-                        terminal: Some(terminal),
-                        ..CommandExecution::default()
-                    }),
-                    CommandOutcome::Done | CommandOutcome::AfterOutput(_) => {
-                        Ok(CommandExecution::default())
-                    }
-                }
+            ActionHandler::Session(builtin) => return Ok(self.run_builtin(builtin, &call, report)),
+            ActionHandler::ReadOnlyAsync(handler) => self.check(handler(&call, cx, report)?)?,
+            ActionHandler::Change(change) => change
+                .invoke(&permit, &call, cx, report)
+                .and_then(|outcome| self.check(outcome))
+                .inspect_err(|failure| notify_failure(cx, &permit, failure))?,
+        };
+        let is_change = action.run.is_change();
+        match outcome {
+            CommandOutcome::Done => {}
+            CommandOutcome::Wait(task) => {
+                execution.task = Some(task);
+                execution.permit = is_change.then_some(permit);
             }
-            ActionHandler::Session(builtin) => Ok(self.run_builtin(builtin, &call, report)),
-            ActionHandler::Change(change) => {
-                let result = change.invoke(&permit, &call, cx, report);
-                let result = result.and_then(|outcome| self.check(outcome));
-                match result {
-                    Ok(CommandOutcome::Done) => Ok(CommandExecution::default()),
-                    Ok(CommandOutcome::Wait(task)) => Ok(CommandExecution {
-                        task: Some(task),
-                        permit: Some(permit),
-                        ..CommandExecution::default()
-                    }),
-                    Ok(CommandOutcome::AfterOutput(deferred)) => Ok(CommandExecution {
-                        deferred: Some(deferred),
-                        ..CommandExecution::default()
-                    }),
-                    Ok(CommandOutcome::Attach(terminal)) => Ok(CommandExecution {
-                        terminal: Some(terminal),
-                        ..CommandExecution::default()
-                    }),
-                    Err(failure) => {
-                        notify_failure(cx, &permit, &failure);
-                        Err(failure)
-                    }
-                }
-            }
+            CommandOutcome::AfterOutput(action) => execution.deferred = is_change.then_some(action),
+            CommandOutcome::Attach(terminal) => execution.terminal = Some(terminal),
         }
+        Ok(execution)
     }
 
     /// Checks that this session supports the outcome.
@@ -223,17 +197,20 @@ impl CommandInvocation<'_> {
         let task = match &outcome {
             CommandOutcome::Wait(task) => task,
             CommandOutcome::Attach(_) if !self.is_terminal && self.script_depth.is_none() => {
-                return Err(CommandError::NotInteractive.into());
+                return Err(unsupported("this needs an interactive console"));
             }
             _ => return Ok(outcome),
         };
         match (&task.purpose, self.script_depth) {
-            (TaskPurpose::Edit(_), _) if !self.has_screen => {
-                Err(CommandError::NeedsATerminal.into())
-            }
-            (TaskPurpose::Run, None) => Err(CommandError::ScriptNeedsAConsole.into()),
+            (TaskPurpose::Edit(_), _) if !self.has_screen => Err(unsupported(
+                "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
+            )),
+            // A request gets one response, but a script produces many.
+            (TaskPurpose::Run, None) => Err(unsupported("scripts run only at a console")),
             (TaskPurpose::Run, Some(running)) if running >= SCRIPT_DEPTH_MAX => {
-                Err(CommandError::ScriptTooDeep.into())
+                Err(Failure::new(format_args!(
+                    "scripts are nested too deep (at most {SCRIPT_DEPTH_MAX}); does one run itself?"
+                )))
             }
             _ => Ok(outcome),
         }
@@ -274,4 +251,8 @@ pub fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure
     if failure.verdict == Verdict::Failed {
         cx.each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
+}
+
+fn unsupported(reason: &str) -> Failure {
+    Failure::malformed(format_args!("{reason}"))
 }
