@@ -76,8 +76,7 @@ impl RttEstimator {
             let spread = (4 * self.variation.as_nanos()).max(RTO_MIN.as_nanos());
             Duration::from_nanos(smoothed.as_nanos().saturating_add(spread))
         });
-        let doubled = base.as_nanos().saturating_mul(1 << self.backoffs.min(20));
-        Duration::from_nanos(doubled).min(RTO_MAX)
+        base.doubled(self.backoffs).min(RTO_MAX)
     }
 
     pub const fn back_off(&mut self) {

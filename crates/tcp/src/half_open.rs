@@ -105,7 +105,7 @@ impl HalfOpenTable {
         };
         entry.is_due = false;
         entry.sent = now;
-        let wait = Duration::from_secs(1 << entry.retries.min(RETRIES_MAX));
+        let wait = Duration::from_secs(1).doubled(entry.retries.min(RETRIES_MAX));
         self.timers.arm(index, now + wait);
     }
 

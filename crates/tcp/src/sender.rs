@@ -223,8 +223,8 @@ impl Sender {
                     0 => self.window_probes.min(16),
                     _ => 0,
                 };
-                let wait = self.rtt.rto().as_nanos() << backoffs;
-                self.persist_at = Some(now + Duration::from_nanos(wait).min(PROBE_INTERVAL_MAX));
+                let wait = self.rtt.rto().doubled(backoffs);
+                self.persist_at = Some(now + wait.min(PROBE_INTERVAL_MAX));
             }
             return;
         }
