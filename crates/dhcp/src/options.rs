@@ -4,6 +4,7 @@
 //! split option are joined in that order (RFC 3396).
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
+use crate::wire::Reader;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::DHCP_OPTION_BYTES_MAX;
 
@@ -104,46 +105,30 @@ impl<'a> Options<'a> {
 }
 
 fn check(field: &[u8]) -> Result<(), DhcpError> {
-    let mut reader = OptionReader { rest: field };
-    while let Some(option) = reader.next_option() {
-        option?;
-    }
+    let mut reader = Reader::over(field);
+    while next_option(&mut reader)?.is_some() {}
     Ok(())
 }
 
 /// The values of one option in a field that was checked.
 fn values(field: &[u8], code: u8) -> impl Iterator<Item = &[u8]> {
-    let mut reader = OptionReader { rest: field };
-    core::iter::from_fn(move || reader.next_option()?.ok())
+    let mut reader = Reader::over(field);
+    core::iter::from_fn(move || next_option(&mut reader).ok()?)
         .filter(move |(found, _)| *found == code)
         .map(|(_, value)| value)
 }
 
-struct OptionReader<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> OptionReader<'a> {
-    /// The end of the field counts as an END option, which some servers omit.
-    fn next_option(&mut self) -> Option<Result<(u8, &'a [u8]), DhcpError>> {
-        loop {
-            let (code, rest) = self.rest.split_first()?;
-            match *code {
-                code::END => return None,
-                code::PAD => self.rest = rest,
-                code => return Some(self.take(code, rest)),
+/// Reads the next code and value. The end of the field counts as an END option, which some servers omit.
+fn next_option<'a>(reader: &mut Reader<'a>) -> Result<Option<(u8, &'a [u8])>, DhcpError> {
+    loop {
+        match reader.u8().unwrap_or(code::END) {
+            code::END => return Ok(None),
+            code::PAD => {}
+            code => {
+                let value = reader.u8().and_then(|length| reader.bytes(length.into()));
+                return Ok(Some((code, value.or(Err(DhcpError::OptionTruncated))?)));
             }
         }
-    }
-
-    fn take(&mut self, code: u8, rest: &'a [u8]) -> Result<(u8, &'a [u8]), DhcpError> {
-        // Stop iterating after an error.
-        self.rest = &[];
-        let (length, rest) = rest.split_first().ok_or(DhcpError::OptionTruncated)?;
-        let parts = rest.split_at_checked(usize::from(*length));
-        let (value, rest) = parts.ok_or(DhcpError::OptionTruncated)?;
-        self.rest = rest;
-        Ok((code, value))
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::domain_names;
 use crate::options::{Options, code};
+use crate::wire::Reader;
 use core::fmt;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};
@@ -72,13 +73,6 @@ impl DhcpParameters {
             search_domains: search_domains(options, errors),
         }
     }
-}
-
-/// The `N` bytes at offset `at`, which must be in bounds.
-pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    let mut array = [0; N];
-    array.copy_from_slice(&bytes[at..at + N]);
-    array
 }
 
 /// Converts bytes to text, replacing unprintable ones with `?`.
@@ -159,21 +153,20 @@ fn routes(
     let Some(value) = options.value(code::ROUTES, errors) else {
         return list;
     };
-    let mut rest = &value[..];
-    while let Some((prefix, tail)) = rest.split_first() {
-        let significant = usize::from(prefix.div_ceil(8));
-        if *prefix > 32 || tail.len() < significant + 4 {
+    let mut reader = Reader::over(&value);
+    while let Ok(prefix) = reader.u8() {
+        let significant = reader.bytes(prefix.div_ceil(8).into());
+        let (..=32, Ok(significant), Ok(router)) = (prefix, significant, reader.u32()) else {
             errors.count(DhcpError::OptionLength);
             return list;
-        }
-        let mut destination = [0; 4];
-        destination[..significant].copy_from_slice(&tail[..significant]);
-        let route = LeasedRoute {
-            destination: Ipv4Addr::from(u32::from_be_bytes(destination) & mask_of(*prefix)),
-            prefix: *prefix,
-            router: Ipv4Addr::from(array::<4>(tail, significant)),
         };
-        rest = &tail[significant + 4..];
+        let mut destination = [0; 4];
+        destination[..significant.len()].copy_from_slice(significant);
+        let route = LeasedRoute {
+            destination: Ipv4Addr::from(u32::from_be_bytes(destination) & mask_of(prefix)),
+            prefix,
+            router: Ipv4Addr::from(router),
+        };
         if !route.router.is_unspecified() && !is_host_address(route.router) {
             errors.count(DhcpError::ServerAddress);
         } else if list.push(route).is_err() {

@@ -2,8 +2,9 @@
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::options::{Options, code};
-use crate::parameters::{self, DhcpParameters, array};
+use crate::parameters::{self, DhcpParameters};
 use core::net::Ipv4Addr;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LEASE_NAME_MAX;
 
@@ -18,6 +19,12 @@ pub(crate) const MESSAGE_BYTES_MIN: usize = 300;
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 548;
 /// The magic cookie that distinguishes DHCP from BOOTP.
 pub const COOKIE: [u8; 4] = [99, 130, 83, 99];
+
+pub(crate) type Reader<'a> = ByteReader<'a, DhcpError, BIG_ENDIAN>;
+
+impl ReadError for DhcpError {
+    const TRUNCATED: Self = Self::TooShort;
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DhcpMessageType {
@@ -123,24 +130,30 @@ impl DhcpMessage {
 
     /// Parses a message; invalid options are counted and skipped.
     pub fn parse(bytes: &[u8], errors: &mut DhcpErrorCounts) -> Result<Self, DhcpError> {
-        let (header, options) = bytes
-            .split_at_checked(HEADER_BYTES)
-            .ok_or(DhcpError::TooShort)?;
-        let fixed = BootpHeader::parse(header)?;
-        let options = Options::new_checked(options, &header[108..236], &header[44..108], errors)?;
+        let mut reader = Reader::over(bytes);
+        let [operation, hardware_type, hardware_length, _hops] = reader.array()?;
+        let (transaction, seconds, flags) = (reader.u32()?, reader.u16()?, reader.u16()?);
+        let addresses = [reader.u32()?, reader.u32()?, reader.u32()?, reader.u32()?];
+        let (hardware_address, _padding) = (reader.array()?, reader.bytes(10)?);
+        let (server_name, file, cookie) = (reader.bytes(64)?, reader.bytes(128)?, reader.bytes(4)?);
+        let is_ethernet = (hardware_type, hardware_length) == (1, 6);
+        if !is_ethernet || !matches!(operation, 1 | 2) || cookie != COOKIE {
+            return Err(DhcpError::NotDhcp);
+        }
+        let options = Options::new_checked(reader.rest(), file, server_name, errors)?;
         let kind = options.array::<1>(code::MESSAGE_TYPE, errors);
         let kind = kind.and_then(|[number]| DhcpMessageType::from_number(number));
-        let kind = kind.filter(|kind| kind.is_from_server() == fixed.is_reply);
+        let kind = kind.filter(|kind| kind.is_from_server() == (operation == 2));
         let kind = kind.ok_or(DhcpError::MessageType)?;
-        let mut message = Self::new(kind, fixed.transaction, fixed.hardware_address);
-        message.seconds = fixed.seconds;
-        message.is_broadcast = fixed.is_broadcast;
+        let mut message = Self::new(kind, transaction, hardware_address);
+        message.seconds = seconds;
+        message.is_broadcast = flags & 0x8000 != 0;
         [
             message.client_address,
             message.your_address,
             message.next_server,
             message.relay,
-        ] = fixed.addresses;
+        ] = addresses.map(Ipv4Addr::from);
         message.read_options(&options, errors);
         Ok(message)
     }
@@ -181,35 +194,4 @@ fn bounded<const N: usize>(
         errors.count(DhcpError::OptionLength);
     }
     bytes
-}
-
-/// The fixed fields shared with BOOTP.
-struct BootpHeader {
-    is_reply: bool,
-    transaction: u32,
-    seconds: u16,
-    is_broadcast: bool,
-    addresses: [Ipv4Addr; 4],
-    hardware_address: [u8; 6],
-}
-
-impl BootpHeader {
-    /// `header` must be `HEADER_BYTES` long.
-    fn parse(header: &[u8]) -> Result<Self, DhcpError> {
-        let [operation, hardware_type, hardware_length] = array(header, 0);
-        let is_ethernet = (hardware_type, hardware_length) == (1, 6);
-        let is_message = matches!(operation, 1 | 2) && array(header, 236) == COOKIE;
-        if !is_ethernet || !is_message {
-            return Err(DhcpError::NotDhcp);
-        }
-        let flags = u16::from_be_bytes(array(header, 10));
-        Ok(Self {
-            is_reply: operation == 2,
-            transaction: u32::from_be_bytes(array(header, 4)),
-            seconds: u16::from_be_bytes(array(header, 8)),
-            is_broadcast: flags & 0x8000 != 0,
-            addresses: [12, 16, 20, 24].map(|at| Ipv4Addr::from(array::<4>(header, at))),
-            hardware_address: array(header, 28),
-        })
-    }
 }

@@ -6,6 +6,7 @@
 use crate::name::{DomainName, LABEL_MAX};
 use crate::view::DnsRecordType;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 
@@ -76,19 +77,12 @@ pub enum DnsVerdict {
 impl<'a> DnsQuestion<'a> {
     /// `None` for anything but a single ordinary query; answering replies would start a loop.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = Reader { bytes, at: 0 };
-        let (id, flags, count) = (
-            reader.word().ok()?,
-            reader.word().ok()?,
-            reader.word().ok()?,
-        );
-        reader.at = HEADER;
-        let (name, record_type, class) = (
-            reader.name().ok()?,
-            reader.word().ok()?,
-            reader.word().ok()?,
-        );
-        let echo = bytes.get(HEADER..reader.at)?;
+        let mut reader = Reader::over(bytes);
+        let (id, flags, count) = (reader.u16().ok()?, reader.u16().ok()?, reader.u16().ok()?);
+        reader.0 = bytes.get(HEADER..)?;
+        let name = read_name(&mut reader, bytes).ok()?;
+        let (record_type, class) = (reader.u16().ok()?, reader.u16().ok()?);
+        let echo = bytes.get(HEADER..bytes.len() - reader.0.len())?;
         let is_query = flags & (IS_REPLY | OPCODE) == 0 && count == 1 && class == CLASS_IN;
         is_query.then_some(Self {
             name,
@@ -173,17 +167,13 @@ pub fn parse(
     queried: &DomainName,
     kind: DnsRecordType,
 ) -> Result<DnsReply, DnsReplyError> {
-    let mut reader = Reader { bytes, at: 0 };
-    if reader.word()? != id {
+    let mut reader = Reader::over(bytes);
+    if reader.u16()? != id {
         return Err(DnsReplyError::WrongId);
     }
-    let flags = reader.word()?;
-    let [questions, answers, authorities, _] = [
-        reader.word()?,
-        reader.word()?,
-        reader.word()?,
-        reader.word()?,
-    ];
+    let flags = reader.u16()?;
+    let [questions, answers, authorities, _] =
+        [reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?];
     if flags & IS_REPLY == 0 || flags & OPCODE != 0 {
         return Err(DnsReplyError::WrongQuestion);
     }
@@ -192,7 +182,8 @@ pub fn parse(
         // Some servers omit the question from an error reply.
         return Ok(DnsReply::Refused);
     }
-    let question = (reader.name()?, reader.word()?, reader.word()?);
+    let name = read_name(&mut reader, bytes)?;
+    let question = (name, reader.u16()?, reader.u16()?);
     if questions != 1 || question != (queried.clone(), kind.number(), CLASS_IN) {
         return Err(DnsReplyError::WrongQuestion);
     }
@@ -203,7 +194,7 @@ pub fn parse(
         return Ok(DnsReply::Refused);
     }
     let section = Section {
-        start: reader.at,
+        start: bytes.len() - reader.0.len(),
         count: answers,
     };
     let found = section.follow(bytes, queried, kind)?;
@@ -234,12 +225,9 @@ impl Section {
         let (mut name, mut ttl) = (queried.clone(), u32::MAX);
         for _ in 0..=ALIASES_MAX {
             let (mut addresses, mut omitted, mut alias) = (Vec::new(), 0, None);
-            let mut reader = Reader {
-                bytes,
-                at: self.start,
-            };
+            let mut reader = Reader::over(&bytes[self.start..]);
             for _ in 0..self.count {
-                let record = reader.record()?;
+                let record = read_record(&mut reader, bytes)?;
                 if record.class != CLASS_IN || record.owner != name {
                     continue;
                 }
@@ -247,11 +235,8 @@ impl Section {
                     omitted += usize::from(addresses.push(address).is_err());
                     ttl = ttl.min(record.ttl_secs);
                 } else if record.record_type == TYPE_CNAME {
-                    let mut target = Reader {
-                        bytes,
-                        at: record.data_at,
-                    };
-                    alias = Some(target.name()?);
+                    let mut target = record.data_reader;
+                    alias = Some(read_name(&mut target, bytes)?);
                     ttl = ttl.min(record.ttl_secs);
                 }
             }
@@ -280,24 +265,18 @@ impl Section {
 
     /// The TTL of a negative answer (RFC 2308, 5).
     fn negative_ttl(&self, bytes: &[u8], authorities: u16) -> Result<Option<u32>, DnsReplyError> {
-        let mut reader = Reader {
-            bytes,
-            at: self.start,
-        };
+        let mut reader = Reader::over(&bytes[self.start..]);
         for _ in 0..self.count {
-            reader.record()?;
+            read_record(&mut reader, bytes)?;
         }
         for _ in 0..authorities {
-            let record = reader.record()?;
+            let record = read_record(&mut reader, bytes)?;
             if record.record_type == TYPE_SOA && record.class == CLASS_IN {
-                let mut data = Reader {
-                    bytes,
-                    at: record.data_at,
-                };
-                data.name()?;
-                data.name()?;
-                data.skip(16)?;
-                return Ok(Some(data.long()?.min(record.ttl_secs)));
+                let mut data = record.data_reader;
+                read_name(&mut data, bytes)?;
+                read_name(&mut data, bytes)?;
+                data.bytes(16)?;
+                return Ok(Some(data.u32()?.min(record.ttl_secs)));
             }
         }
         Ok(None)
@@ -310,7 +289,8 @@ struct Record<'a> {
     class: u16,
     ttl_secs: u32,
     data: &'a [u8],
-    data_at: usize,
+    /// Covers the message from `data` on, for reading names.
+    data_reader: Reader<'a>,
 }
 
 impl Record<'_> {
@@ -329,82 +309,61 @@ impl Record<'_> {
     }
 }
 
-/// A bounds-checked cursor over a message.
-pub struct Reader<'a> {
-    pub bytes: &'a [u8],
-    pub at: usize,
+/// The unread part of a message.
+pub type Reader<'a> = ByteReader<'a, DnsReplyError, BIG_ENDIAN>;
+
+impl ReadError for DnsReplyError {
+    const TRUNCATED: Self = Self::Malformed;
 }
 
-impl<'a> Reader<'a> {
-    pub fn take(&mut self, count: usize) -> Result<&'a [u8], DnsReplyError> {
-        let end = self.at.checked_add(count).ok_or(DnsReplyError::Malformed)?;
-        let taken = self
-            .bytes
-            .get(self.at..end)
-            .ok_or(DnsReplyError::Malformed)?;
-        self.at = end;
-        Ok(taken)
-    }
-
-    fn skip(&mut self, count: usize) -> Result<(), DnsReplyError> {
-        self.take(count).map(|_| ())
-    }
-
-    fn byte(&mut self) -> Result<u8, DnsReplyError> {
-        Ok(self.take(1)?[0])
-    }
-
-    pub fn word(&mut self) -> Result<u16, DnsReplyError> {
-        Ok(u16::from(self.byte()?) << 8 | u16::from(self.byte()?))
-    }
-
-    pub fn long(&mut self) -> Result<u32, DnsReplyError> {
-        Ok(u32::from(self.word()?) << 16 | u32::from(self.word()?))
-    }
-
-    /// Reads a possibly compressed name; each pointer must lead further back than the last.
-    pub fn name(&mut self) -> Result<DomainName, DnsReplyError> {
-        let mut name = DomainName::root();
-        let mut limit = self.at;
-        let mut end = None;
-        loop {
-            let length = usize::from(self.byte()?);
-            match length {
-                0 => break,
-                1..=LABEL_MAX => {
-                    if !name.push_label(self.take(length)?) {
-                        return Err(DnsReplyError::Malformed);
-                    }
+/// Reads a possibly compressed name; each pointer must lead further back than the last.
+///
+/// `reader` must cover a suffix of `message`.
+pub fn read_name<'a>(
+    reader: &mut Reader<'a>,
+    message: &'a [u8],
+) -> Result<DomainName, DnsReplyError> {
+    let mut name = DomainName::root();
+    let mut limit = message.len() - reader.0.len();
+    let mut rest = None;
+    loop {
+        match usize::from(reader.u8()?) {
+            0 => break,
+            length @ 1..=LABEL_MAX => {
+                if !name.push_label(reader.bytes(length)?) {
+                    return Err(DnsReplyError::Malformed);
                 }
-                0xc0.. => {
-                    let target = (length & 0x3f) << 8 | usize::from(self.byte()?);
-                    if target >= limit {
-                        return Err(DnsReplyError::Malformed);
-                    }
-                    end = end.or(Some(self.at));
-                    limit = target;
-                    self.at = target;
-                }
-                _ => return Err(DnsReplyError::Malformed),
             }
+            high @ 0xc0.. => {
+                let target = (high & 0x3f) << 8 | usize::from(reader.u8()?);
+                if target >= limit {
+                    return Err(DnsReplyError::Malformed);
+                }
+                rest = rest.or(Some(reader.0));
+                limit = target;
+                reader.0 = &message[target..];
+            }
+            _ => return Err(DnsReplyError::Malformed),
         }
-        self.at = end.unwrap_or(self.at);
-        Ok(name)
     }
+    reader.0 = rest.unwrap_or(reader.0);
+    Ok(name)
+}
 
-    fn record(&mut self) -> Result<Record<'a>, DnsReplyError> {
-        let owner = self.name()?;
-        let (record_type, class, ttl_secs) = (self.word()?, self.word()?, self.long()?);
-        let length = usize::from(self.word()?);
-        let data_at = self.at;
-        Ok(Record {
-            owner,
-            record_type,
-            class,
-            // A TTL with the top bit set counts as 0 (RFC 2181, 8).
-            ttl_secs: if ttl_secs >> 31 == 0 { ttl_secs } else { 0 },
-            data: self.take(length)?,
-            data_at,
-        })
-    }
+fn read_record<'a>(
+    reader: &mut Reader<'a>,
+    message: &'a [u8],
+) -> Result<Record<'a>, DnsReplyError> {
+    let owner = read_name(reader, message)?;
+    let (record_type, class, ttl_secs) = (reader.u16()?, reader.u16()?, reader.u32()?);
+    let length = usize::from(reader.u16()?);
+    Ok(Record {
+        owner,
+        record_type,
+        class,
+        // A TTL with the top bit set counts as 0 (RFC 2181, 8).
+        ttl_secs: if ttl_secs >> 31 == 0 { ttl_secs } else { 0 },
+        data_reader: reader.clone(),
+        data: reader.bytes(length)?,
+    })
 }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_dns::message::{DnsReplyError, Reader};
+use rayos_dns::message::{DnsReplyError, Reader, read_name};
 use rayos_dns::{DnsRecordType, DomainName};
 
 /// The TTL of host name records (10).
@@ -44,23 +44,18 @@ pub struct MdnsMessage {
 }
 
 pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage, DnsReplyError> {
-    let mut reader = Reader { bytes, at: 2 };
-    let flags = reader.word()?;
+    let mut reader = Reader::over(bytes);
+    let (_id, flags) = (reader.u16()?, reader.u16()?);
     if flags & UNUSED != 0 {
         return Err(DnsReplyError::Malformed);
     }
-    let counts = [
-        reader.word()?,
-        reader.word()?,
-        reader.word()?,
-        reader.word()?,
-    ];
+    let counts = [reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?];
     let mut message = MdnsMessage {
         is_reply: flags & IS_REPLY != 0,
         ..MdnsMessage::default()
     };
     for _ in 0..counts[0] {
-        let (name, kind, class) = (any_name(&mut reader)?, reader.word()?, reader.word()?);
+        let (name, kind, class) = (any_name(&mut reader, bytes)?, reader.u16()?, reader.u16()?);
         let rest = name
             .as_str()
             .strip_suffix(".local")
@@ -73,9 +68,9 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     }
     for (section, count) in counts.into_iter().enumerate().skip(1) {
         for _ in 0..count {
-            let (name, kind, class) = (any_name(&mut reader)?, reader.word()?, reader.word()?);
-            let (ttl_secs, length) = (reader.long()?, reader.word()?);
-            let data = reader.take(length.into())?;
+            let (name, kind, class) = (any_name(&mut reader, bytes)?, reader.u16()?, reader.u16()?);
+            let (ttl_secs, length) = (reader.u32()?, reader.u16()?);
+            let data = reader.bytes(length.into())?;
             match (
                 name == *own && class & !TOP_BIT == CLASS_IN && kind != TYPE_NSEC,
                 section,
@@ -90,15 +85,15 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
 }
 
 /// Reads a name. One that is not a valid host name, such as a printer's with spaces, yields the root.
-fn any_name(reader: &mut Reader<'_>) -> Result<DomainName, DnsReplyError> {
-    let start = reader.at;
-    reader.name().or_else(|_| {
-        reader.at = start;
+fn any_name<'a>(reader: &mut Reader<'a>, message: &'a [u8]) -> Result<DomainName, DnsReplyError> {
+    let start = reader.0;
+    read_name(reader, message).or_else(|_| {
+        reader.0 = start;
         loop {
-            match reader.take(1)?[0] {
+            match reader.u8()? {
                 0 => return Ok(DomainName::root()),
-                length @ 1..64 => reader.take(length.into())?,
-                _ => return reader.take(1).map(|_| DomainName::root()),
+                length @ 1..64 => reader.bytes(length.into())?,
+                _ => return reader.bytes(1).map(|_| DomainName::root()),
             };
         }
     })

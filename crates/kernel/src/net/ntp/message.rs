@@ -2,6 +2,7 @@
 
 use crate::config::time_key::NtpKey;
 use alloc::vec::Vec;
+use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_tls::quic::Secret;
@@ -42,6 +43,10 @@ pub enum NtpError {
     Unauthenticated,
 }
 
+impl ReadError for NtpError {
+    const TRUNCATED: Self = Self::Mismatched;
+}
+
 /// Builds a request. Its transmit timestamp is a random cookie that the reply must echo, which prevents off-path
 /// forgery.
 pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
@@ -73,26 +78,21 @@ pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<N
 }
 
 pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
-    let time = |at: usize| Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-    let (Some(origin), Some(received), Some(sent)) = (time(24), time(32), time(40)) else {
-        return Err(NtpError::Mismatched);
-    };
-    let (leap, mode, stratum) = (bytes[0] >> 6, bytes[0] & 7, bytes[1]);
+    let mut reader = ByteReader::<NtpError, BIG_ENDIAN>::over(bytes);
+    let [flags, stratum, _poll, _precision] = reader.array()?;
+    let (root_delay, root_dispersion) = (u64::from(reader.u32()?), u64::from(reader.u32()?));
+    let (reference_id, _reference_time) = (reader.bytes(4)?, reader.u64()?);
+    let (origin, received, sent) = (reader.u64()?, reader.u64()?, reader.u64()?);
+    let (leap, mode) = (flags >> 6, flags & 7);
     if mode != SERVER || origin != cookie {
         return Err(NtpError::Mismatched);
     }
     match stratum {
-        0 if bytes[12..16] == *b"RATE" => return Err(NtpError::RateLimited),
+        0 if reference_id == b"RATE" => return Err(NtpError::RateLimited),
         0 => return Err(NtpError::Denied),
         1..=STRATUM_MAX if leap != UNSYNCHRONIZED => {}
         _ => return Err(NtpError::Unsynchronized),
     }
-    let word = |at: usize| {
-        bytes[at..at + 4]
-            .iter()
-            .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
-    };
-    let (root_delay, root_dispersion) = (word(4), word(8));
     let has_time = sent != 0;
     let (received, sent) = (wall_time(received), wall_time(sent));
     let is_near = root_delay / 2 + root_dispersion < ROOT_DISTANCE_MAX;
