@@ -97,7 +97,7 @@ impl DhcpClient {
             }
             DhcpInput::LinkUp if !self.is_link_up => {
                 self.is_link_up = true;
-                self.record(now, DhcpEventKind::LinkUp, None, None, out);
+                self.record(now, DhcpEventKind::LinkUp, None, None);
                 self.begin(now, out);
             }
             DhcpInput::LinkDown if self.is_link_up => self.on_link_down(now, out),
@@ -191,14 +191,14 @@ impl DhcpClient {
                     return self.request_offer(exchange, offer, now, out);
                 }
                 self.failed_server = Some(offer.server);
-                self.record_unanswered(&exchange, now, out);
+                self.record_unanswered(&exchange, now);
                 self.begin_selecting(now, out)
             }
             State::InitReboot { exchange, address } if exchange.is_due(now) => {
                 if exchange.sent < REBOOT_REQUESTS_MAX {
                     return self.request_previous(exchange, address, now, out);
                 }
-                self.record_unanswered(&exchange, now, out);
+                self.record_unanswered(&exchange, now);
                 self.begin_selecting(now, out)
             }
             State::Probing { lease, probe } => self.advance_probe(lease, probe, now, out),
@@ -221,7 +221,7 @@ impl DhcpClient {
             State::Renewing { held, exchange } if exchange.is_due(now) => {
                 let is_on_demand = !is_past(held.lease.times.renew);
                 if is_on_demand && exchange.sent >= REQUESTS_MAX {
-                    self.record_unanswered(&exchange, now, out);
+                    self.record_unanswered(&exchange, now);
                     return State::Bound { held };
                 }
                 self.renew(held, exchange, now, out)
@@ -259,7 +259,7 @@ impl DhcpClient {
         let message = self.identity.discover(&exchange, self.previous_address);
         self.broadcast(message, out);
         exchange.on_sent(now, &mut self.prng);
-        self.record_exchange(now, DhcpEventKind::Discovered, &exchange, None, None, out);
+        self.record_exchange(now, DhcpEventKind::Discovered, &exchange, None, None);
         State::Selecting {
             exchange,
             fallback: None,
@@ -277,14 +277,7 @@ impl DhcpClient {
         self.broadcast(message, out);
         exchange.on_sent(now, &mut self.prng);
         let (address, server) = (Some(offer.address), Some(offer.server));
-        self.record_exchange(
-            now,
-            DhcpEventKind::Requested,
-            &exchange,
-            address,
-            server,
-            out,
-        );
+        self.record_exchange(now, DhcpEventKind::Requested, &exchange, address, server);
         State::Requesting { exchange, offer }
     }
     #[inline(never)]
@@ -300,7 +293,7 @@ impl DhcpClient {
         self.broadcast(message, out);
         exchange.on_sent(now, &mut self.prng);
         let kind = DhcpEventKind::Requested;
-        self.record_exchange(now, kind, &exchange, Some(address), None, out);
+        self.record_exchange(now, kind, &exchange, Some(address), None);
         State::InitReboot { exchange, address }
     }
 
@@ -321,7 +314,7 @@ impl DhcpClient {
             ProbeStep::Wait => State::Probing { lease, probe },
             ProbeStep::Send => {
                 put(out, DhcpOutput::ArpProbe { address });
-                self.record(now, DhcpEventKind::Probed, Some(address), None, out);
+                self.record(now, DhcpEventKind::Probed, Some(address), None);
                 State::Probing { lease, probe }
             }
             ProbeStep::NoConflict => self.enter_bound(lease, now, out),
@@ -336,7 +329,7 @@ impl DhcpClient {
         self.failures = 0;
         put(out, DhcpOutput::Configure(lease.clone()));
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.record(now, DhcpEventKind::Bound, address, server, out);
+        self.record(now, DhcpEventKind::Bound, address, server);
         let defence = Defence::begin(now);
         State::Bound {
             held: ActiveLease { lease, defence },
@@ -363,14 +356,7 @@ impl DhcpClient {
             None => exchange.on_sent(now, &mut self.prng),
         }
         let (address, server) = (Some(address), Some(server));
-        self.record_exchange(
-            now,
-            DhcpEventKind::Requested,
-            &exchange,
-            address,
-            server,
-            out,
-        );
+        self.record_exchange(now, DhcpEventKind::Requested, &exchange, address, server);
         State::Renewing { held, exchange }
     }
     #[inline(never)]
@@ -388,7 +374,7 @@ impl DhcpClient {
         let left = held.lease.times.expire.unwrap_or(Instant::FAR_FUTURE) - now;
         exchange.on_sent_with_delay(now, renew_after(left));
         let kind = DhcpEventKind::Requested;
-        self.record_exchange(now, kind, &exchange, Some(address), None, out);
+        self.record_exchange(now, kind, &exchange, Some(address), None);
         State::Rebinding { held, exchange }
     }
 
@@ -407,7 +393,7 @@ impl DhcpClient {
             put(out, DhcpOutput::Deconfigure { address });
         }
         let kind = DhcpEventKind::Expired;
-        self.record(now, kind, Some(address), Some(server), out);
+        self.record(now, kind, Some(address), Some(server));
         self.state = self.begin_selecting(now, out);
     }
 }

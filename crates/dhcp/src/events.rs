@@ -40,7 +40,7 @@ impl DhcpClient {
     #[inline(never)]
     pub(crate) fn on_link_down(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.is_link_up = false;
-        self.record(now, DhcpEventKind::LinkDown, None, None, out);
+        self.record(now, DhcpEventKind::LinkDown, None, None);
         self.end_link_local(out);
         self.inform = None;
         self.transition(|client, state| {
@@ -95,7 +95,7 @@ impl DhcpClient {
             client.send(address, server, message, out);
             put(out, DhcpOutput::Deconfigure { address });
             let kind = DhcpEventKind::Released;
-            client.record(now, kind, Some(address), Some(server), out);
+            client.record(now, kind, Some(address), Some(server));
             State::Released
         });
     }
@@ -124,7 +124,7 @@ impl DhcpClient {
         };
         if inform.exchange.sent >= INFORMS_MAX {
             self.inform = None;
-            self.record_unanswered(&inform.exchange, now, out);
+            self.record_unanswered(&inform.exchange, now);
             return;
         }
         inform.exchange.stamp_seconds(now);
@@ -133,7 +133,7 @@ impl DhcpClient {
         inform.exchange.on_sent(now, &mut self.prng);
         self.inform = Some(inform);
         let (kind, address) = (DhcpEventKind::Informed, Some(inform.address));
-        self.record_exchange(now, kind, &inform.exchange, address, None, out);
+        self.record_exchange(now, kind, &inform.exchange, address, None);
     }
 
     #[inline(never)]
@@ -167,7 +167,7 @@ impl DhcpClient {
         match held.defence.on_conflict(now) {
             ConflictAction::Defend => {
                 put(out, DhcpOutput::ArpAnnounce { address });
-                self.record(now, DhcpEventKind::Defended, Some(address), None, out);
+                self.record(now, DhcpEventKind::Defended, Some(address), None);
                 state
             }
             ConflictAction::Abandon => {
@@ -182,31 +182,26 @@ impl DhcpClient {
     #[inline(never)]
     fn decline(&mut self, lease: &Lease, now: Instant, out: &mut DhcpOutputs) -> State {
         let (address, server) = (lease.address, lease.server);
-        self.record(now, DhcpEventKind::Conflict, Some(address), None, out);
+        self.record(now, DhcpEventKind::Conflict, Some(address), None);
         let transaction = self.new_transaction();
         let message = self.identity.decline(transaction, address, server);
         self.broadcast(message, out);
         let kind = DhcpEventKind::Declined;
-        self.record(now, kind, Some(address), Some(server), out);
+        self.record(now, kind, Some(address), Some(server));
         self.previous_address = None;
         self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
             let reason = "every offered address is in use by another host";
-            return self.fail(reason, now, out);
+            return self.fail(reason, now);
         }
         let until = now + DECLINE_WAIT;
         State::Declined { until }
     }
 
-    pub(crate) fn fail(
-        &mut self,
-        reason: &'static str,
-        now: Instant,
-        out: &mut DhcpOutputs,
-    ) -> State {
-        self.record(now, DhcpEventKind::Failed, None, None, out);
+    pub(crate) fn fail(&mut self, reason: &'static str, now: Instant) -> State {
+        self.record(now, DhcpEventKind::Failed, None, None);
         let until = now + FAILURE_WAIT;
         State::Error { reason, until }
     }
@@ -222,11 +217,11 @@ impl DhcpClient {
             LinkLocalAction::Announce(address) => put(out, DhcpOutput::ArpAnnounce { address }),
             LinkLocalAction::Claim(address) => {
                 put(out, DhcpOutput::ConfigureLinkLocal { address });
-                self.record(now, DhcpEventKind::LinkLocal, Some(address), None, out);
+                self.record(now, DhcpEventKind::LinkLocal, Some(address), None);
             }
             LinkLocalAction::Abandon(address) => {
                 put(out, DhcpOutput::Deconfigure { address });
-                self.record(now, DhcpEventKind::Conflict, Some(address), None, out);
+                self.record(now, DhcpEventKind::Conflict, Some(address), None);
             }
         }
     }

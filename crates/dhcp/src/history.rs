@@ -85,8 +85,8 @@ impl DhcpHistory {
         usage!(DHCP_HISTORY_MAX, used: self.events.len()).ring()
     }
 
-    /// Records the event and returns it with its repeat count.
-    pub(crate) fn push(&mut self, event: DhcpEvent) -> DhcpEvent {
+    /// Records the event, or counts it as a repeat of the newest.
+    pub(crate) fn push(&mut self, event: DhcpEvent) {
         let is_repeat = |newest: &&DhcpEvent| {
             let retimed = DhcpEvent {
                 at: event.at,
@@ -95,20 +95,12 @@ impl DhcpHistory {
             };
             retimed == event
         };
-        let times = self
-            .events
-            .newest()
-            .filter(is_repeat)
-            .map(|newest| newest.times);
-        let event = DhcpEvent {
-            times: times.map_or(1, |times| times.saturating_add(1)),
-            ..event
-        };
-        if times.is_some() {
-            self.events.replace_newest(event);
-        } else {
-            self.events.push(event);
+        match self.events.newest().filter(is_repeat) {
+            Some(newest) => {
+                let times = newest.times.saturating_add(1);
+                self.events.replace_newest(DhcpEvent { times, ..event });
+            }
+            None => self.events.push(event),
         }
-        event
     }
 }

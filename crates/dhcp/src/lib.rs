@@ -166,8 +166,6 @@ pub enum DhcpOutput {
     Deconfigure { address: Ipv4Addr },
     /// The reply to `Inform` on an interface with a static address.
     Informed(DhcpParameters),
-    /// An event that was added to the history and may be logged.
-    History(DhcpEvent),
 }
 
 /// Queues an output. The outbox is large enough for any step and counts overflows.

@@ -40,22 +40,16 @@ impl DhcpClient {
         exchange: &Exchange,
         address: Option<Ipv4Addr>,
         server: Option<Ipv4Addr>,
-        out: &mut DhcpOutputs,
     ) {
         let event = DhcpEvent {
             transaction: Some(exchange.transaction),
             ..event(at, kind, address, server)
         };
-        self.push_event(event, out);
+        self.history.push(event);
     }
 
-    pub(crate) fn record_unanswered(
-        &mut self,
-        exchange: &Exchange,
-        at: Instant,
-        out: &mut DhcpOutputs,
-    ) {
-        self.record_exchange(at, DhcpEventKind::Unanswered, exchange, None, None, out);
+    pub(crate) fn record_unanswered(&mut self, exchange: &Exchange, at: Instant) {
+        self.record_exchange(at, DhcpEventKind::Unanswered, exchange, None, None);
     }
 
     /// Records an event that belongs to no exchange.
@@ -65,14 +59,8 @@ impl DhcpClient {
         kind: DhcpEventKind,
         address: Option<Ipv4Addr>,
         server: Option<Ipv4Addr>,
-        out: &mut DhcpOutputs,
     ) {
-        self.push_event(event(at, kind, address, server), out);
-    }
-
-    fn push_event(&mut self, event: DhcpEvent, out: &mut DhcpOutputs) {
-        let event = self.history.push(event);
-        put(out, DhcpOutput::History(event));
+        self.history.push(event(at, kind, address, server));
     }
 }
 

@@ -79,7 +79,7 @@ impl DhcpClient {
             hardware_address: reply.sender.hardware_address,
         };
         let (address, server) = (Some(offer.address), Some(offer.server));
-        self.record_exchange(now, DhcpEventKind::Offered, &exchange, address, server, out);
+        self.record_exchange(now, DhcpEventKind::Offered, &exchange, address, server);
         if self.failed_server == Some(offer.server) {
             let fallback = fallback.or(Some(offer));
             return State::Selecting { exchange, fallback };
@@ -126,14 +126,7 @@ impl DhcpClient {
             return self.reject(DhcpError::LeaseTime, state);
         }
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.record_exchange(
-            now,
-            DhcpEventKind::Acknowledged,
-            &exchange,
-            address,
-            server,
-            out,
-        );
+        self.record_exchange(now, DhcpEventKind::Acknowledged, &exchange, address, server);
         match state {
             State::Renewing { held, .. } | State::Rebinding { held, .. } => {
                 self.extend(held, lease, now, out)
@@ -160,7 +153,7 @@ impl DhcpClient {
             put(out, DhcpOutput::Configure(lease.clone()));
         }
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.record(now, DhcpEventKind::Renewed, address, server, out);
+        self.record(now, DhcpEventKind::Renewed, address, server);
         let defence = held.defence;
         State::Bound {
             held: ActiveLease { lease, defence },
@@ -186,19 +179,13 @@ impl DhcpClient {
             let address = held.lease.address;
             put(out, DhcpOutput::Deconfigure { address });
         }
-        self.record(
-            now,
-            DhcpEventKind::Refused,
-            address,
-            reply.message.server,
-            out,
-        );
+        self.record(now, DhcpEventKind::Refused, address, reply.message.server);
         self.previous_address = None;
         self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
-            return self.fail("the servers refuse what they have offered", now, out);
+            return self.fail("the servers refuse what they have offered", now);
         }
         State::Init {
             wake_at: Some(now + nak_backoff(self.failures)),
@@ -218,7 +205,7 @@ impl DhcpClient {
         self.inform = None;
         let (kind, address) = (DhcpEventKind::Acknowledged, Some(inform.address));
         let server = reply.message.server;
-        self.record_exchange(now, kind, &inform.exchange, address, server, out);
+        self.record_exchange(now, kind, &inform.exchange, address, server);
         let parameters = reply.message.parameters.clone();
         let Some(held) = self.state.held_mut() else {
             return put(out, DhcpOutput::Informed(parameters));

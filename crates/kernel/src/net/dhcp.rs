@@ -67,7 +67,7 @@ impl Rx<'_> {
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
             // Nothing to do: the client stores this information, and it is read on demand.
-            DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
+            DhcpOutput::Informed(_) => {}
         }
     }
 

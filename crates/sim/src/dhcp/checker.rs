@@ -63,7 +63,7 @@ impl Checker {
                 self.link_local = Some(*address);
             }
             DhcpOutput::Deconfigure { address } => self.on_deconfigured(*address),
-            DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
+            DhcpOutput::Informed(_) => {}
         }
     }
 
