@@ -1,24 +1,33 @@
 //! Why a connection ends.
 
-use core::fmt;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SshError {
+    #[error("the client does not speak SSH 2")]
     NotSsh,
+    #[error("malformed message")]
     Malformed,
+    #[error("packet too long")]
     TooLong,
     /// A packet failed its integrity check.
+    #[error("packet failed its integrity check")]
     Forged,
     /// A message that the protocol does not allow now.
+    #[error("unexpected message")]
     Unexpected,
     /// No common algorithm of this kind.
+    #[error("no common {0}")]
     NoAlgorithm(&'static str),
+    #[error("invalid key share")]
     BadShare,
+    #[error("too many authentication attempts")]
     TooManyAttempts,
+    #[error("more data than the window allows")]
     WindowExceeded,
     /// The client keeps sending without completing the requested rekey.
+    #[error("the client does not finish the key exchange")]
     StaleKeys,
     /// The client sent a disconnect message.
+    #[error("the client disconnected")]
     Disconnected,
 }
 
@@ -31,23 +40,5 @@ impl SshError {
             Self::TooManyAttempts => 14,
             _ => 2,
         }
-    }
-}
-
-impl fmt::Display for SshError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotSsh => "the client does not speak SSH 2",
-            Self::Malformed => "malformed message",
-            Self::TooLong => "packet too long",
-            Self::Forged => "packet failed its integrity check",
-            Self::Unexpected => "unexpected message",
-            Self::NoAlgorithm(kind) => return write!(f, "no common {kind}"),
-            Self::BadShare => "invalid key share",
-            Self::TooManyAttempts => "too many authentication attempts",
-            Self::WindowExceeded => "more data than the window allows",
-            Self::StaleKeys => "the client does not finish the key exchange",
-            Self::Disconnected => "the client disconnected",
-        })
     }
 }

@@ -3,14 +3,14 @@
 //! An address is defended with an ARP announcement, at most every ten seconds so that two conflicting hosts do not
 //! flood the link. DHCP clients defend their own addresses.
 
-use core::fmt;
 use core::net::Ipv4Addr;
 use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::EthernetAddress;
 
 const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{mac} claims this machine's address {address}; one of the two needs another")]
 pub struct AddressConflict {
     pub address: Ipv4Addr,
     /// The conflicting host.
@@ -39,15 +39,5 @@ impl AddressDefence {
     /// Takes the conflict that has not been logged yet.
     pub const fn take_unlogged(&mut self) -> Option<AddressConflict> {
         self.unlogged.take()
-    }
-}
-
-impl fmt::Display for AddressConflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, mac } = self;
-        write!(
-            f,
-            "{mac} claims this machine's address {address}; one of the two needs another"
-        )
     }
 }
