@@ -260,10 +260,7 @@ impl Exchange {
 }
 
 const fn endpoint(address: IpAddr) -> Endpoint {
-    Endpoint {
-        address,
-        port: PORT,
-    }
+    Endpoint::new(address, PORT)
 }
 
 const fn count(bad: DnsReplyError, counters: &mut DnsCounters) {

@@ -22,10 +22,7 @@ pub struct Wire {
 
 impl Wire {
     pub fn reply(&mut self, socket: SocketId, from: IpAddr, bytes: &[u8]) {
-        let from = Endpoint {
-            address: from,
-            port: 53,
-        };
+        let from = Endpoint::new(from, 53);
         self.reply_from(socket, from, bytes);
     }
 

@@ -113,14 +113,8 @@ const STREAM_AFTER: Duration = Duration::from_secs(2);
 
 impl FlowKey {
     pub const fn of(tuple: &Tuple) -> Self {
-        let source = Endpoint {
-            address: tuple.source,
-            port: tuple.source_port,
-        };
-        let destination = Endpoint {
-            address: tuple.destination,
-            port: tuple.destination_port,
-        };
+        let source = Endpoint::new(tuple.source, tuple.source_port);
+        let destination = Endpoint::new(tuple.destination, tuple.destination_port);
         let (local, remote) = match tuple.direction {
             Direction::In => (destination, source),
             Direction::Out => (source, destination),

@@ -27,6 +27,13 @@ pub struct Endpoint {
     pub port: u16,
 }
 
+impl Endpoint {
+    #[inline]
+    pub const fn new(address: IpAddr, port: u16) -> Self {
+        Self { address, port }
+    }
+}
+
 impl core::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self.address {

@@ -142,10 +142,7 @@ impl Tcp {
     ) -> Result<(Flow, u32), TcpError> {
         let mut flow = Flow {
             tenant,
-            local: Endpoint {
-                address: source,
-                port: 0,
-            },
+            local: Endpoint::new(source, 0),
             remote,
         };
         let offset = self.secret.number(Purpose::PortOffset, &flow) >> 1;

@@ -1,6 +1,5 @@
 //! Connects DHCP clients to interfaces: packets, addresses, routes.
 
-use super::ip::HOP_LIMIT;
 use super::routes::{RouteEntry, RouteSource};
 use super::rx::Rx;
 use super::tx::{Hop, IpParameters, TxPath};
@@ -87,12 +86,7 @@ impl Rx<'_> {
         let Some(path) = self.dhcp_path(interface, source, destination) else {
             return;
         };
-        let content = IpParameters {
-            protocol: protocol::UDP,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: UDP_HEADER_BYTES + message.len(),
-        };
+        let content = IpParameters::new(protocol::UDP, UDP_HEADER_BYTES + message.len());
         self.tx.send_best_effort(&path, content, &mut |bytes| {
             write_udp(bytes, CLIENT_PORT, SERVER_PORT, message);
         });

@@ -1,6 +1,6 @@
 //! ICMP and ICMPv6: echo, and sending and receiving errors.
 
-use super::ip::{HOP_LIMIT, IpHeader};
+use super::ip::IpHeader;
 use super::ping::EchoRequest;
 use super::rx::{Ingress, Rx};
 use super::transport;
@@ -73,12 +73,7 @@ impl Tx<'_> {
             .saturating_sub(header_bytes + ICMP_HEADER_BYTES);
         let quoted = &packet[..packet.len().min(quote_max)];
         let (kind, code, rest) = error.code(is_ipv6);
-        let content = IpParameters {
-            protocol: number,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: ICMP_HEADER_BYTES + quoted.len(),
-        };
+        let content = IpParameters::new(number, ICMP_HEADER_BYTES + quoted.len());
         self.send_best_effort(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
             head[..4].copy_from_slice(&[kind, code, 0, 0]);
@@ -134,12 +129,7 @@ impl Tx<'_> {
             IpAddr::V4(_) => (protocol::ICMP, u8::from(Icmpv4Message::EchoRequest)),
             IpAddr::V6(_) => (protocol::ICMPV6, u8::from(Icmpv6Message::EchoRequest)),
         };
-        let content = IpParameters {
-            protocol: number,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: ICMP_HEADER_BYTES + due.size,
-        };
+        let content = IpParameters::new(number, ICMP_HEADER_BYTES + due.size);
         let (identifier, sequence) = (due.identifier.to_be_bytes(), due.sequence.to_be_bytes());
         self.send_packet(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
@@ -234,12 +224,7 @@ impl Rx<'_> {
         let Some(path) = path else {
             return;
         };
-        let content = IpParameters {
-            protocol: header.protocol,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: bytes.len(),
-        };
+        let content = IpParameters::new(header.protocol, bytes.len());
         self.tx.send_best_effort(&path, content, &mut |reply| {
             reply.copy_from_slice(bytes);
             reply[..4].copy_from_slice(&[kind, 0, 0, 0]);
@@ -311,14 +296,8 @@ impl Rx<'_> {
 }
 
 fn endpoints(quoted: &QuotedPacket) -> (Endpoint, Endpoint) {
-    let local = Endpoint {
-        address: quoted.source,
-        port: quoted.source_port,
-    };
-    let remote = Endpoint {
-        address: quoted.destination,
-        port: quoted.destination_port,
-    };
+    let local = Endpoint::new(quoted.source, quoted.source_port);
+    let remote = Endpoint::new(quoted.destination, quoted.destination_port);
     (local, remote)
 }
 

@@ -54,6 +54,25 @@ pub struct Interface {
 }
 
 impl Interface {
+    pub(super) fn new(name: &str, medium: Medium, tenant: Tenant, mac: EthernetAddress) -> Self {
+        Self {
+            name: Text::truncated(name),
+            medium,
+            tenant,
+            mac,
+            port_mtu: 0,
+            leased_mtu: None,
+            is_up: false,
+            is_removed: false,
+            ipv4: Vec::new(),
+            floating: alloc::vec::Vec::new(),
+            slaac: Slaac::default(),
+            counters: InterfaceCounters::default(),
+            is_primary: false,
+            changed_at: None,
+        }
+    }
+
     /// Whether the address is assigned to this interface.
     pub fn has_address(&self, address: IpAddr) -> bool {
         match (self.medium, address) {
@@ -182,21 +201,11 @@ pub struct Interfaces {
 impl Interfaces {
     pub fn new(loopback_mtu: usize) -> Self {
         let mut entries = alloc::vec::Vec::with_capacity(INTERFACES_MAX);
+        let mac = EthernetAddress([0; 6]);
         let loopback = Interface {
-            name: Text::truncated("lo"),
-            medium: Medium::Loopback,
-            tenant: Tenant::KERNEL,
-            mac: EthernetAddress([0; 6]),
             port_mtu: loopback_mtu,
-            leased_mtu: None,
             is_up: true,
-            is_removed: false,
-            ipv4: Vec::new(),
-            floating: alloc::vec::Vec::new(),
-            slaac: Slaac::default(),
-            counters: InterfaceCounters::default(),
-            is_primary: false,
-            changed_at: None,
+            ..Interface::new("lo", Medium::Loopback, Tenant::KERNEL, mac)
         };
         entries.push(loopback);
         Self {

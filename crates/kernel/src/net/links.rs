@@ -1,11 +1,10 @@
 //! Tracks NIC hot-plug and link state, and manages the NICs' interfaces.
 
-use super::counters::{DropReason, InterfaceCounters};
+use super::counters::DropReason;
 use super::interface::{Interface, Medium};
 use super::network::Network;
 use super::nics::Nics;
 use super::routes::{RouteEntry, RouteSource};
-use super::slaac::Slaac;
 use crate::config::AddressSource;
 use crate::handlers::DeviceHandlers;
 use core::net::{IpAddr, Ipv4Addr};
@@ -69,7 +68,7 @@ impl Network {
             }
             return;
         }
-        let mut interface = interface(facts.name, port, Tenant::KERNEL, mac);
+        let mut interface = Interface::new(facts.name, Medium::Port(port), Tenant::KERNEL, mac);
         interface.is_primary = true;
         if let Some(own) = self.fixed_address(port) {
             let pushed = interface.ipv4.push(own);
@@ -155,7 +154,7 @@ impl Network {
         // Locally administered, and different from the port's and the other tenants'.
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
-        let interface = interface(&name, port, tenant, EthernetAddress(mac));
+        let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = self.stack.interfaces.add(interface)?;
         self.add_dhcp(index, facts.hardware_address)?;
         self.bring_up(now, port, &facts, nics, handlers);
@@ -229,29 +228,5 @@ impl Network {
             invariant!(pushed.is_ok(), "more interfaces than there is room for");
         }
         list
-    }
-}
-
-pub(super) fn interface(
-    name: &str,
-    port: usize,
-    tenant: Tenant,
-    mac: EthernetAddress,
-) -> Interface {
-    Interface {
-        name: Text::truncated(name),
-        medium: Medium::Port(port),
-        tenant,
-        mac,
-        port_mtu: 0,
-        leased_mtu: None,
-        is_up: false,
-        is_removed: false,
-        ipv4: Vec::new(),
-        floating: alloc::vec::Vec::new(),
-        slaac: Slaac::default(),
-        counters: InterfaceCounters::default(),
-        is_primary: false,
-        changed_at: None,
     }
 }

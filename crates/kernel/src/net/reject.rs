@@ -1,7 +1,7 @@
 //! Answers to packets that the firewall rejects.
 
 use super::icmp::IcmpError;
-use super::ip::{HOP_LIMIT, IpHeader};
+use super::ip::IpHeader;
 use super::rx::{Ingress, Rx};
 use super::transport::TransportHeader;
 use super::tx::IpParameters;
@@ -42,12 +42,7 @@ impl Rx<'_> {
         else {
             return;
         };
-        let content = IpParameters {
-            protocol: protocol::TCP,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: TCP_HEADER_BYTES,
-        };
+        let content = IpParameters::new(protocol::TCP, TCP_HEADER_BYTES);
         let (from, to) = (parsed.destination_port, parsed.source_port);
         self.tx.send_best_effort(&path, content, &mut |bytes| {
             bytes.fill(0);

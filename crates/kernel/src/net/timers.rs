@@ -60,14 +60,8 @@ impl Rx<'_> {
         let reason = Unreachable::Host;
         match quoted.protocol {
             protocol::TCP => {
-                let local = Endpoint {
-                    address: quoted.source,
-                    port: quoted.source_port,
-                };
-                let remote = Endpoint {
-                    address: quoted.destination,
-                    port: quoted.destination_port,
-                };
+                let local = Endpoint::new(quoted.source, quoted.source_port);
+                let remote = Endpoint::new(quoted.destination, quoted.destination_port);
                 let start = if quoted.source.is_ipv6() { 40 } else { 20 };
                 let sequence = packet.get(start + 4..start + 8).unwrap_or_default();
                 let sequence = <[u8; 4]>::try_from(sequence).unwrap_or_default();

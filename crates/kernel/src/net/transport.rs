@@ -97,14 +97,8 @@ impl TransportHeader {
 
     /// The packet's destination and its source, with their ports.
     pub const fn endpoints(&self, destination: IpAddr, source: IpAddr) -> (Endpoint, Endpoint) {
-        let destination = Endpoint {
-            address: destination,
-            port: self.destination_port,
-        };
-        let source = Endpoint {
-            address: source,
-            port: self.source_port,
-        };
+        let destination = Endpoint::new(destination, self.destination_port);
+        let source = Endpoint::new(source, self.source_port);
         (destination, source)
     }
 

@@ -4,7 +4,7 @@ use super::counters::DropReason;
 use super::fabric::{NICS, POOL};
 use super::frame_port::remote_port;
 use super::interface::{LOOPBACK, Medium};
-use super::ip::{Fragment, OutgoingIpHeader};
+use super::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
 use super::neighbours::{NeighbourLookup, PendingPacket};
 use super::nics::Nics;
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};
@@ -57,6 +57,18 @@ pub struct IpParameters {
     pub hop_limit: u8,
     pub ecn: u8,
     pub bytes: usize,
+}
+
+impl IpParameters {
+    /// Uses the default hop limit and no ECN.
+    pub const fn new(protocol: u8, bytes: usize) -> Self {
+        Self {
+            protocol,
+            hop_limit: HOP_LIMIT,
+            ecn: 0,
+            bytes,
+        }
+    }
 }
 
 impl Tx<'_> {

@@ -90,10 +90,7 @@ fn a_full_table_refuses_new_connections_and_serves_existing_ones() {
     assert_eq!(sim.sides[0].status(late).and_then(|it| it.end), None);
     // Outbound connections are not evicted.
     let mut tcp = Tcp::new([0; 16], 2048);
-    let remote = Endpoint {
-        address: address(0),
-        port: 9,
-    };
+    let remote = Endpoint::new(address(0), 9);
     let mut connect = |now| tcp.connect(now, Tenant::KERNEL, address(1), remote);
     assert!(connect(sim.now).is_ok());
     let later = sim.now + Duration::from_secs(100);
@@ -112,16 +109,13 @@ fn a_syn_flood_does_not_affect_open_connections() {
             ..Header::default()
         };
         let mut buffer = [0; HEADER_BYTES_MAX];
-        let remote = Endpoint {
-            address: core::net::IpAddr::V4(core::net::Ipv4Addr::from_bits(0x0b00_0000 + index)),
-            port: 1 + index as u16,
-        };
+        let remote = Endpoint::new(
+            core::net::IpAddr::V4(core::net::Ipv4Addr::from_bits(0x0b00_0000 + index)),
+            1 + index as u16,
+        );
         let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
-            local: Endpoint {
-                address: address(1),
-                port: 80,
-            },
+            local: Endpoint::new(address(1), 80),
             remote,
             header: header.emit(remote.port, 80, &mut buffer),
             payload: &[],

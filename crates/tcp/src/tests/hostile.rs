@@ -125,14 +125,8 @@ impl Attack {
         let payload = std::vec![0x5a; if self.prng.one_in(2) { 0 } else { length }];
         let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
-            local: Endpoint {
-                address: address(1),
-                port: key.0,
-            },
-            remote: Endpoint {
-                address: address(0),
-                port: key.1,
-            },
+            local: Endpoint::new(address(1), key.0),
+            remote: Endpoint::new(address(0), key.1),
             header: &bytes,
             payload: &payload,
             is_congestion_marked: self.prng.one_in(10),
@@ -141,10 +135,7 @@ impl Attack {
     }
 
     fn user(&mut self) {
-        let remote = Endpoint {
-            address: address(0),
-            port: 2000 + self.prng.below(4) as u16,
-        };
+        let remote = Endpoint::new(address(0), 2000 + self.prng.below(4) as u16);
         if self.ids.len() < 12
             && let Ok(id) = self
                 .tcp

@@ -58,10 +58,7 @@ impl Server {
 
     fn send(&mut self, remote: Endpoint, header: &Header, payload: &[u8]) {
         let mut buffer = [0; HEADER_BYTES_MAX];
-        let local = Endpoint {
-            address: address(1),
-            port: PORT,
-        };
+        let local = Endpoint::new(address(1), PORT);
         let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
             local,
@@ -156,10 +153,10 @@ fn syn(sequence: u32) -> Header {
 
 /// An endpoint on the numbered test host.
 fn peer(host: u32, port: u16) -> Endpoint {
-    Endpoint {
-        address: IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
-        port: 1000 + port,
-    }
+    Endpoint::new(
+        IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
+        1000 + port,
+    )
 }
 
 #[test]
@@ -193,10 +190,7 @@ fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8
     let mut buffer = [0; HEADER_BYTES_MAX];
     let arrival = IncomingSegment {
         tenant: Tenant::KERNEL,
-        local: Endpoint {
-            address: address(1),
-            port: PORT,
-        },
+        local: Endpoint::new(address(1), PORT),
         remote,
         header: header.emit(remote.port, PORT, &mut buffer),
         payload,

@@ -185,10 +185,7 @@ impl Script {
     }
 
     fn local(&self) -> Endpoint {
-        Endpoint {
-            address: address(1),
-            port: self.local_port,
-        }
+        Endpoint::new(address(1), self.local_port)
     }
 
     fn connect(&mut self) {
@@ -339,10 +336,7 @@ impl Script {
 }
 
 fn remote() -> Endpoint {
-    Endpoint {
-        address: address(0),
-        port: 4000,
-    }
+    Endpoint::new(address(0), 4000)
 }
 
 /// Parses a relative sequence number, which may be negative.

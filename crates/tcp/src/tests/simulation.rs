@@ -216,10 +216,7 @@ impl Simulation {
     }
 
     pub(crate) fn connect(&mut self) -> ConnectionId {
-        let remote = Endpoint {
-            address: address(1),
-            port: PORT,
-        };
+        let remote = Endpoint::new(address(1), PORT);
         self.sides[0]
             .connect(self.now, Tenant::KERNEL, address(0), remote)
             .unwrap()

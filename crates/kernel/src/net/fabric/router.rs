@@ -10,7 +10,6 @@ use super::packet::FabricPacket;
 use super::path::DataPath;
 use super::rewrite::{self, TTL};
 use super::spanning_tree::PortState;
-use crate::net::ip::HOP_LIMIT;
 use crate::net::links::EXTERNAL_NIC;
 use crate::net::transport::parse_quoted;
 use crate::net::tx::{Hop, IpParameters, TxPath};
@@ -343,12 +342,7 @@ impl DataPath<'_> {
             let quoted =
                 &packet.frame.bytes()[headers.ip..headers.end.min(headers.ip + QUOTED_BYTES_MAX)];
             let [high, low] = mtu.to_be_bytes();
-            let content = IpParameters {
-                protocol: ICMP,
-                hop_limit: HOP_LIMIT,
-                ecn: 0,
-                bytes: 8 + quoted.len(),
-            };
+            let content = IpParameters::new(ICMP, 8 + quoted.len());
             self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
                 bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
                 bytes[8..].copy_from_slice(quoted);

@@ -11,7 +11,7 @@ use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, Switch};
 use super::tunnel::Tunnel;
 use super::{Fabric, NICS, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
-use crate::net::links;
+use crate::net::interface::{Interface, Medium};
 use crate::net::routes::{RouteEntry, RouteSource};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -241,9 +241,9 @@ impl DataPath<'_> {
             .add_port(network, PortKind::Gateway, "gateway")?;
         self.fabric.ports[port].mac = Some(mac);
         let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.rx.tx.stack);
-        let mut own = links::interface(
+        let mut own = Interface::new(
             &switch.name,
-            NICS + network,
+            Medium::Port(NICS + network),
             Tenant::KERNEL,
             EthernetAddress(mac.bytes()),
         );

@@ -108,10 +108,7 @@ impl Network {
             return;
         }
         responder.set_addresses(now, addresses(tx.stack));
-        let group = Endpoint {
-            address: MDNS_GROUP.into(),
-            port: PORT,
-        };
+        let group = Endpoint::new(MDNS_GROUP.into(), PORT);
         responder.step(now, &mut |interface, bytes| {
             send(&mut tx, interface, group, bytes)
         });

@@ -212,10 +212,7 @@ impl NtpClient {
             return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));
         };
         let cookie = self.prng.next_u64();
-        let to = Endpoint {
-            address: server,
-            port: PORT,
-        };
+        let to = Endpoint::new(server, PORT);
         self.has_forgery = false;
         let request = message::signed(&message::request(cookie), self.key.as_ref());
         if !cx.datagrams.send(socket, to, &request) {

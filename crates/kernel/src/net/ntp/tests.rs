@@ -70,10 +70,7 @@ impl Rig {
     }
 
     fn answer(&mut self, (socket, server, _): SentRequest, bytes: &[u8]) -> Option<NtpSample> {
-        let from = Endpoint {
-            address: server,
-            port: 123,
-        };
+        let from = Endpoint::new(server, 123);
         self.wire.reply_from(socket, from, bytes);
         self.step()
     }

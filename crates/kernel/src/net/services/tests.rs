@@ -42,10 +42,7 @@ impl DatagramResponder for FakePorts {
             return false;
         };
         let (_, from, bytes) = self.waiting.remove(at).unwrap();
-        let remote = Endpoint {
-            address: PEER,
-            port: from,
-        };
+        let remote = Endpoint::new(PEER, from);
         match decide(remote, &bytes) {
             DatagramReply::Nothing => {}
             DatagramReply::Echo => self.sent.push((from, bytes)),

@@ -10,10 +10,7 @@ const ATTACKER: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
 /// The hardware address that a packet to the peer goes to.
 fn peer_mac(rig: &mut Rig) -> Vec<u8> {
     let socket = rig.tx().bind_udp(TENANT, None, 99).unwrap();
-    let to = rayos_socket::packet::Endpoint {
-        address: PEER_IP.into(),
-        port: 7,
-    };
+    let to = rayos_socket::packet::Endpoint::new(PEER_IP.into(), 7);
     rig.tx().send_udp(socket, to, b"x").unwrap();
     rig.tx().close_udp(socket);
     let sent = rig.take_sent();

@@ -59,10 +59,7 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
     let now = rig.now;
-    let remote = Endpoint {
-        address: PEER_IP.into(),
-        port: 443,
-    };
+    let remote = Endpoint::new(PEER_IP.into(), 443);
     let tcp = rig.network.tcp_mut();
     let id = tcp.connect(now, TENANT, OWN_IP.into(), remote).unwrap();
     rig.tick();

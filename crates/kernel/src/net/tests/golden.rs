@@ -206,10 +206,7 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
 }
 
 fn segment<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> OutgoingSegment<'a> {
-    let end = |address: [u8; 4], port| Endpoint {
-        address: address.into(),
-        port,
-    };
+    let end = |address: [u8; 4], port| Endpoint::new(address.into(), port);
     OutgoingSegment {
         tenant: TENANT,
         local: end(OWN_IP, 80),

@@ -245,10 +245,7 @@ fn the_lowest_valid_mtu_is_used() {
     assert_eq!(known.mtu(), 600);
     rig.introduce_peer();
     for (to, segment) in [("10.0.0.2", 560_u16), (REAL, 1220)] {
-        let remote = rayos_socket::packet::Endpoint {
-            address: to.parse().unwrap(),
-            port: 80,
-        };
+        let remote = rayos_socket::packet::Endpoint::new(to.parse().unwrap(), 80);
         let source = rig
             .tx()
             .path(super::rig::TENANT, None, remote.address, None);

@@ -150,13 +150,7 @@ fn flows(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     for (pair, it) in flows {
         let key = &it.key;
         let [from, to] = match key.addresses() {
-            Some(both) => [0, 1].map(|it| {
-                Endpoint {
-                    address: both[it],
-                    port: key.ports[it],
-                }
-                .to_string()
-            }),
+            Some(both) => [0, 1].map(|it| Endpoint::new(both[it], key.ports[it]).to_string()),
             None => [key.from, key.to].map(|it| it.to_string()),
         };
         let port = if key.origin.peer == NODE {
