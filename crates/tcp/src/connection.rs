@@ -398,16 +398,9 @@ impl Connection {
             remote: self.flow.remote,
             state: self.state.name(),
             congestion_window_bytes: sender.congestion.window(),
-            slow_start_threshold_bytes: sender.congestion.threshold(),
-            smoothed_round_trip: sender.rtt.smoothed(),
-            retransmit_after: sender.rtt.rto(),
-            send_window_bytes: sender.window,
-            receive_window_bytes: self.receiver.edge.since(self.receiver.next),
             segment_bytes: self.mss(),
-            bytes_in_flight: sender.scoreboard.in_flight(),
             send_queue_bytes: sender.queued,
             receive_queue_bytes: self.receiver.readable,
-            retransmitted_bytes: sender.retransmitted,
         }
     }
 

@@ -9,6 +9,7 @@ use crate::sequence::Sequence;
 use crate::timers::Timers;
 use alloc::boxed::Box;
 use rayos_base::limits::TCP_HALF_OPEN_MAX;
+use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// SYN-ACK retransmissions before the entry is dropped: after 1, 2, 4, 8 and 16 s.
@@ -132,7 +133,7 @@ impl HalfOpenTable {
         self.count
     }
 
-    pub(crate) const fn high_water(&self) -> usize {
-        self.high_water
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(TCP_HALF_OPEN_MAX, used: self.count(), high_water: self.high_water).ring()
     }
 }

@@ -68,12 +68,13 @@ mod timers;
 mod types;
 mod view;
 
+pub use listeners::Listener;
 pub use saved::{SavedConnection, SavedPort};
 pub use streams::{ServicePorts, TcpStreams};
 pub use types::{
     ConnectionId, ListenerId, TcpCloseReason, TcpError, TcpEvent, TcpOptions, TcpState, TcpStatus,
 };
-pub use view::{ConnectionFilter, ConnectionView, ListenerView, TcpCounters, TcpView};
+pub use view::{ConnectionFilter, ConnectionView, TcpCounters, TcpView};
 
 use chunks::ChunkPool;
 use connection::{Connection, State};
@@ -84,8 +85,7 @@ use index_queue::IndexQueue;
 use listeners::Listeners;
 use peer_groups::PeerGroups;
 use rayos_base::limits::{
-    TCP_AUDIENCES_MAX, TCP_CONNECTIONS_MAX, TCP_HALF_OPEN_MAX, TCP_LISTENERS_MAX, TCP_ORPHANS_MAX,
-    TCP_TIME_WAIT_MAX,
+    TCP_AUDIENCES_MAX, TCP_CONNECTIONS_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX,
 };
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
@@ -188,53 +188,23 @@ impl Tcp {
     }
 
     pub fn view(&self) -> TcpView {
-        let usage = |name, capacity, used: usize, high_water: usize, refused| {
-            Usage::of(name, capacity)
-                .used(used as u64)
-                .high_water(high_water as u64)
-                .refused(refused)
-        };
         let counters = TcpCounters {
             replies_dropped: self.replies.dropped,
             ..self.counters
         };
-        let (table, half_opens) = (&self.table, &self.half_opens);
-        let (time_waits, listening) = (&self.time_waits, self.listeners.used());
         TcpView {
-            connections: usage(
-                "TCP_CONNECTIONS_MAX",
-                table.capacity(),
-                table.used(),
-                table.high_water(),
-                counters.connections_refused + counters.guests_displaced,
-            ),
-            half_open: usage(
-                "TCP_HALF_OPEN_MAX",
-                TCP_HALF_OPEN_MAX,
-                half_opens.count(),
-                half_opens.high_water(),
-                0,
-            )
-            .ring(),
-            orphans: usage(
-                "TCP_ORPHANS_MAX",
-                self.orphans_max,
-                self.orphans.count(),
-                self.orphans.high_water(),
-                counters.orphans_displaced,
-            )
-            .ring(),
-            time_wait: usage(
-                "TCP_TIME_WAIT_MAX",
-                TCP_TIME_WAIT_MAX,
-                time_waits.count(),
-                time_waits.high_water(),
-                counters.time_wait_dropped,
-            )
-            .ring(),
-            listeners: Usage::of("TCP_LISTENERS_MAX", TCP_LISTENERS_MAX)
-                .used(listening as u64)
-                .refused(self.listeners.refused()),
+            connections: Usage::of("TCP_CONNECTIONS_MAX", self.table.capacity())
+                .used(self.table.used() as u64)
+                .high_water(self.table.high_water() as u64)
+                .refused(counters.connections_refused + counters.guests_displaced),
+            half_open: self.half_opens.usage().refused(0),
+            orphans: Usage::of("TCP_ORPHANS_MAX", self.orphans_max)
+                .used(self.orphans.count() as u64)
+                .high_water(self.orphans.high_water() as u64)
+                .refused(counters.orphans_displaced)
+                .ring(),
+            time_wait: self.time_waits.usage().refused(counters.time_wait_dropped),
+            listeners: self.listeners.usage(),
             chunks: self.pool.usage(),
             counters,
         }
@@ -259,8 +229,8 @@ impl Tcp {
         listeners.map(|listener| listener.idle_closed).sum()
     }
 
-    pub fn listeners(&self) -> impl Iterator<Item = ListenerView> {
-        self.listeners.views()
+    pub fn listeners(&self) -> impl Iterator<Item = &Listener> {
+        self.listeners.iter()
     }
 
     /// The unscaled window to advertise in a SYN, limited by available memory.

@@ -6,14 +6,15 @@
 use crate::flow::Flow;
 use crate::lists::{Links, List};
 use crate::types::{ListenerId, TcpError};
-use crate::view::ListenerView;
 use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::limits::TCP_LISTENERS_MAX;
+use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
-pub(crate) struct Listener {
+/// A listening socket.
+pub struct Listener {
     pub tenant: Tenant,
     pub address: Option<IpAddr>,
     pub port: u16,
@@ -76,12 +77,11 @@ impl Listeners {
         if port == 0 {
             return Err(TcpError::BadEndpoint);
         }
-        let is_taken = self.slots.iter().any(|slot| {
-            slot.listener.as_ref().is_some_and(|other| {
-                other.tenant == tenant && other.port == port && other.address == address
-            })
-        });
-        if is_taken {
+        let binding = (tenant, address, port);
+        if self
+            .iter()
+            .any(|it| (it.tenant, it.address, it.port) == binding)
+        {
             return Err(TcpError::PortInUse);
         }
         let Some(index) = self.slots.iter().position(|slot| slot.listener.is_none()) else {
@@ -157,25 +157,11 @@ impl Listeners {
         found
     }
 
-    pub(crate) fn used(&self) -> usize {
-        let slots = self.slots.iter();
-        slots.filter(|slot| slot.listener.is_some()).count()
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(TCP_LISTENERS_MAX, used: self.iter().count(), refused: self.refused)
     }
 
-    pub(crate) const fn refused(&self) -> u64 {
-        self.refused
-    }
-
-    pub(crate) fn views(&self) -> impl Iterator<Item = ListenerView> {
-        let listeners = self.slots.iter().filter_map(|slot| slot.listener.as_ref());
-        listeners.map(|listener| ListenerView {
-            tenant: listener.tenant,
-            address: listener.address,
-            port: listener.port,
-            waiting: listener.accept_queue.count(),
-            backlog: listener.backlog,
-            idle_timeout: listener.idle_timeout,
-            idle_closed: listener.idle_closed,
-        })
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Listener> {
+        self.slots.iter().filter_map(|slot| slot.listener.as_ref())
     }
 }

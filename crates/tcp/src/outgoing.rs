@@ -369,7 +369,6 @@ impl Connection {
             }
         } else {
             sender.scoreboard.mark_retransmitted(range.start, end, now);
-            sender.retransmitted += range.bytes as u64;
             counters.segments_retransmitted += segments;
         }
         if range.reason == SendReason::TailProbe {

@@ -94,7 +94,6 @@ pub(crate) struct Sender {
     pub round_end: Sequence,
     pub peak_in_flight: usize,
     pub last_sent: Instant,
-    pub retransmitted: u64,
     /// Zero-window probes: the backoff exponent, and the number unanswered in a row.
     pub window_probes: u32,
     pub window_probes_unanswered: u32,
@@ -134,7 +133,6 @@ impl Sender {
             round_end: unacked,
             peak_in_flight: 0,
             last_sent: Instant::ZERO,
-            retransmitted: 0,
             window_probes: 0,
             window_probes_unanswered: 0,
             was_low: false,

@@ -7,6 +7,7 @@ use crate::header::{Header, Timestamps, flags};
 use crate::sequence::Sequence;
 use alloc::boxed::Box;
 use rayos_base::limits::TCP_TIME_WAIT_MAX;
+use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// Twice the maximum segment lifetime, taken as 30 s.
@@ -150,8 +151,8 @@ impl TimeWaitTable {
         self.count
     }
 
-    pub(crate) const fn high_water(&self) -> usize {
-        self.high_water
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(TCP_TIME_WAIT_MAX, used: self.count(), high_water: self.high_water).ring()
     }
 
     fn link(&mut self, index: u16) {

@@ -4,7 +4,6 @@ use crate::types::TcpState;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
-use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
 
 counters! {
@@ -98,19 +97,9 @@ pub struct ConnectionView {
     pub remote: Endpoint,
     pub state: TcpState,
     pub congestion_window_bytes: usize,
-    /// `None` during the initial slow start.
-    pub slow_start_threshold_bytes: Option<usize>,
-    /// `None` until measured.
-    pub smoothed_round_trip: Option<Duration>,
-    pub retransmit_after: Duration,
-    /// The window advertised by the peer.
-    pub send_window_bytes: usize,
-    pub receive_window_bytes: usize,
     pub segment_bytes: usize,
-    pub bytes_in_flight: usize,
     pub send_queue_bytes: usize,
     pub receive_queue_bytes: usize,
-    pub retransmitted_bytes: u64,
 }
 
 /// Matches connections by address and optional port, at either end.
@@ -141,19 +130,4 @@ impl ConnectionFilter {
             .into_iter()
             .any(|end| end.address == self.address && self.port.is_none_or(|port| port == end.port))
     }
-}
-
-/// A snapshot of one listener.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ListenerView {
-    pub tenant: Tenant,
-    pub address: Option<IpAddr>,
-    pub port: u16,
-    /// Connections that wait to be accepted.
-    pub waiting: usize,
-    pub backlog: usize,
-    /// Set for a deferred listener: how long a connection may stay without data.
-    pub idle_timeout: Option<Duration>,
-    /// Number of connections closed by `idle_timeout`.
-    pub idle_closed: u64,
 }

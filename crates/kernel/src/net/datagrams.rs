@@ -90,7 +90,7 @@ impl Tx<'_> {
     /// Recycles the datagram's buffer.
     pub fn release_udp(&mut self, datagram: Datagram) {
         self.stack.udp.on_released();
-        self.recycle(datagram.into_buffer());
+        self.recycle(datagram.buffer);
     }
 
     pub fn close_udp(&mut self, socket: UdpSocket) {

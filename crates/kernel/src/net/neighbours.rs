@@ -80,24 +80,14 @@ pub struct PendingPacket {
 }
 
 #[derive(Debug)]
-struct Neighbour {
-    interface: usize,
-    address: IpAddr,
-    mac: EthernetAddress,
-    state: NeighbourState,
-    used_at: Option<Instant>,
-    updated_at: Instant,
-    pending: Option<PendingPacket>,
-}
-
-/// A cache entry, for display.
-#[derive(Clone, Copy, Debug)]
-pub struct NeighbourView {
+pub struct Neighbour {
     pub interface: usize,
     pub address: IpAddr,
-    pub mac: Option<EthernetAddress>,
-    pub state: &'static str,
+    pub mac: EthernetAddress,
+    pub state: NeighbourState,
+    used_at: Option<Instant>,
     pub updated_at: Instant,
+    pending: Option<PendingPacket>,
 }
 
 /// The result of looking up a packet's next hop.
@@ -203,9 +193,7 @@ impl NeighbourCache {
     ) -> Option<PendingPacket> {
         let displaced = self.displaced.take();
         let before = match self.find(interface, address) {
-            Some(entry) if matches!(entry.state, NeighbourState::Incomplete { .. }) => {
-                entry.pending.replace(pending)
-            }
+            Some(entry) if entry.is_incomplete() => entry.pending.replace(pending),
             _ => Some(pending),
         };
         // A new entry has no packet yet, so at most one of these is set.
@@ -229,7 +217,7 @@ impl NeighbourCache {
     /// Whether the address has an incomplete entry.
     pub fn is_resolving(&mut self, interface: usize, address: IpAddr) -> bool {
         let entry = self.find(interface, address);
-        entry.is_some_and(|entry| matches!(entry.state, NeighbourState::Incomplete { .. }))
+        entry.is_some_and(|entry| entry.is_incomplete())
     }
 
     /// Applies a claim; returns the pending packet if it can now be sent.
@@ -282,17 +270,8 @@ impl NeighbourCache {
         self.remove(index).map(|entry| entry.pending)
     }
 
-    pub fn visit(&self, visit: &mut dyn FnMut(&NeighbourView)) {
-        for entry in self.entries.iter() {
-            let is_known = !matches!(entry.state, NeighbourState::Incomplete { .. });
-            visit(&NeighbourView {
-                interface: entry.interface,
-                address: entry.address,
-                mac: is_known.then_some(entry.mac),
-                state: entry.state.name(),
-                updated_at: entry.updated_at,
-            });
-        }
+    pub fn iter(&self) -> impl Iterator<Item = &Neighbour> {
+        self.entries.iter()
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -301,15 +280,12 @@ impl NeighbourCache {
     }
 
     fn incomplete_count(&self) -> usize {
-        let is_soliciting =
-            |entry: &&Neighbour| matches!(entry.state, NeighbourState::Incomplete { .. });
-        self.entries.iter().filter(is_soliciting).count()
+        self.iter().filter(|entry| entry.is_incomplete()).count()
     }
 
     fn evict_oldest_incomplete(&mut self) {
         let entries = self.entries.iter().enumerate();
-        let incomplete =
-            entries.filter(|(_, entry)| matches!(entry.state, NeighbourState::Incomplete { .. }));
+        let incomplete = entries.filter(|(_, entry)| entry.is_incomplete());
         let oldest = incomplete.min_by_key(|(_, entry)| entry.updated_at);
         if let Some((index, _)) = oldest {
             self.displaced = self.remove(index).and_then(|entry| entry.pending);
@@ -393,6 +369,11 @@ impl NeighbourCache {
 }
 
 impl Neighbour {
+    /// Whether `mac` is still unknown.
+    pub const fn is_incomplete(&self) -> bool {
+        matches!(self.state, NeighbourState::Incomplete { .. })
+    }
+
     fn on_used(&mut self, now: Instant) -> NeighbourLookup {
         match self.state {
             NeighbourState::Incomplete { .. } => {
@@ -411,7 +392,7 @@ impl Neighbour {
     }
 
     fn on_claim(&mut self, now: Instant, claim: &NeighbourClaim) -> Option<PendingPacket> {
-        let is_unknown = matches!(self.state, NeighbourState::Incomplete { .. });
+        let is_unknown = self.is_incomplete();
         let is_soliciting = is_unknown || matches!(self.state, NeighbourState::Probe { .. });
         if self.mac != claim.mac && !is_unknown {
             // Claims are unauthenticated. Probe the known address first and resolve again only if it does not answer,

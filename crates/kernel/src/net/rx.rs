@@ -491,10 +491,18 @@ impl Rx<'_> {
     /// Queues the buffer on its socket.
     fn enqueue_udp(&mut self, ingress: &Ingress, delivery: UdpDelivery, buffer: PacketBuffer) {
         let (index, now) = (ingress.interface, self.tx.now);
-        let datagram = Datagram::new(delivery.endpoints, index, now, buffer, delivery.window);
+        let (local, remote) = delivery.endpoints;
+        let datagram = Datagram {
+            local,
+            remote,
+            interface: index,
+            at: now,
+            buffer,
+            window: delivery.window,
+        };
         if let Err(datagram) = self.tx.stack.udp.deliver(delivery.socket, datagram) {
             self.drop_at(index, DropReason::QueueFull);
-            self.tx.recycle(datagram.into_buffer());
+            self.tx.recycle(datagram.buffer);
         }
     }
 

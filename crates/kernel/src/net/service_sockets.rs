@@ -103,7 +103,7 @@ impl Network {
         socket: UdpSocket,
     ) {
         let stack = &mut self.stack;
-        if let Some(port) = stack.udp.port(socket) {
+        if let Some((_, _, port)) = stack.udp.local(socket) {
             stack
                 .firewall
                 .close_port(Tenant::KERNEL, protocol::UDP, port);

@@ -43,49 +43,28 @@ pub struct Datagram {
     /// The interface index.
     pub interface: usize,
     pub at: Instant,
-    buffer: PacketBuffer,
-    window: Range<usize>,
+    pub(super) buffer: PacketBuffer,
+    /// The payload's range within the buffer.
+    pub(super) window: Range<usize>,
 }
 
 impl Datagram {
-    /// `window` is the payload's range within the buffer.
-    pub const fn new(
-        (local, remote): (Endpoint, Endpoint),
-        interface: usize,
-        at: Instant,
-        buffer: PacketBuffer,
-        window: Range<usize>,
-    ) -> Self {
-        Self {
-            local,
-            remote,
-            interface,
-            at,
-            buffer,
-            window,
-        }
-    }
-
     pub fn payload(&self) -> &[u8] {
         self.buffer
             .bytes()
             .get(self.window.clone())
             .unwrap_or_default()
     }
-
-    pub fn into_buffer(self) -> PacketBuffer {
-        self.buffer
-    }
 }
 
 #[derive(Debug)]
-struct Socket {
-    tenant: Tenant,
+pub struct Socket {
+    pub tenant: Tenant,
     /// `None` listens on every address of the tenant.
-    address: Option<IpAddr>,
-    port: u16,
-    queue: VecDeque<Datagram>,
-    counters: UdpCounters,
+    pub address: Option<IpAddr>,
+    pub port: u16,
+    pub queue: VecDeque<Datagram>,
+    pub counters: UdpCounters,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -96,16 +75,6 @@ pub struct UdpCounters {
     pub sent_bytes: u64,
     /// Datagrams dropped because a queue limit was reached.
     pub dropped: u64,
-}
-
-/// A socket's state, for display.
-#[derive(Clone, Copy, Debug)]
-pub struct UdpView {
-    pub tenant: Tenant,
-    pub address: Option<IpAddr>,
-    pub port: u16,
-    pub queued: usize,
-    pub counters: UdpCounters,
 }
 
 #[derive(Debug)]
@@ -185,10 +154,6 @@ impl Udp {
         }
     }
 
-    pub fn port(&self, socket: UdpSocket) -> Option<u16> {
-        self.sockets.get(socket).map(|socket| socket.port)
-    }
-
     /// Tenant, address and port that the socket sends from.
     pub fn local(&self, socket: UdpSocket) -> Option<(Tenant, Option<IpAddr>, u16)> {
         let socket = self.sockets.get(socket)?;
@@ -251,16 +216,8 @@ impl Udp {
         }
     }
 
-    pub fn visit(&self, visit: &mut dyn FnMut(&UdpView)) {
-        for (_, socket) in self.sockets.iter() {
-            visit(&UdpView {
-                tenant: socket.tenant,
-                address: socket.address,
-                port: socket.port,
-                queued: socket.queue.len(),
-                counters: socket.counters,
-            });
-        }
+    pub fn sockets(&self) -> impl Iterator<Item = &Socket> {
+        self.sockets.iter().map(|(_, socket)| socket)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

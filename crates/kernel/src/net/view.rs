@@ -1,36 +1,30 @@
 //! Read-only access to the network's state, and its metrics.
 
-use super::counters::{InterfaceCounters, ProtocolStats};
+use super::counters::InterfaceCounters;
 use super::interface::{Interface, LOOPBACK};
-use super::neighbours::NeighbourView;
 use super::network::Network;
 use super::routes::RouteEntry;
 use super::slaac::Slaac;
-use super::udp::UdpView;
+use super::stack::Stack;
 use core::net::IpAddr;
 use rayos_base::limits::{INTERFACES_MAX, ROUTERS_MAX};
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_link_local;
-use rayos_tcp::Tcp;
 
-/// A read-only view of the network.
-#[derive(Clone, Copy)]
-pub struct NetworkView<'a>(&'a Network);
-
-impl<'a> NetworkView<'a> {
-    pub fn interfaces(self) -> impl Iterator<Item = (usize, &'a Interface)> {
-        self.0.stack.interfaces.iter()
+impl Stack {
+    pub fn interfaces(&self) -> impl Iterator<Item = (usize, &Interface)> {
+        self.interfaces.iter()
     }
 
-    pub fn name_of(self, interface: usize) -> &'a str {
-        let interface = self.0.stack.interfaces.get(interface);
+    pub fn name_of(&self, interface: usize) -> &str {
+        let interface = self.interfaces.get(interface);
         interface.map_or("", |interface| interface.name.as_str())
     }
 
     /// The first non-loopback address, preferring IPv4.
-    pub fn first_address(self) -> Option<(IpAddr, u8)> {
+    pub fn first_address(&self) -> Option<(IpAddr, u8)> {
         let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
         let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
         let ipv4 = ipv4.map(|own| (own.address, own.length));
@@ -41,37 +35,12 @@ impl<'a> NetworkView<'a> {
         })
     }
 
-    pub fn routes(self) -> impl Iterator<Item = &'a RouteEntry> {
-        self.0.stack.routes.iter()
-    }
-
-    pub fn visit_neighbours(self, visit: &mut dyn FnMut(&NeighbourView)) {
-        self.0.stack.neighbours.visit(visit);
-    }
-
-    pub fn visit_udp(self, visit: &mut dyn FnMut(&UdpView)) {
-        self.0.stack.udp.visit(visit);
-    }
-
-    pub const fn tcp(self) -> &'a Tcp {
-        &self.0.tcp
-    }
-
-    pub const fn services(self) -> &'a super::services::ServiceHost {
-        self.0.services()
-    }
-
-    pub const fn protocols(self) -> ProtocolStats {
-        self.0.stack.protocols
-    }
-
-    /// ICMP errors suppressed by the rate limit.
-    pub const fn errors_withheld(self) -> u64 {
-        self.0.stack.icmp_errors_withheld
+    pub fn routes(&self) -> impl Iterator<Item = &RouteEntry> {
+        self.routes.iter()
     }
 
     /// The counters summed over all interfaces except the loopback.
-    pub fn external_totals(self) -> InterfaceCounters {
+    pub fn external_totals(&self) -> InterfaceCounters {
         let mut sum = InterfaceCounters::default();
         for (index, interface) in self.interfaces() {
             if index != LOOPBACK {
@@ -112,8 +81,8 @@ impl Network {
         }
     }
 
-    pub const fn view(&self) -> NetworkView<'_> {
-        NetworkView(self)
+    pub const fn view(&self) -> &Stack {
+        &self.stack
     }
 
     pub fn visit_measurements(&self, visit: &mut Visit<'_>) {

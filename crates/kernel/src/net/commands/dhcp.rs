@@ -1,5 +1,6 @@
 //! `dhcp`: leases, the state of each client, and its errors.
 
+use super::display_or;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use core::fmt::{self, Display};
@@ -66,7 +67,7 @@ fn leases(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
         let times = &lease.times;
         table.row(cells! {
             view.name, view.tenant.index(), format_args!("{}/{}", lease.address, lease.prefix),
-            format_args!("{}", lease.server), format_args!("{}", OrNone(lease.gateway())),
+            format_args!("{}", lease.server), format_args!("{}", display_or(lease.gateway(), "none")),
             format_args!("{}", List(&lease.parameters.name_servers)), until(times.renew, now),
             until(times.rebind, now), until(times.expire, now)
         });
@@ -81,8 +82,9 @@ fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
         for event in view.client.history.iter() {
             table.row(cells! {
                 event.at, view.name, event.kind.name(), event.times,
-                format_args!("{}", Hex(event.transaction)),
-                format_args!("{}", OrNone(event.address)), format_args!("{}", OrNone(event.server))
+                format_args!("{}", hex(event.transaction)),
+                format_args!("{}", display_or(event.address, "none")),
+                format_args!("{}", display_or(event.server, "none"))
             });
         }
     })?;
@@ -199,7 +201,7 @@ fn show(view: &DhcpInterfaceView<'_>, now: Instant, report: &mut Report) {
     }
     fields
         .value("acts_in_ns", until(client.next_at, now))
-        .value("transaction", format_args!("{}", Hex(client.transaction)))
+        .value("transaction", format_args!("{}", hex(client.transaction)))
         .value(
             "hardware_address",
             format_args!("{}", Bytes(&client.identity.hardware_address)),
@@ -222,7 +224,10 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         .value("renews_in_ns", until(times.renew, now))
         .value("rebinds_in_ns", until(times.rebind, now))
         .value("expires_in_ns", until(times.expire, now))
-        .value("gateway", format_args!("{}", OrNone(lease.gateway())))
+        .value(
+            "gateway",
+            format_args!("{}", display_or(lease.gateway(), "none")),
+        )
         .value("routers", format_args!("{}", List(&options.routers)))
         .value("routes", format_args!("{}", List(&options.routes)))
         .value(
@@ -235,9 +240,9 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         )
         .value(
             "broadcast_address",
-            format_args!("{}", OrNone(options.broadcast_address)),
+            format_args!("{}", display_or(options.broadcast_address, "none")),
         )
-        .value("mtu", format_args!("{}", OrNone(options.mtu)))
+        .value("mtu", format_args!("{}", display_or(options.mtu, "none")))
         .text("host_name", or_none(&options.host_name))
         .text("domain_name", or_none(&options.domain_name))
         .value(
@@ -255,26 +260,9 @@ fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
 }
 
-struct OrNone<T>(Option<T>);
-
-impl<T: Display> Display for OrNone<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => f.write_str("none"),
-        }
-    }
-}
-
-struct Hex(Option<u32>);
-
-impl Display for Hex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(number) => write!(f, "{number:08x}"),
-            None => f.write_str("none"),
-        }
-    }
+fn hex(number: Option<u32>) -> impl Display {
+    let digits = number.map(|it| fmt::from_fn(move |f| write!(f, "{it:08x}")));
+    display_or(digits, "none")
 }
 
 struct List<'a, T>(&'a [T]);

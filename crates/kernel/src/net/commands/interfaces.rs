@@ -1,11 +1,11 @@
 //! `net`: interfaces, routes, neighbours, ping.
 
+use super::display_or;
 use crate::net::counters::DropReason;
 use crate::net::interface::Interface;
 use crate::net::network::Network;
-use crate::net::view::NetworkView;
+use crate::net::stack::Stack;
 use crate::subsystem::*;
-use core::fmt;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
@@ -35,9 +35,9 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .count("received_bytes", outside.received_bytes)
         .count("sent_frames", outside.sent_frames)
         .count("sent_bytes", outside.sent_bytes)
-        .count("errors_withheld", network.errors_withheld());
+        .count("errors_withheld", network.icmp_errors_withheld);
     let mut table = report.table("protocols", &["protocol", "received", "sent", "errors"]);
-    for (name, counters) in network.protocols().rows() {
+    for (name, counters) in network.protocols.rows() {
         table.row(cells! { name, counters.received, counters.sent, counters.errors });
     }
     let mut table = report.table("drops", &["interface", "reason", "received", "sent"]);
@@ -74,7 +74,7 @@ fn interfaces(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn addresses(network: NetworkView<'_>, report: &mut Report) {
+fn addresses(network: &Stack, report: &mut Report) {
     let mut table = report.table("addresses", &["interface", "address", "state"]);
     for (_, iface) in network.interfaces() {
         for own in &iface.ipv4 {
@@ -95,18 +95,6 @@ fn addresses(network: NetworkView<'_>, report: &mut Report) {
     }
 }
 
-/// Displays the value, or a placeholder for `None`.
-struct Or<T>(Option<T>, &'static str);
-
-impl<T: fmt::Display> fmt::Display for Or<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => f.write_str(self.1),
-        }
-    }
-}
-
 fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().view();
     let mut table = report.table("routes", &["prefix", "gateway", "interface", "source"]);
@@ -114,7 +102,7 @@ fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
         let prefix = Value::Format(format_args!("{}", route.prefix));
         let interface = network.name_of(route.interface).into();
         let source = route.source.name().into();
-        let gateway = format_args!("{}", Or(route.gateway, "on the link"));
+        let gateway = format_args!("{}", display_or(route.gateway, "on the link"));
         table.row(&[prefix, Value::Format(gateway), interface, source]);
     }
     Ok(())
@@ -125,20 +113,15 @@ fn neighbours(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     let network = cx.get::<Network>().view();
     let columns = &["address", "hardware", "interface", "state", "heard_ns"];
     let mut table = report.table("neighbours", columns);
-    network.visit_neighbours(&mut |neighbour| {
+    for neighbour in network.neighbours.iter() {
         let address = Value::Format(format_args!("{}", neighbour.address));
         let interface = network.name_of(neighbour.interface).into();
+        let is_known = !neighbour.is_incomplete();
+        let known = |value| if is_known { value } else { Value::Unknown };
+        let hardware = Value::Format(format_args!("{}", neighbour.mac));
         let age = Value::from(now.since(neighbour.updated_at));
-        match neighbour.mac {
-            Some(hardware) => {
-                let hardware = Value::Format(format_args!("{hardware}"));
-                table.row(&[address, hardware, interface, neighbour.state.into(), age]);
-            }
-            None => {
-                let unknown = Value::Unknown;
-                table.row(&[address, unknown, interface, neighbour.state.into(), unknown]);
-            }
-        }
-    });
+        let state = neighbour.state.name().into();
+        table.row(&[address, known(hardware), interface, state, known(age)]);
+    }
     Ok(())
 }

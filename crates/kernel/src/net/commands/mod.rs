@@ -9,6 +9,7 @@ pub mod services;
 pub mod sockets;
 
 use crate::subsystem::CommandTable;
+use core::fmt::{self, Display};
 
 pub const ROWS: &[CommandTable] = &[
     interfaces::ROWS,
@@ -21,3 +22,11 @@ pub const ROWS: &[CommandTable] = &[
     super::fabric::commands::network::ROWS,
     super::fabric::commands::netio::ROWS,
 ];
+
+/// Displays the value, or `placeholder` if there is none.
+fn display_or(value: Option<impl Display>, placeholder: &'static str) -> impl Display {
+    fmt::from_fn(move |f| match &value {
+        Some(value) => value.fmt(f),
+        None => f.write_str(placeholder),
+    })
+}

@@ -31,7 +31,7 @@ fn serve(
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::of(name) {
         Some(service) => {
-            let offered = cx.get::<Network>().view().services().offered();
+            let offered = cx.get::<Network>().services().offered();
             offered.with(service, true)
         }
         None => TestServiceSet::NONE,
@@ -49,7 +49,7 @@ fn serve(
 
 fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("services", COLUMNS);
-    cx.get::<Network>().view().services().visit(&mut |view| {
+    cx.get::<Network>().services().visit(&mut |view| {
         let last = view.last.unwrap_or_default();
         let (bytes, sum) = (last.0, format_args!("{:016x}", last.1));
         let known = |value| match view.last {

@@ -1,9 +1,9 @@
 //! `net sockets` and `net close`: open ports and connections.
 
+use super::display_or;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::vec::Vec;
-use core::fmt;
 use core::net::IpAddr;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
@@ -25,7 +25,7 @@ const PEERS_SHOWN: usize = 10;
 
 fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let filter = call.text(0).map(parse_filter).transpose()?;
-    let network = cx.get::<Network>().view();
+    let network = cx.get::<Network>();
     let tcp = network.tcp();
     let is_selected = |view: &ConnectionView| filter.is_none_or(|filter| filter.matches(view));
     if filter.is_none() {
@@ -33,14 +33,14 @@ fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
             "tenant", "address", "port", "queued", "received", "sent", "dropped",
         ];
         let mut table = report.table("udp", columns);
-        network.visit_udp(&mut |socket| {
+        for socket in network.stack.udp.sockets() {
             table.row(cells! {
                 Value::Count(socket.tenant.index() as u64),
-                Value::Format(format_args!("{}", OrAny(socket.address))),
-                Value::Count(u64::from(socket.port)), socket.queued, socket.counters.received,
+                Value::Format(format_args!("{}", display_or(socket.address, "any"))),
+                Value::Count(u64::from(socket.port)), socket.queue.len(), socket.counters.received,
                 socket.counters.sent, socket.counters.dropped
             });
-        });
+        }
         listeners(tcp, report);
         totals(tcp, report);
     }
@@ -72,7 +72,7 @@ fn listeners(tcp: &Tcp, report: &mut Report) {
     for listener in tcp.listeners() {
         table.row(&[
             Value::Count(listener.tenant.index() as u64),
-            Value::Format(format_args!("{}", OrAny(listener.address))),
+            Value::Format(format_args!("{}", display_or(listener.address, "any"))),
             Value::Count(u64::from(listener.port)),
         ]);
     }
@@ -145,7 +145,7 @@ fn close(
 ) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let filter = parse_filter(word)?;
-    let all = cx.get::<Network>().view().tcp().connections();
+    let all = cx.get::<Network>().tcp().connections();
     let count = all.filter(|(_, view)| filter.matches(view)).count();
     if count == 0 {
         let word = call.excerpt(0);
@@ -165,16 +165,4 @@ fn parse_filter(word: &str) -> Result<ConnectionFilter, Failure> {
             shown(word)
         ))
     })
-}
-
-/// Displays the address, or "any" for `None`.
-struct OrAny(Option<IpAddr>);
-
-impl fmt::Display for OrAny {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(address) => address.fmt(f),
-            None => f.write_str("any"),
-        }
-    }
 }

@@ -6,7 +6,7 @@ use crate::cluster::notary::Notary;
 use crate::config::ShellMode;
 use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
-use crate::net::view::NetworkView;
+use crate::net::stack::Stack;
 use crate::observe::Observer;
 use crate::observe::monitor::add_firing;
 use crate::observe::rejections::LimitName;
@@ -86,7 +86,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
 }
 
 /// The kernel's first non-loopback IPv4 address.
-fn address(network: NetworkView<'_>) -> Text<24> {
+fn address(network: &Stack) -> Text<24> {
     let is_external = |index: usize, tenant: Tenant| index != LOOPBACK && tenant == Tenant::KERNEL;
     let mut interfaces = network.interfaces();
     let address = interfaces.find_map(|(index, interface)| {
