@@ -70,21 +70,14 @@ impl Lease {
 
     /// Removes routers and routes that point at the leased address itself.
     fn drop_own_address(&mut self, errors: &mut DhcpErrorCounts) {
-        let own = self.address;
-        while let Some(index) = self
-            .parameters
-            .routers
-            .iter()
-            .position(|router| *router == own)
-        {
-            self.parameters.routers.remove(index);
-            errors.count(DhcpError::ServerAddress);
-        }
-        let routes = &mut self.parameters.routes;
-        while let Some(index) = routes.iter().position(|route| route.router == own) {
-            routes.remove(index);
-            errors.count(DhcpError::ServerAddress);
-        }
+        let mut is_other = |router| {
+            if router == self.address {
+                errors.count(DhcpError::ServerAddress);
+            }
+            router != self.address
+        };
+        self.parameters.routers.retain(|router| is_other(*router));
+        self.parameters.routes.retain(|it| is_other(it.router));
     }
 
     pub(crate) fn set_parameters(

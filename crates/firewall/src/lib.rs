@@ -130,7 +130,7 @@ impl Firewall {
         Self {
             rules: Rules::new(seed),
             flows: FlowTable::new(seed.rotate_left(32), memory_bytes),
-            policy: DefaultPolicy::new(),
+            policy: DefaultPolicy::default(),
             echo: TokenBucket::new(ECHO_PER_S, ECHO_BURST),
             rejects: TokenBucket::new(REJECTS_PER_S, REJECTS_BURST),
             counts: VerdictCounts::default(),

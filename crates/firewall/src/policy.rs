@@ -16,6 +16,7 @@ pub struct OpenPort {
     pub port: u16,
 }
 
+#[derive(Default)]
 pub(crate) struct DefaultPolicy {
     /// Listener count per port; there may be one per address family, for example.
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
@@ -30,15 +31,6 @@ const DHCP_SERVER_PORT: u16 = 67;
 const DHCP_CLIENT_PORT: u16 = 68;
 
 impl DefaultPolicy {
-    pub(crate) const fn new() -> Self {
-        Self {
-            open_ports: Map::new(),
-            refused: 0,
-            dhcp_clients: 0,
-            loopbacks: 0,
-        }
-    }
-
     pub(crate) fn open_port(&mut self, open_port: OpenPort) -> Result<(), Full> {
         if let Some(count) = self.open_ports.get_mut(&open_port) {
             *count = count.saturating_add(1);

@@ -2,7 +2,7 @@
 
 use crate::tuple::Tuple;
 use core::fmt;
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, protocol};
 
@@ -63,7 +63,7 @@ pub struct PortRange {
 
 impl Rule {
     /// Matches every packet.
-    pub(crate) const fn any(verdict: Verdict) -> Self {
+    pub const fn any(verdict: Verdict) -> Self {
         const ANY: EndpointMatch = EndpointMatch {
             prefix: None,
             ports: None,
@@ -122,18 +122,9 @@ impl Prefix {
 
     /// The prefix of this length that contains `address`.
     pub(crate) fn containing(address: IpAddr, length: u8) -> Option<Self> {
-        let address = match address {
-            IpAddr::V4(address) if length <= 32 => {
-                let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
-                Ipv4Addr::from_bits(address.to_bits() & mask).into()
-            }
-            IpAddr::V6(address) if length <= 128 => {
-                let mask = u128::MAX.checked_shl(128 - u32::from(length)).unwrap_or(0);
-                Ipv6Addr::from_bits(address.to_bits() & mask).into()
-            }
-            _ => return None,
-        };
-        Some(Self { address, length })
+        let network = rayos_socket::address::Prefix::new(address, length).network();
+        let address = network.address;
+        (network.length == length).then_some(Self { address, length })
     }
 
     /// The prefix that contains only `address`.
@@ -143,8 +134,7 @@ impl Prefix {
     }
 
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
-        address.is_ipv4() == self.address.is_ipv4()
-            && Self::containing(address, self.length) == Some(*self)
+        rayos_socket::address::Prefix::new(self.address, self.length).contains(address)
     }
 
     pub(crate) const fn address(&self) -> IpAddr {

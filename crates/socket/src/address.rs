@@ -19,6 +19,7 @@ pub struct Prefix {
 
 impl Prefix {
     /// Clamps `length` to the maximum of the address family.
+    #[inline]
     pub const fn new(address: IpAddr, length: u8) -> Self {
         let longest = match address {
             IpAddr::V4(_) => 32,
@@ -28,6 +29,7 @@ impl Prefix {
         Self { address, length }
     }
 
+    #[inline]
     pub fn contains(&self, other: IpAddr) -> bool {
         match (self.address, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {

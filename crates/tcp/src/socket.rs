@@ -1,5 +1,6 @@
 //! The socket API: listen, connect, read, write and close.
 
+use crate::Tcp;
 use crate::connection::{Connection, State};
 use crate::flow::{Flow, FlowSlot};
 use crate::index_queue::IndexQueue;
@@ -8,7 +9,6 @@ use crate::sequence::Sequence;
 use crate::types::{
     ConnectionId, ListenerId, TcpCloseReason, TcpError, TcpEvent, TcpOptions, TcpStatus,
 };
-use crate::{Tcp, TcpContext};
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -82,10 +82,7 @@ impl Tcp {
 
     /// Delivers the connection's events to `owner` from now on.
     pub fn set_owner(&mut self, id: ConnectionId, owner: SocketOwner) {
-        let Some(index) = self.table.index_of(id) else {
-            return;
-        };
-        if let Some(connection) = self.table.get_mut(index) {
+        if let Some((index, connection)) = self.table.of_mut(id) {
             connection.owner = owner;
             if connection.events != 0 {
                 self.notify_owner(index);
@@ -174,24 +171,17 @@ impl Tcp {
         // Use a different group from the client's own connections: if they exhausted a shared quota, their data could
         // never be forwarded.
         let group = self.secret.group(client) ^ 1;
-        if let Some(connection) = self
-            .table
-            .index_of(id)
-            .and_then(|it| self.table.get_mut(it))
-        {
+        if let Some((_, connection)) = self.table.of_mut(id) {
             connection.sender.ring.set_group(group);
             connection.receiver.ring.set_group(group);
         }
     }
 
     pub fn set_options(&mut self, id: ConnectionId, options: TcpOptions) {
-        let Some(index) = self.table.index_of(id) else {
-            return;
-        };
-        if let Some(connection) = self.table.get_mut(index) {
+        if let Some((index, connection)) = self.table.of_mut(id) {
             connection.options = options;
+            self.reschedule(index);
         }
-        self.reschedule(index);
     }
 
     /// The first contiguous slice of received data; more may follow.
@@ -206,13 +196,10 @@ impl Tcp {
     }
 
     pub fn consume(&mut self, id: ConnectionId, count: usize) {
-        let Some(index) = self.table.index_of(id) else {
-            return;
-        };
-        if let Some(connection) = self.table.get_mut(index) {
+        if let Some((index, connection)) = self.table.of_mut(id) {
             connection.receiver.consume(&mut self.pool, count);
+            self.reschedule(index);
         }
-        self.reschedule(index);
     }
 
     /// Bytes written but not yet acknowledged.
@@ -234,33 +221,15 @@ impl Tcp {
     /// Queues as many bytes as fit and returns the count, which is 0 without memory. The main loop runs again as soon
     /// as memory is freed.
     pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
-        self.fill(id, |connection, context| {
-            connection.sender.write(context.pool, bytes)
-        })
-    }
-
-    fn fill(
-        &mut self,
-        id: ConnectionId,
-        act: impl FnOnce(&mut Connection, &mut TcpContext<'_>) -> usize,
-    ) -> usize {
-        let Some(index) = self.table.index_of(id) else {
-            return 0;
-        };
-        let Some(connection) = self.table.get_mut(index) else {
+        let Some((index, connection)) = self.table.of_mut(id) else {
             return 0;
         };
         if connection.state.is_closed() {
             return 0;
         }
-        let mut context = TcpContext {
-            now: Instant::ZERO,
-            pool: &mut self.pool,
-            counters: &mut self.counters,
-        };
-        let refused = context.pool.refused();
-        let written = act(connection, &mut context);
-        if context.pool.refused() > refused {
+        let refused = self.pool.refused();
+        let written = connection.sender.write(&mut self.pool, bytes);
+        if self.pool.refused() > refused {
             self.starved.push(index);
         }
         if written > 0 && !connection.state.is_opening() {

@@ -101,6 +101,12 @@ impl ConnectionTable {
         self.get(self.index_of(id)?)
     }
 
+    /// The connection with this id, and its index.
+    pub(crate) fn of_mut(&mut self, id: ConnectionId) -> Option<(u16, &mut Connection)> {
+        let index = self.index_of(id)?;
+        Some((index, self.get_mut(index)?))
+    }
+
     /// All indexes that may be in use.
     pub(crate) const fn indexes(&self) -> core::ops::Range<u16> {
         0..self.slots.len() as u16

@@ -28,37 +28,19 @@ impl Tx<'_> {
             return;
         };
         let to = unicast.unwrap_or(EthernetAddress::BROADCAST);
-        self.send_arp(
-            interface,
-            to,
-            ArpOperation::Request,
-            source,
-            (UNKNOWN_MAC, address),
-        );
+        self.send_arp(interface, to, ArpOperation::Request, source, address);
     }
 
     /// Sends an ARP probe with sender address 0.0.0.0 (RFC 5227 2.1).
     pub(super) fn send_arp_probe(&mut self, interface: usize, address: Ipv4Addr) {
         let (to, source) = (EthernetAddress::BROADCAST, Ipv4Addr::UNSPECIFIED);
-        self.send_arp(
-            interface,
-            to,
-            ArpOperation::Request,
-            source,
-            (UNKNOWN_MAC, address),
-        );
+        self.send_arp(interface, to, ArpOperation::Request, source, address);
     }
 
     /// Broadcasts a gratuitous ARP for the address (RFC 5227 2.3).
     pub(super) fn send_arp_announcement(&mut self, interface: usize, address: Ipv4Addr) {
         let to = EthernetAddress::BROADCAST;
-        self.send_arp(
-            interface,
-            to,
-            ArpOperation::Request,
-            address,
-            (UNKNOWN_MAC, address),
-        );
+        self.send_arp(interface, to, ArpOperation::Request, address, address);
     }
 
     fn send_arp(
@@ -67,7 +49,7 @@ impl Tx<'_> {
         to: EthernetAddress,
         operation: ArpOperation,
         source: Ipv4Addr,
-        (target_mac, target): (EthernetAddress, Ipv4Addr),
+        target: Ipv4Addr,
     ) {
         let Some(iface) = self.stack.interfaces.get(interface) else {
             return;
@@ -81,7 +63,10 @@ impl Tx<'_> {
             operation,
             source_hardware_addr: own,
             source_protocol_addr: source,
-            target_hardware_addr: target_mac,
+            target_hardware_addr: match operation {
+                ArpOperation::Reply => to,
+                _ => UNKNOWN_MAC,
+            },
             target_protocol_addr: target,
         };
         let frame = buffer.bytes_mut();
@@ -154,10 +139,7 @@ impl Rx<'_> {
             tx.send_arp_announcement(ingress.interface, source);
         }
         if operation == ArpOperation::Request && is_for_us && mac.is_unicast() {
-            let requester = (mac, source);
-            let operation = ArpOperation::Reply;
-            let tx = &mut self.tx;
-            tx.send_arp(ingress.interface, mac, operation, target, requester);
+            tx.send_arp(ingress.interface, mac, ArpOperation::Reply, target, source);
         }
     }
 

@@ -55,7 +55,7 @@ reasons! {
 }
 
 /// Drops by reason.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DropCounters([u64; DropReason::ALL.len()]);
 
 impl DropCounters {
@@ -90,12 +90,6 @@ impl Index<DropReason> for DropCounters {
 impl Counted for DropCounters {
     fn value(&self) -> Value<'_> {
         Value::Counter(self.total())
-    }
-}
-
-impl Default for DropCounters {
-    fn default() -> Self {
-        Self([0; DropReason::ALL.len()])
     }
 }
 

@@ -135,11 +135,7 @@ impl Rx<'_> {
     /// Replaces the interface's IPv4 address.
     fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
-        let is_old = |route: &RouteEntry| {
-            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
-        };
-        stack.routes.remove(is_old);
+        stack.routes.remove(|route| is_leased(route, interface));
         let Some(entry) = stack.interfaces.get_mut(interface) else {
             return;
         };
@@ -166,11 +162,13 @@ impl Rx<'_> {
                 entry.leased_mtu = None;
             }
         }
-        stack.routes.remove(|route| {
-            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
-        });
+        stack.routes.remove(|route| is_leased(route, interface));
     }
+}
+
+fn is_leased(route: &RouteEntry, interface: usize) -> bool {
+    let is_of_lease = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
+    route.interface == interface && is_of_lease && route.prefix.address.is_ipv4()
 }
 
 /// Writes a UDP datagram without its checksum; `bytes` must have exactly its size.

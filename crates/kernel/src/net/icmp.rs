@@ -7,6 +7,7 @@ use super::transport;
 use super::tx::{Hop, IpParameters, Tx, TxPath};
 use super::unreachable::Unreachable;
 use core::net::IpAddr;
+use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
 use rayos_tcp::segment::SendError;
@@ -246,26 +247,30 @@ impl Rx<'_> {
             .stack
             .interfaces
             .owner(ingress.tenant, quoted.source)?;
-        let start = match inner.first()? >> 4 {
-            4 => usize::from(inner.first()? & 0xf) * 4,
-            _ => 40,
-        };
-        let sequence = inner.get(start + 4..start + 8).unwrap_or_default();
-        let sequence = <[u8; 4]>::try_from(sequence).unwrap_or_default();
-        Some((quoted, u32::from_be_bytes(sequence)))
+        Some((quoted, quoted_sequence(inner)))
     }
 
     fn on_unreachable(&mut self, ingress: &Ingress, bytes: &[u8], reason: Unreachable) {
-        let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) else {
-            return;
-        };
+        if let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) {
+            self.notify_unreachable(ingress.tenant, &quoted, sequence, reason);
+        }
+    }
+
+    /// Tells the connection or ping that sent a packet that it was not delivered.
+    pub(super) fn notify_unreachable(
+        &mut self,
+        tenant: Tenant,
+        quoted: &QuotedPacket,
+        sequence: u32,
+        reason: Unreachable,
+    ) {
         match quoted.protocol {
             protocol::TCP => {
-                let (local, remote) = endpoints(&quoted);
+                let (local, remote) = endpoints(quoted);
                 let now = self.tx.now;
                 self.tcp.on_unreachable(
                     now,
-                    ingress.tenant,
+                    tenant,
                     local,
                     remote,
                     sequence,
@@ -295,13 +300,23 @@ impl Rx<'_> {
     }
 }
 
+/// The TCP sequence number of a quoted IP packet; 0 if it is cut off.
+pub(super) fn quoted_sequence(packet: &[u8]) -> u32 {
+    let start = match packet {
+        [first @ 0x40..0x50, ..] => usize::from(first & 0xf) * 4,
+        _ => 40,
+    };
+    let sequence = packet.get(start + 4..).and_then(|it| it.first_chunk());
+    sequence.map_or(0, |it| u32::from_be_bytes(*it))
+}
+
 fn endpoints(quoted: &QuotedPacket) -> (Endpoint, Endpoint) {
     let local = Endpoint::new(quoted.source, quoted.source_port);
     let remote = Endpoint::new(quoted.destination, quoted.destination_port);
     (local, remote)
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u16> {
+pub(super) fn word(bytes: &[u8], at: usize) -> Option<u16> {
     let bytes = bytes.get(at..at + 2)?;
     Some(u16::from_be_bytes(bytes.try_into().ok()?))
 }

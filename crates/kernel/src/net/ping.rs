@@ -59,7 +59,6 @@ pub struct PingView {
     pub rtt_max: Option<Duration>,
     /// Mean deviation, as other implementations of ping print it.
     pub deviation: Option<Duration>,
-    pub rtt_last: Option<Duration>,
     pub is_done: bool,
 }
 
@@ -213,7 +212,6 @@ impl PingView {
             average: None,
             rtt_max: None,
             deviation: None,
-            rtt_last: None,
             is_done: request.count == 0,
         }
     }
@@ -289,13 +287,8 @@ impl Ping {
         let average = self.sum_nanos / count;
         let variance = (self.sum_squares / count).saturating_sub(average * average);
         let span = |nanos: u128| Some(Duration::from_nanos(nanos as u64));
-        view.rtt_last = Some(time);
-        view.rtt_min = view
-            .rtt_min
-            .map_or(Some(time), |known| Some(known.min(time)));
-        view.rtt_max = view
-            .rtt_max
-            .map_or(Some(time), |known| Some(known.max(time)));
+        view.rtt_min = Some(view.rtt_min.unwrap_or(time).min(time));
+        view.rtt_max = view.rtt_max.max(Some(time));
         view.average = span(average);
         view.deviation = span(variance.isqrt());
     }

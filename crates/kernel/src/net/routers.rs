@@ -281,14 +281,7 @@ pub(super) fn remove<T, const N: usize>(
     is_unwanted: impl Fn(&T) -> bool,
 ) -> bool {
     let before = list.len();
-    let mut index = 0;
-    while let Some(item) = list.get(index) {
-        if is_unwanted(item) {
-            list.remove(index);
-        } else {
-            index += 1;
-        }
-    }
+    list.retain(|item| !is_unwanted(item));
     list.len() != before
 }
 

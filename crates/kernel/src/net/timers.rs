@@ -1,7 +1,7 @@
 //! Timer handling for neighbours, SLAAC, reassembly and pings.
 
 use super::counters::DropReason;
-use super::icmp::IcmpError;
+use super::icmp::{IcmpError, quoted_sequence};
 use super::neighbours::NeighbourTimeout;
 use super::routes::{RouteEntry, RouteSource};
 use super::rx::{Ingress, Rx};
@@ -12,7 +12,7 @@ use super::unreachable::Unreachable;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::fixed::Full;
 use rayos_socket::address::Prefix;
-use rayos_socket::packet::{Direction, Endpoint, protocol};
+use rayos_socket::packet::Direction;
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::EthernetAddress;
 
@@ -57,31 +57,7 @@ impl Rx<'_> {
         let Some(tenant) = tenant.map(|iface| iface.tenant) else {
             return;
         };
-        let reason = Unreachable::Host;
-        match quoted.protocol {
-            protocol::TCP => {
-                let local = Endpoint::new(quoted.source, quoted.source_port);
-                let remote = Endpoint::new(quoted.destination, quoted.destination_port);
-                let start = if quoted.source.is_ipv6() { 40 } else { 20 };
-                let sequence = packet.get(start + 4..start + 8).unwrap_or_default();
-                let sequence = <[u8; 4]>::try_from(sequence).unwrap_or_default();
-                let sequence = u32::from_be_bytes(sequence);
-                let now = self.tx.now;
-                self.tcp.on_unreachable(
-                    now,
-                    tenant,
-                    local,
-                    remote,
-                    sequence,
-                    reason.close_reason(),
-                );
-            }
-            protocol::ICMP | protocol::ICMPV6 => {
-                let pings = &mut self.tx.stack.pings;
-                pings.on_unreachable(quoted.destination, quoted.source_port, reason);
-            }
-            _ => {}
-        }
+        self.notify_unreachable(tenant, &quoted, quoted_sequence(packet), Unreachable::Host);
     }
 
     pub(super) fn step_interfaces(&mut self) {

@@ -1,5 +1,6 @@
 //! Transport headers: ports, flags, ICMP types and checksums.
 
+use super::icmp::word;
 use super::ip::IpHeader;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
@@ -8,8 +9,6 @@ use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
-/// Transport bytes needed from a quoted packet: its ports, which are always included (RFC 792).
-const QUOTED_BYTES: usize = 4;
 const UDP_HEADER_BYTES: usize = 8;
 const ICMP_HEADER_BYTES: usize = 8;
 
@@ -61,10 +60,7 @@ impl TransportHeader {
 
     fn parse_icmp(number: u8, bytes: &[u8]) -> Option<Self> {
         let (head, quoted) = bytes.split_at_checked(ICMP_HEADER_BYTES)?;
-        let (kind, identifier) = match *head {
-            [kind, _, _, _, high, low, ..] => (kind, u16::from_be_bytes([high, low])),
-            _ => return None,
-        };
+        let (kind, identifier) = (head[0], word(head, 4)?);
         let (is_echo, is_error) = match number {
             protocol::ICMP => {
                 let kind = Icmpv4Message::from(kind);
@@ -147,17 +143,8 @@ pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
     };
     let transport = bytes.get(start..)?;
     let (first, second) = match number {
-        protocol::TCP | protocol::UDP => match *transport.get(..QUOTED_BYTES)? {
-            [a, b, c, d] => (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])),
-            _ => return None,
-        },
-        protocol::ICMP | protocol::ICMPV6 => match *transport.get(..6)? {
-            [_, _, _, _, a, b] => {
-                let identifier = u16::from_be_bytes([a, b]);
-                (identifier, identifier)
-            }
-            _ => return None,
-        },
+        protocol::TCP | protocol::UDP => (word(transport, 0)?, word(transport, 2)?),
+        protocol::ICMP | protocol::ICMPV6 => word(transport, 4).map(|id| (id, id))?,
         _ => (0, 0),
     };
     Some(QuotedPacket {
@@ -218,7 +205,7 @@ pub fn fill_checksum(
     };
     if can_offload {
         let (start, offset) = (start as u16, at as u16);
-        set(bytes, at, sum.partial());
+        bytes[at..at + 2].copy_from_slice(&sum.partial().to_be_bytes());
         return Offload::Checksum { start, offset };
     }
     sum.add(bytes);
@@ -227,12 +214,6 @@ pub fn fill_checksum(
         (protocol::UDP, 0) => u16::MAX,
         (_, value) => value,
     };
-    set(bytes, at, value);
+    bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
     Offload::None
-}
-
-fn set(bytes: &mut [u8], at: usize, value: u16) {
-    if let Some(field) = bytes.get_mut(at..at + 2) {
-        field.copy_from_slice(&value.to_be_bytes());
-    }
 }

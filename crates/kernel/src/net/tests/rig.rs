@@ -12,6 +12,7 @@ use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_firewall::{Rule, Verdict};
 use std::boxed::Box;
 use std::collections::VecDeque;
 use std::vec::Vec;
@@ -148,17 +149,7 @@ impl Rig {
 
     /// Allows all inbound traffic, so that tests exercise the stack rather than the firewall.
     fn open_firewall(&mut self) {
-        use rayos_firewall::Rule;
-        use rayos_firewall::{EndpointMatch, Verdict};
-        let rule = Rule {
-            verdict: Verdict::Allow,
-            direction: None,
-            protocol: None,
-            source: EndpointMatch::default(),
-            destination: EndpointMatch::default(),
-            tenant: None,
-            interface: None,
-        };
+        let rule = Rule::any(Verdict::Allow);
         let firewall = self.network.firewall_mut();
         firewall.add(rule, None).unwrap();
     }
