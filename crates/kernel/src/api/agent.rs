@@ -49,7 +49,7 @@ const COMMANDS: [(&str, Handler); 9] = [
     ("guest-info", info),
     ("guest-get-osinfo", os_info),
     ("guest-get-host-name", |_, cx| {
-        Ok(json!({"host-name": cx.get::<Network>().host_name.as_str()}))
+        Ok(json!({"host-name": cx.get::<Network>().links.host_name.as_str()}))
     }),
     ("guest-get-time", |_, cx| {
         Ok(cx

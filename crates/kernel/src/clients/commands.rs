@@ -187,7 +187,10 @@ pub fn may_use(capability: Capability, by: Subject, cx: &mut KernelContext) -> O
 
 fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
-    let servers = cx.get::<Network>().name_servers(&cx.boot().config.dns);
+    let servers = cx
+        .get::<Network>()
+        .view()
+        .name_servers(&cx.boot().config.dns);
     let mut table = report.table("name servers", &["address"]);
     for server in &servers {
         table.row(&[Value::Format(format_args!("{server}"))]);

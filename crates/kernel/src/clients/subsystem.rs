@@ -31,8 +31,8 @@ impl Subsystem for NetClients {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
-            let leased = network.time_servers();
-            let names = network.name_servers(&cx.boot().config.dns);
+            let leased = network.view().time_servers();
+            let names = network.view().name_servers(&cx.boot().config.dns);
             let servers = UpstreamServers {
                 dns: &names,
                 ntp: &leased,

@@ -17,20 +17,43 @@ const LINK_LOCAL_LENGTH: u8 = 16;
 impl Rx<'_> {
     /// Passes an input to the interface's client. Returns false if there is none.
     pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
-        let now = self.tx.now;
-        let has_client = self.dhcp.step(interface, now, input, self.dhcp_outputs);
+        let (now, stack) = (self.tx.now, &mut *self.tx.stack);
+        let has_client = stack
+            .dhcp
+            .step(interface, now, input, &mut stack.dhcp_outputs);
         self.apply_dhcp_outputs(interface);
         has_client
     }
 
     fn apply_dhcp_outputs(&mut self, interface: usize) {
-        while let Some(output) = self.dhcp_outputs.pop() {
+        while let Some(output) = self.tx.stack.dhcp_outputs.pop() {
             self.on_dhcp_output(interface, output);
         }
     }
 
+    /// Sends a command to one interface's DHCP client, or to all clients.
+    pub fn command_dhcp(
+        &mut self,
+        interface: Option<usize>,
+        command: rayos_dhcp::DhcpCommand,
+    ) -> Result<(), &'static str> {
+        let mut result = Err("no DHCP client runs; it needs a network port and ip=dhcp");
+        for index in 0..self.tx.stack.interfaces.len() {
+            let is_selected = match interface {
+                Some(chosen) => chosen == index,
+                None => self.tx.stack.dhcp.views().any(|it| it.interface == index),
+            };
+            if is_selected {
+                let outcome = self.command_client(index, command);
+                // Succeeds if any client accepts the command.
+                result = result.or(outcome);
+            }
+        }
+        result
+    }
+
     /// Runs a user command on the interface's client.
-    pub(super) fn command_dhcp(
+    fn command_client(
         &mut self,
         interface: usize,
         command: rayos_dhcp::DhcpCommand,
@@ -42,9 +65,8 @@ impl Rx<'_> {
             IpAddr::V6(_) => None,
         });
         let now = self.tx.now;
-        let outputs = &mut *self.dhcp_outputs;
-        self.dhcp
-            .command(interface, command, static_address, now, outputs)?;
+        let (dhcp, outputs) = (&mut self.tx.stack.dhcp, &mut self.tx.stack.dhcp_outputs);
+        dhcp.command(interface, command, static_address, now, outputs)?;
         self.apply_dhcp_outputs(interface);
         Ok(())
     }

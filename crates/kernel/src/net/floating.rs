@@ -43,7 +43,7 @@ impl Network {
     /// Updates the routes; does nothing on a machine without a cluster interface.
     pub fn route_floating(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
         let (floating, interfaces) = (&mut self.stack.floating, &mut self.stack.interfaces);
-        if let Some(own) = self.config.lan
+        if let Some(own) = self.links.config.lan
             && let Some(index) = interfaces.owner(Tenant::KERNEL, own.address)
             && let Some(interface) = interfaces.get_mut(index)
         {
@@ -79,7 +79,9 @@ impl Network {
     /// Delivers the buffered segments to the address's current node.
     pub fn release_held(&mut self, cx: &mut KernelContext) {
         let held = self.stack.floating.held.take();
-        let mut rx = self.rx(cx.now(), &mut cx.machine, &mut cx.handlers);
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
         for (ingress, packet) in held.into_iter().flat_map(|it| it.packets) {
             rx.on_ip(&ingress, &packet, 0);
         }

@@ -259,6 +259,17 @@ impl Interfaces {
         self.entries.is_empty()
     }
 
+    /// The interface with that name.
+    pub fn find(&self, name: &str) -> Option<usize> {
+        Some(self.iter().find(|(_, it)| it.name == *name)?.0)
+    }
+
+    /// Like `get_mut`, but only for an interface on `port`.
+    pub fn on_port(&mut self, index: usize, port: usize) -> Option<&mut Interface> {
+        self.get_mut(index)
+            .filter(|it| !it.is_removed && it.medium == Medium::Port(port))
+    }
+
     /// The tenant's interface that has the address, even if it is down.
     pub fn owner(&self, tenant: Tenant, address: IpAddr) -> Option<usize> {
         if address.is_loopback() {

@@ -2,13 +2,15 @@
 
 use super::counters::DropReason;
 use super::interface::{Interface, Medium};
-use super::network::Network;
+use super::network::{Network, NetworkConfig};
 use super::nics::Nics;
 use super::routes::{RouteEntry, RouteSource};
-use crate::config::AddressSource;
+use super::rx::Rx;
+use super::stack::Stack;
+use crate::config::{AddressSource, HostName};
 use crate::handlers::DeviceHandlers;
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::fixed::{Full, Text, Vec};
+use rayos_base::fixed::{Full, Text};
 use rayos_base::limits::NETWORK_PORTS_MAX;
 use rayos_base::network_port::NicInfo;
 use rayos_base::tenant::Tenant;
@@ -26,45 +28,58 @@ const CLUSTER_NIC: usize = 1;
 /// 4862 5.4.2). The RFC's full second is too long a wait.
 const DAD_JITTER_MICROS: u64 = 100_000;
 
-impl Network {
-    /// Detects added and removed NICs and link changes.
-    pub(super) fn poll_links(
-        &mut self,
-        now: Instant,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) {
+/// The NICs' link states, and the settings that their interfaces get.
+pub struct Links {
+    pub host_name: HostName,
+    pub(super) config: NetworkConfig,
+    /// The last observed state of each NIC.
+    pub(super) nic_states: [Option<NicInfo>; NETWORK_PORTS_MAX],
+}
+
+impl Links {
+    pub(super) fn new(config: NetworkConfig) -> Self {
+        Self {
+            host_name: HostName::truncated("rayos"),
+            config,
+            nic_states: [None; NETWORK_PORTS_MAX],
+        }
+    }
+
+    /// Detects added and removed NICs and link changes; returns whether there were any.
+    pub(super) fn poll(&mut self, rx: &mut Rx<'_>) -> bool {
+        let mut has_changed = false;
         for index in 0..NETWORK_PORTS_MAX {
-            let facts = nics.port(index).map(|port| port.info());
+            let facts = rx.tx.nics.port(index).map(|port| port.info());
             if facts == self.nic_states[index] {
                 continue;
             }
             let before = core::mem::replace(&mut self.nic_states[index], facts);
-            self.on_nic_changed();
+            has_changed = true;
             let has_new_mac = before.map(|facts| facts.hardware_address)
                 != facts.map(|facts| facts.hardware_address);
             if has_new_mac || facts.is_none_or(|facts| !facts.is_link_up) {
-                self.take_down(now, index, nics, handlers);
+                rx.take_down(index);
             }
             if let Some(facts) = facts {
-                self.attach_nic(index, &facts);
-                self.bring_up(now, index, &facts, nics, handlers);
+                self.attach_nic(rx.tx.stack, index, &facts);
+                rx.bring_up(index, &facts);
             }
         }
+        has_changed
     }
 
     /// Creates a NIC's primary interface, or updates its MAC address.
-    fn attach_nic(&mut self, port: usize, facts: &NicInfo) {
+    fn attach_nic(&self, stack: &mut Stack, port: usize, facts: &NicInfo) {
         let mac = EthernetAddress(facts.hardware_address);
-        let primary = self.interfaces_of(port).find(|index| {
-            let iface = self.stack.interfaces.get(*index);
+        let primary = (0..stack.interfaces.len()).find(|index| {
+            let iface = stack.interfaces.on_port(*index, port);
             iface.is_some_and(|iface| iface.is_primary)
         });
-        if let Some(iface) = primary.and_then(|index| self.stack.interfaces.get_mut(index)) {
+        if let Some(iface) = primary.and_then(|index| stack.interfaces.get_mut(index)) {
             let has_new_mac = iface.mac != mac;
             iface.mac = mac;
             if let (true, Some(index)) = (has_new_mac, primary) {
-                self.configure(port, index, facts);
+                self.configure(stack, port, index, facts);
             }
             return;
         }
@@ -75,8 +90,8 @@ impl Network {
             invariant!(pushed.is_ok(), "a new interface has no room for an address");
         }
         // If the interface table is full, the NIC gets no interface; the refusal is counted.
-        if let Ok(index) = self.stack.interfaces.add(interface) {
-            self.configure(port, index, facts);
+        if let Ok(index) = stack.interfaces.add(interface) {
+            self.configure(stack, port, index, facts);
         }
     }
 
@@ -90,36 +105,35 @@ impl Network {
         }
     }
 
-    fn configure(&mut self, port: usize, index: usize, facts: &NicInfo) {
+    fn configure(&self, stack: &mut Stack, port: usize, index: usize, facts: &NicInfo) {
         if let Some(own) = self.fixed_address(port) {
             let gateway = self.config.gateway.filter(|_| port == EXTERNAL_NIC);
-            self.add_routes(index, own, gateway);
+            Self::add_routes(stack, index, own, gateway);
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
             // There are more client slots than NICs.
-            let _ = self.add_dhcp(index, facts.hardware_address);
+            let _ = self.add_dhcp(stack, index, facts.hardware_address);
         }
     }
 
     /// Gives an interface a DHCP client.
-    fn add_dhcp(&mut self, index: usize, machine: [u8; 6]) -> Result<(), Full> {
-        let Some(iface) = self.stack.interfaces.get(index) else {
-            return Err(Full);
-        };
+    fn add_dhcp(&self, stack: &mut Stack, index: usize, machine: [u8; 6]) -> Result<(), Full> {
+        let iface = stack.interfaces.get(index).ok_or(Full)?;
         let identity = DhcpIdentity::new(iface.mac.0, machine, index as u32, &self.host_name);
         let (name, tenant) = (iface.name.clone(), iface.tenant);
-        let seed = self.stack.prng.next_u64();
-        self.dhcp.add(index, &name, tenant, identity, seed)?;
-        self.stack.firewall.set_dhcp_client(index, true);
+        let seed = stack.prng.next_u64();
+        stack.dhcp.add(index, &name, tenant, identity, seed)?;
+        stack.firewall.set_dhcp_client(index, true);
         // The link is not up yet, so starting the client sends nothing.
         let start = rayos_dhcp::DhcpInput::Start {
             previous_address: None,
         };
-        self.dhcp
-            .step(index, Instant::ZERO, start, &mut self.dhcp_outputs);
+        stack
+            .dhcp
+            .step(index, Instant::ZERO, start, &mut stack.dhcp_outputs);
         Ok(())
     }
 
-    fn add_routes(&mut self, interface: usize, own: Prefix, gateway: Option<Ipv4Addr>) {
+    fn add_routes(stack: &mut Stack, interface: usize, own: Prefix, gateway: Option<Ipv4Addr>) {
         let own = RouteEntry {
             prefix: own,
             gateway: None,
@@ -134,10 +148,12 @@ impl Network {
         });
         for route in [own].into_iter().chain(gateway) {
             // These are the machine's first routes; a full table would count the refusal.
-            let _ = self.stack.routes.add(route);
+            let _ = stack.routes.add(route);
         }
     }
+}
 
+impl Network {
     /// Adds an interface with a hardware address of its own for a tenant.
     ///
     /// The NIC must be present, since the address is derived from the NIC's.
@@ -149,31 +165,29 @@ impl Network {
         nics: &mut dyn Nics,
         handlers: &mut DeviceHandlers,
     ) -> Result<usize, Full> {
-        let facts = self.nic_states.get(port).copied().flatten().ok_or(Full)?;
+        let facts = self.links.nic_states.get(port).ok_or(Full)?.ok_or(Full)?;
         let [a, b, c, d, e, f] = facts.hardware_address;
         // Locally administered, and different from the port's and the other tenants'.
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = self.stack.interfaces.add(interface)?;
-        self.add_dhcp(index, facts.hardware_address)?;
-        self.bring_up(now, port, &facts, nics, handlers);
+        self.links
+            .add_dhcp(&mut self.stack, index, facts.hardware_address)?;
+        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        rx.bring_up(port, &facts);
         Ok(index)
     }
+}
 
-    fn bring_up(
-        &mut self,
-        now: Instant,
-        port: usize,
-        facts: &NicInfo,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) {
-        for &index in &self.interface_list(port) {
-            let jitter = Duration::from_micros(self.stack.prng.below(DAD_JITTER_MICROS));
-            let Some(iface) = self.stack.interfaces.get_mut(index) else {
+impl Rx<'_> {
+    fn bring_up(&mut self, port: usize, facts: &NicInfo) {
+        let now = self.tx.now;
+        for index in 0..self.tx.stack.interfaces.len() {
+            let Some(iface) = self.tx.stack.interfaces.on_port(index, port) else {
                 continue;
             };
+            let jitter = Duration::from_micros(self.tx.stack.prng.below(DAD_JITTER_MICROS));
             iface.port_mtu = facts.mtu;
             if iface.is_up || !facts.is_link_up {
                 continue;
@@ -182,25 +196,19 @@ impl Network {
             iface.changed_at = Some(now);
             iface.slaac.on_link_up(now, iface.mac, jitter);
             let own = iface.ipv4.clone();
-            let mut rx = self.rx(now, nics, handlers);
-            let has_client = rx.step_dhcp(index, rayos_dhcp::DhcpInput::LinkUp);
+            let has_client = self.step_dhcp(index, rayos_dhcp::DhcpInput::LinkUp);
             for prefix in own.iter().filter(|_| !has_client) {
                 if let IpAddr::V4(address) = prefix.address {
-                    rx.tx.send_arp_announcement(index, address);
+                    self.tx.send_arp_announcement(index, address);
                 }
             }
         }
     }
 
-    fn take_down(
-        &mut self,
-        now: Instant,
-        port: usize,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) {
-        for &index in &self.interface_list(port) {
-            let Some(iface) = self.stack.interfaces.get_mut(index) else {
+    fn take_down(&mut self, port: usize) {
+        let now = self.tx.now;
+        for index in 0..self.tx.stack.interfaces.len() {
+            let Some(iface) = self.tx.stack.interfaces.on_port(index, port) else {
                 continue;
             };
             if !iface.is_up {
@@ -209,24 +217,14 @@ impl Network {
             iface.is_up = false;
             iface.changed_at = Some(now);
             iface.slaac.on_link_down();
-            let mut rx = self.rx(now, nics, handlers);
-            rx.step_dhcp(index, rayos_dhcp::DhcpInput::LinkDown);
-            while let Some(waiting) = rx.tx.stack.neighbours.remove_one(index) {
+            self.step_dhcp(index, rayos_dhcp::DhcpInput::LinkDown);
+            while let Some(waiting) = self.tx.stack.neighbours.remove_one(index) {
                 if let Some(waiting) = waiting {
                     let reason = DropReason::LinkDown;
-                    rx.tx.stack.count_drop(index, Direction::Out, reason);
-                    rx.tx.recycle(waiting.buffer);
+                    self.tx.stack.count_drop(index, Direction::Out, reason);
+                    self.tx.recycle(waiting.buffer);
                 }
             }
         }
-    }
-
-    fn interface_list(&self, port: usize) -> Vec<usize, { rayos_base::limits::INTERFACES_MAX }> {
-        let mut list = Vec::new();
-        for index in self.interfaces_of(port) {
-            let pushed = list.push(index);
-            invariant!(pushed.is_ok(), "more interfaces than there is room for");
-        }
-        list
     }
 }

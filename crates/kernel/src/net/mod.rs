@@ -1,7 +1,8 @@
 //! The network stack, from NIC frames to connection byte streams.
 //!
-//! `Network` holds all state. In each tick the kernel calls `receive`, `step` and `transmit`, passing the NICs and the
-//! device handlers.
+//! `Network` owns the components: `Links` (NIC state), `Stack` (everything below TCP), TCP, TLS, QUIC, mDNS and the
+//! `Fabric` of virtual networks. Each borrows only the components that it uses. In each tick the kernel calls
+//! `receive`, `step` and `transmit`, passing the NICs and the device handlers.
 //!
 //! To send between these calls, borrow a `Tx` from `Network::tx`. It builds packets directly in the NIC's frames; the
 //! device is notified when `transmit` flushes. `Tx` is TCP's `SegmentSink` and UDP's send path.

@@ -1,6 +1,6 @@
 //! Saves and restores firewall rules across reboots.
 
-use super::network::Network;
+use super::stack::Stack;
 use crate::subsystem::{KernelContext, SavedSettings};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -9,14 +9,14 @@ use rayos_firewall::parser::parse_rule;
 
 const LIST: &str = "firewall";
 
-impl Network {
+impl Stack {
     /// Interfaces are saved by name, since their indices may change after a reboot.
     pub(super) fn saved_name(&self, interface: usize) -> Option<String> {
-        Some(self.stack.interfaces.get(interface)?.name.to_string())
+        Some(self.interfaces.get(interface)?.name.to_string())
     }
 
     pub(super) fn save_rules(&self, saved: &mut SavedSettings) {
-        let rules = self.firewall().rules().iter().map(|it| it.rule);
+        let rules = self.firewall.rules().iter().map(|it| it.rule);
         saved.put(
             LIST,
             rules.map(|rule| {
@@ -40,11 +40,11 @@ impl Network {
                     .map_err(|error| format!("{text}: {error}"))?
                     .rule;
                 if let Some(name) = interface {
-                    let found = self.find_interface(&name);
+                    let found = self.interfaces.find(&name);
                     rule.interface =
                         Some(found.ok_or_else(|| format!("{text}: {name} is missing"))?);
                 }
-                let firewall = self.firewall_mut();
+                let firewall = &mut self.firewall;
                 if firewall
                     .rules()
                     .iter()

@@ -7,6 +7,7 @@ use core::net::IpAddr;
 use rayos_base::fixed::{Full, Handle, Pool, Vec};
 use rayos_base::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
@@ -94,8 +95,10 @@ struct Ping {
 }
 
 /// All running pings, and finished ones that have not been collected.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Pings {
+    /// Pings whose result a caller awaits.
+    pub(super) awaited: Vec<(Sender<PingView>, PingId), PINGS_MAX>,
     pings: Pool<Ping, PINGS_MAX>,
     next_identifier: u16,
 }

@@ -1,7 +1,7 @@
 //! Pings of the command `net ping`.
 
 use super::network::Network;
-use super::ping::{PingRequest, PingView};
+use super::ping::{PingRequest, PingView, Pings};
 use rayos_base::fixed::Full;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
@@ -16,22 +16,24 @@ impl Network {
         reply: Sender<PingView>,
     ) -> Result<(), &'static str> {
         let full = "too many pings run; wait until one has ended";
-        let id = self.start_ping(now, request).map_err(|Full| full)?;
-        let pushed = self.awaited_pings.push((reply, id));
+        let id = self.stack.pings.start(now, request).map_err(|Full| full)?;
+        let pushed = self.stack.pings.awaited.push((reply, id));
         invariant!(pushed.is_ok(), "more pings are awaited than run");
         Ok(())
     }
+}
 
+impl Pings {
     /// Reports finished pings, and stops those whose receiver was dropped.
-    pub(super) fn complete_pings(&mut self) {
-        while let Some(index) = self.awaited_pings.iter().position(|(reply, id)| {
-            reply.is_closed() || self.ping(*id).is_none_or(|view| view.is_done)
+    pub(super) fn complete(&mut self) {
+        while let Some(index) = self.awaited.iter().position(|(reply, id)| {
+            reply.is_closed() || self.view(*id).is_none_or(|view| view.is_done)
         }) {
-            if let Some((reply, id)) = self.awaited_pings.remove(index) {
-                if let Some(view) = self.ping(id) {
+            if let Some((reply, id)) = self.awaited.remove(index) {
+                if let Some(view) = self.view(id) {
                     reply.send(view);
                 }
-                self.stop_ping(id);
+                self.stop(id);
             }
         }
     }

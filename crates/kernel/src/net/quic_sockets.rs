@@ -1,8 +1,8 @@
 //! Connects QUIC to its UDP sockets and to the workers.
 
 use super::network::Network;
-use super::tls::TLS_JOBS_MAX;
-use super::tx::Tx;
+use super::stack::Stack;
+use super::tls::{TLS_JOBS_MAX, Tls};
 use super::udp::{UdpError, UdpSocket};
 use crate::subsystem::KernelContext;
 use alloc::borrow::ToOwned;
@@ -44,6 +44,93 @@ impl QuicSockets {
             .find(|(it, _)| *it == port)
             .map(|(_, socket)| *socket)
     }
+
+    /// Receives datagrams; called before the services run.
+    pub(super) fn step(&mut self, stack: &mut Stack, tls: &Tls, cx: &mut KernelContext) {
+        let now = cx.now();
+        let quic = &mut self.http3.quic;
+        quic.shared.now = now;
+        quic.shared.memory.set_spare(tls.spare_bytes + BYTES_MIN);
+        for (serial, receiver) in self.jobs.extract_if(.., |(_, it)| it.is_ready()) {
+            let result = receiver.try_recv().and_then(Result::ok);
+            quic.on_job_done(serial, result.ok_or("internal TLS error"));
+        }
+        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
+        let mut bytes = Vec::new();
+        for socket in self.sockets.iter().map(|(_, it)| *it).chain(self.client) {
+            while let Some(datagram) = tx.take_udp(socket) {
+                let (local, remote) = (datagram.local, datagram.remote);
+                datagram.payload().clone_into(&mut bytes);
+                tx.release_udp(datagram);
+                let guard = &mut tx.stack.firewall.guard;
+                if Some(socket) != self.client && guard.blocks(remote.address) {
+                    guard.dropped += 1;
+                } else if tx
+                    .stack
+                    .interfaces
+                    .owner(Tenant::KERNEL, local.address)
+                    .is_some()
+                    || local.address.is_loopback()
+                {
+                    quic.receive(QuicPath { local, remote }, &mut bytes);
+                }
+            }
+        }
+        self.http3.step();
+    }
+
+    /// Sends datagrams; called after the services have run.
+    pub(super) fn send(&mut self, stack: &mut Stack, tls: &Tls, cx: &mut KernelContext) {
+        self.start_jobs(tls, cx);
+        let now = cx.now();
+        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
+        let quic = &mut self.http3.quic;
+        quic.shared.now = now;
+        quic.transmit(&mut |QuicPath { local, remote }, datagram| {
+            let listening = self.sockets.iter().find(|(port, _)| *port == local.port);
+            if listening.is_none() && self.client.is_none() {
+                self.client = tx.bind_udp(Tenant::KERNEL, None, 0).ok();
+            }
+            if let Some(socket) = listening.map(|(_, it)| *it).or(self.client) {
+                // The layer below counts send errors; QUIC treats them as loss.
+                let _ =
+                    tx.send_udp_from(socket, listening.map(|_| local.address), remote, datagram);
+            }
+        });
+        if let Some(socket) = self
+            .client
+            .take_if(|_| !quic.connections().any(|it| it.is_client))
+        {
+            tx.close_udp(socket);
+        }
+        let is_used = |port| {
+            quic.listeners.contains_key(&port)
+                || quic.connections().any(|it| it.path.local.port == port)
+        };
+        for (port, socket) in self.sockets.extract_if(.., |(port, _)| !is_used(*port)) {
+            tx.stack
+                .firewall
+                .close_port(Tenant::KERNEL, protocol::UDP, port);
+            tx.close_udp(socket);
+        }
+    }
+
+    fn start_jobs(&mut self, tls: &Tls, cx: &mut KernelContext) {
+        let Self { http3, jobs, .. } = self;
+        while http3.quic.has_waiting_handshakes()
+            && jobs.len() < TLS_JOBS_MAX
+            && cx.jobs.has_capacity()
+            && let Some(config) = tls.config.clone()
+            && let Some((serial, job)) = http3.quic.next_job()
+        {
+            match config
+                .and_then(|config| cx.start_job(JobOptions::normal(COST), move || job.run(&config)))
+            {
+                Ok(receiver) => jobs.push((serial, receiver)),
+                Err(reason) => http3.quic.on_job_done(serial, Err(reason)),
+            }
+        }
+    }
 }
 
 impl Network {
@@ -62,107 +149,6 @@ impl Network {
         }
         self.quic.http3.listen(port, service, requests as u64);
         Ok(())
-    }
-
-    /// Receives datagrams; called before the services run.
-    pub(super) fn step_quic(&mut self, cx: &mut KernelContext) {
-        let (now, own) = (cx.now(), &mut *self.quic);
-        let quic = &mut own.http3.quic;
-        quic.shared.now = now;
-        quic.shared
-            .memory
-            .set_spare(self.tls.spare_bytes + BYTES_MIN);
-        for (serial, receiver) in own.jobs.extract_if(.., |(_, it)| it.is_ready()) {
-            let result = receiver.try_recv().and_then(Result::ok);
-            quic.on_job_done(serial, result.ok_or("internal TLS error"));
-        }
-        let (ports, handlers) = (&mut cx.machine, &mut *cx.handlers);
-        let mut tx = Tx {
-            stack: &mut self.stack,
-            nics: ports,
-            handlers,
-            now,
-        };
-        let mut bytes = Vec::new();
-        for socket in own.sockets.iter().map(|(_, it)| *it).chain(own.client) {
-            while let Some(datagram) = tx.take_udp(socket) {
-                let (local, remote) = (datagram.local, datagram.remote);
-                datagram.payload().clone_into(&mut bytes);
-                tx.release_udp(datagram);
-                let guard = &mut tx.stack.firewall.guard;
-                if Some(socket) != own.client && guard.blocks(remote.address) {
-                    guard.dropped += 1;
-                } else if tx
-                    .stack
-                    .interfaces
-                    .owner(Tenant::KERNEL, local.address)
-                    .is_some()
-                    || local.address.is_loopback()
-                {
-                    quic.receive(QuicPath { local, remote }, &mut bytes);
-                }
-            }
-        }
-        own.http3.step();
-    }
-
-    /// Sends datagrams; called after the services have run.
-    pub(super) fn send_quic(&mut self, cx: &mut KernelContext) {
-        self.start_quic_jobs(cx);
-        let (now, own) = (cx.now(), &mut *self.quic);
-        let (ports, handlers) = (&mut cx.machine, &mut *cx.handlers);
-        let mut tx = Tx {
-            stack: &mut self.stack,
-            nics: ports,
-            handlers,
-            now,
-        };
-        let quic = &mut own.http3.quic;
-        quic.shared.now = now;
-        quic.transmit(&mut |QuicPath { local, remote }, datagram| {
-            let listening = own.sockets.iter().find(|(port, _)| *port == local.port);
-            if listening.is_none() && own.client.is_none() {
-                own.client = tx.bind_udp(Tenant::KERNEL, None, 0).ok();
-            }
-            if let Some(socket) = listening.map(|(_, it)| *it).or(own.client) {
-                // The layer below counts send errors; QUIC treats them as loss.
-                let _ =
-                    tx.send_udp_from(socket, listening.map(|_| local.address), remote, datagram);
-            }
-        });
-        if let Some(socket) = own
-            .client
-            .take_if(|_| !quic.connections().any(|it| it.is_client))
-        {
-            tx.close_udp(socket);
-        }
-        let is_used = |port| {
-            quic.listeners.contains_key(&port)
-                || quic.connections().any(|it| it.path.local.port == port)
-        };
-        for (port, socket) in own.sockets.extract_if(.., |(port, _)| !is_used(*port)) {
-            tx.stack
-                .firewall
-                .close_port(Tenant::KERNEL, protocol::UDP, port);
-            tx.close_udp(socket);
-        }
-    }
-
-    fn start_quic_jobs(&mut self, cx: &mut KernelContext) {
-        let QuicSockets { http3, jobs, .. } = &mut *self.quic;
-        while http3.quic.has_waiting_handshakes()
-            && jobs.len() < TLS_JOBS_MAX
-            && cx.jobs.has_capacity()
-            && let Some(config) = self.tls.config.clone()
-            && let Some((serial, job)) = http3.quic.next_job()
-        {
-            match config
-                .and_then(|config| cx.start_job(JobOptions::normal(COST), move || job.run(&config)))
-            {
-                Ok(receiver) => jobs.push((serial, receiver)),
-                Err(reason) => http3.quic.on_job_done(serial, Err(reason)),
-            }
-        }
     }
 
     /// Whether a TLS or QUIC handshake is waiting for a worker or for certificates.

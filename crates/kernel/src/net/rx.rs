@@ -53,9 +53,6 @@ pub(super) struct UdpDelivery {
 pub struct Rx<'a> {
     pub tx: Tx<'a>,
     pub tcp: &'a mut Tcp,
-    pub dhcp: &'a mut rayos_dhcp::DhcpClients,
-    /// Scratch space, empty between steps; too large for the call stack.
-    pub dhcp_outputs: &'a mut rayos_dhcp::DhcpOutputs,
 }
 
 impl Rx<'_> {

@@ -2,6 +2,7 @@
 
 use super::network::Network;
 use super::nics::Nics;
+use super::stack::Stack;
 use super::tls::{TlsPort, TlsStreams};
 use super::tx::{Hop, Tx};
 use super::udp::{Datagram, UdpError, UdpSocket};
@@ -35,7 +36,7 @@ impl Network {
     ) -> Result<(), &'static str> {
         let opened = services.listen_for_requests(&mut self.tcp, port, timeout);
         opened.map_err(|_| NOT_OPENED)?;
-        self.open_in_firewall(port)
+        self.stack.open_in_firewall(port)
     }
 
     /// Like `open_service`, but clients can be accepted before they send data; up to `backlog` may wait.
@@ -47,20 +48,14 @@ impl Network {
     ) -> Result<(), &'static str> {
         let opened = services.listen(&mut self.tcp, port, backlog);
         opened.map_err(|_| NOT_OPENED)?;
-        self.open_in_firewall(port)
+        self.stack.open_in_firewall(port)
     }
 
     /// Listens for TLS connections. The port closes when the service that handles these connections closes.
     pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
         let opened = self.tls.listen(&mut self.tcp, port, kind);
         opened.map_err(|_| NOT_OPENED)?;
-        self.open_in_firewall(port)
-    }
-
-    fn open_in_firewall(&mut self, port: u16) -> Result<(), &'static str> {
-        let firewall = &mut self.stack.firewall;
-        let offered = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
-        offered.map_err(|_| NOT_OPENED)
+        self.stack.open_in_firewall(port)
     }
 
     /// Stops listening and closes the port in the firewall. Accepted connections stay open.
@@ -82,17 +77,7 @@ impl Network {
 
     /// Binds a kernel UDP port and opens it in the firewall.
     pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
-        let stack = &mut self.stack;
-        let socket = stack
-            .udp
-            .bind(Tenant::KERNEL, None, port, &mut stack.prng)?;
-        let offered = stack
-            .firewall
-            .open_port(Tenant::KERNEL, protocol::UDP, port);
-        if offered.is_err() {
-            stack.udp.close(socket);
-        }
-        offered.map(|()| socket).map_err(|Full| UdpError::Full)
+        self.stack.open_datagrams(port)
     }
 
     /// Undoes `open_datagrams`.
@@ -108,13 +93,7 @@ impl Network {
                 .firewall
                 .close_port(Tenant::KERNEL, protocol::UDP, port);
         }
-        Tx {
-            stack,
-            nics,
-            handlers,
-            now,
-        }
-        .close_udp(socket);
+        stack.tx(now, nics, handlers).close_udp(socket);
     }
 
     /// Passes each queued datagram to `reply`, and sends back what that returns.
@@ -125,13 +104,7 @@ impl Network {
         socket: UdpSocket,
         reply: &mut dyn FnMut(&Datagram) -> Option<alloc::vec::Vec<u8>>,
     ) {
-        let stack = &mut self.stack;
-        let mut tx = Tx {
-            stack,
-            nics,
-            handlers,
-            now,
-        };
+        let mut tx = self.tx(now, nics, handlers);
         while let Some(datagram) = tx.take_udp(socket) {
             if let Some(reply) = reply(&datagram) {
                 // The client asks again if its reply is lost.
@@ -158,12 +131,7 @@ impl Network {
         services: &ServicePorts,
         work: impl FnOnce(&mut dyn Streams, &mut dyn DatagramSockets),
     ) {
-        let tx = RefCell::new(Tx {
-            stack: &mut self.stack,
-            nics,
-            handlers,
-            now,
-        });
+        let tx = RefCell::new(self.stack.tx(now, nics, handlers));
         let mut source_of = |to| {
             let route = tx.borrow_mut().route(Tenant::KERNEL, None, to)?;
             Some(route.source)
@@ -215,7 +183,9 @@ impl Network {
         let interfaces = &self.stack.interfaces;
         interfaces.owner(Tenant::KERNEL, address).is_some()
     }
+}
 
+impl Stack {
     /// The configured DNS servers, or else those from DHCP leases and router advertisements.
     pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
         let mut servers = NameServers::new();
@@ -232,7 +202,7 @@ impl Network {
                 let leased = lease.flat_map(|lease| lease.parameters.name_servers.iter());
                 leased.for_each(|server| add((*server).into()));
             }
-            for (_, interface) in self.stack.interfaces.iter() {
+            for (_, interface) in self.interfaces.iter() {
                 let advertised = interface.slaac.routers().name_servers();
                 advertised.for_each(|server| add(server.into()));
             }
@@ -253,6 +223,22 @@ impl Network {
             }
         }
         servers
+    }
+
+    /// Binds a kernel UDP port and opens it in the firewall.
+    pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
+        let socket = self.udp.bind(Tenant::KERNEL, None, port, &mut self.prng)?;
+        let offered = self.firewall.open_port(Tenant::KERNEL, protocol::UDP, port);
+        if offered.is_err() {
+            self.udp.close(socket);
+        }
+        offered.map(|()| socket).map_err(|Full| UdpError::Full)
+    }
+
+    fn open_in_firewall(&mut self, port: u16) -> Result<(), &'static str> {
+        let firewall = &mut self.firewall;
+        let offered = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
+        offered.map_err(|_| NOT_OPENED)
     }
 }
 

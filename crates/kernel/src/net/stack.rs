@@ -6,23 +6,30 @@ use super::fabric::FabricHandoff;
 use super::floating::FloatingAddresses;
 use super::interface::{Interfaces, LOOPBACK};
 use super::neighbours::NeighbourCache;
+use super::nics::Nics;
 use super::path_mtu::PathMtuCache;
 use super::ping::Pings;
 use super::reassembly::Reassembly;
 use super::routes::RouteTable;
+use super::rx::Rx;
 use super::scatter_gather::ScatterGather;
+use super::tx::Tx;
 use super::udp::Udp;
 use super::vm_nics::VmNics;
+use crate::handlers::DeviceHandlers;
 use rayos_base::limits::{
     DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, LOOPBACK_FRAME_BYTES, LOOPBACK_FRAMES_MAX,
     REASSEMBLIES_MAX,
 };
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
+use rayos_dhcp::{DhcpClients, DhcpOutputs};
 use rayos_firewall::Firewall;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
+use rayos_tcp::Tcp;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -40,6 +47,9 @@ pub struct Stack {
     pub path_mtus: PathMtuCache,
     pub reassembly: Reassembly,
     pub udp: Udp,
+    pub dhcp: DhcpClients,
+    /// Scratch space, empty between steps; too large for the call stack.
+    pub dhcp_outputs: Box<DhcpOutputs>,
     pub pings: Box<Pings>,
     pub firewall: Firewall,
     pub vm_nics: VmNics,
@@ -71,6 +81,8 @@ impl Stack {
             path_mtus: PathMtuCache::default(),
             reassembly: Reassembly::default(),
             udp: Udp::default(),
+            dhcp: DhcpClients::default(),
+            dhcp_outputs: Box::new(DhcpOutputs::new()),
             pings: Box::default(),
             firewall,
             vm_nics: VmNics::default(),
@@ -87,6 +99,31 @@ impl Stack {
             next_identification: prng.next_u64() as u32,
             prng,
         }
+    }
+
+    pub fn tx<'a>(
+        &'a mut self,
+        now: Instant,
+        nics: &'a mut dyn Nics,
+        handlers: &'a mut DeviceHandlers,
+    ) -> Tx<'a> {
+        Tx {
+            stack: self,
+            nics,
+            handlers,
+            now,
+        }
+    }
+
+    pub fn rx<'a>(
+        &'a mut self,
+        tcp: &'a mut Tcp,
+        now: Instant,
+        nics: &'a mut dyn Nics,
+        handlers: &'a mut DeviceHandlers,
+    ) -> Rx<'a> {
+        let tx = self.tx(now, nics, handlers);
+        Rx { tx, tcp }
     }
 
     pub fn count_drop(&mut self, interface: usize, direction: Direction, reason: DropReason) {

@@ -31,7 +31,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| {
         let mut network = Box::new(Network::new(network_config(cx)));
         if let Some(name) = &cx.boot().config.name {
-            network.host_name = name.clone();
+            network.links.host_name = name.clone();
         }
         network
     })
@@ -79,12 +79,14 @@ impl Subsystem for Network {
             cx.wake_all();
         }
         Network::step(self, now, &mut cx.machine, &mut cx.handlers);
-        self.step_quic(cx);
-        self.step_mdns(cx);
-        self.step_fabric(cx);
+        self.quic.step(&mut self.stack, &self.tls, cx);
+        self.mdns.step(&mut self.stack, cx);
+        if let Some(fabric) = &mut self.fabric {
+            fabric.step(&mut self.stack, &mut self.tcp, cx);
+        }
         let guard = &mut self.stack.firewall.guard;
         cx.evidence.take_from(&mut guard.evidence);
-        if let Some(conflict) = self.take_conflict() {
+        if let Some(conflict) = self.stack.conflicts.take_unlogged() {
             cx.write_log(Level::Warn, "net", format_args!("{conflict}"));
         }
     }
@@ -92,7 +94,7 @@ impl Subsystem for Network {
     fn send(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.tls.start_jobs(&mut self.tcp, cx);
-        self.send_quic(cx);
+        self.quic.send(&mut self.stack, &self.tls, cx);
         self.transmit(now, &mut cx.machine, &mut cx.handlers);
     }
 
@@ -101,20 +103,28 @@ impl Subsystem for Network {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        self.save_fabric(saved);
-        self.save_rules(saved);
+        // If the fabric could not be allocated, leave its saved settings untouched.
+        if let Some(fabric) = &self.fabric {
+            fabric.save(&self.stack, saved);
+        }
+        self.stack.save_rules(saved);
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         self.restore_fabric(cx, saved);
-        self.restore_rules(cx, saved);
+        self.stack.restore_rules(cx, saved);
+        if let Some(fabric) = &mut self.fabric {
+            fabric.invalidate_verdicts();
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         Network::visit_usages(self, visit);
         self.tls.visit_usages(visit);
         self.quic.http3.quic.visit_usages(visit);
-        self.visit_fabric_usages(visit);
+        if let Some(fabric) = &self.fabric {
+            fabric.visit_usages(&self.stack, visit);
+        }
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {

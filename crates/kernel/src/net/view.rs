@@ -76,7 +76,7 @@ impl Network {
             }
             _ => {
                 external().any(|(_, iface)| !iface.ipv4.is_empty())
-                    || !external().any(|(index, _)| self.dhcp.is_active(index))
+                    || !external().any(|(index, _)| self.stack.dhcp.is_active(index))
             }
         }
     }
@@ -110,7 +110,7 @@ impl Network {
         }
         self.tcp.view().counters.visit(&[], visit);
         self.stack.firewall.visit_measurements(visit);
-        self.services().visit(&mut |view| {
+        self.services.visit(&mut |view| {
             view.counters
                 .visit(&[("service", view.service.name())], visit);
         });
@@ -133,8 +133,8 @@ impl Network {
         visit(&stack.pools.short.usage("LOOPBACK_FRAMES_MAX"));
         stack.firewall.visit_usages(visit);
         stack.vm_nics.visit_usages(visit);
-        self.dhcp.visit_usages(visit);
-        visit(&self.services().usage());
+        self.stack.dhcp.visit_usages(visit);
+        visit(&self.services.usage());
         let tcp = self.tcp.view();
         for usage in [
             tcp.connections,

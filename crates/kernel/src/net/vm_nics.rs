@@ -58,6 +58,20 @@ pub struct VmNics {
 }
 
 impl VmNics {
+    pub(super) fn add(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
+        if self.entries.len() == STATIONS_MAX {
+            self.refused += 1;
+            return Err("too many virtual machines have a network card; see limits");
+        }
+        self.entries.push(VmNic {
+            port,
+            mac: EthernetAddress(mac),
+            inbox: VecDeque::new(),
+            inbox_bytes: 0,
+        });
+        Ok(())
+    }
+
     /// Queues a frame for the VMs that it is addressed to; returns true if it was unicast to one of them.
     pub fn deliver(&mut self, port: usize, bytes: &[u8], offload: Offload) -> bool {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
@@ -104,29 +118,16 @@ impl VmNics {
 impl Network {
     /// Bridges a VM NIC to the named port.
     pub fn attach_vm_nic(&mut self, port: &str, mac: [u8; 6]) -> Result<(), &'static str> {
-        let named = |index: &usize| self.nic_states[*index].is_some_and(|it| it.name == port);
+        let named = |index: &usize| self.links.nic_states[*index].is_some_and(|it| it.name == port);
         let port = (0..NETWORK_PORTS_MAX).find(named);
         let port = port.ok_or("no network port has that name; see net interfaces")?;
-        self.add_vm_nic(port, mac)
-    }
-
-    pub(super) fn add_vm_nic(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
-        let vm_nics = &mut self.stack.vm_nics;
-        if vm_nics.entries.len() == STATIONS_MAX {
-            vm_nics.refused += 1;
-            return Err("too many virtual machines have a network card; see limits");
-        }
-        vm_nics.entries.push(VmNic {
-            port,
-            mac: EthernetAddress(mac),
-            inbox: VecDeque::new(),
-            inbox_bytes: 0,
-        });
-        Ok(())
+        self.stack.vm_nics.add(port, mac)
     }
 
     pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {
-        self.detach_workload(mac);
+        if let Some(fabric) = &mut self.fabric {
+            fabric.detach_workload(mac);
+        }
         let vm_nics = &mut self.stack.vm_nics.entries;
         vm_nics.retain(|it| it.mac.0 != mac);
     }
@@ -148,7 +149,7 @@ impl Network {
         if vm_nic.is_some_and(|it| it.port >= NETWORK_PORTS_MAX) {
             return u16::MAX.into();
         }
-        let facts = vm_nic.and_then(|it| *self.nic_states.get(it.port)?);
+        let facts = vm_nic.and_then(|it| *self.links.nic_states.get(it.port)?);
         facts.map_or(0, |it| it.tso_bytes_max)
     }
 
@@ -175,7 +176,9 @@ impl Network {
             return true;
         };
         if port >= NETWORK_PORTS_MAX {
-            return self.switch_from_workload(now, (nics, handlers), port, (bytes, offload));
+            let rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+            let fabric = self.fabric.as_mut();
+            return fabric.is_some_and(|it| it.switch_from_workload(rx, port, bytes, offload));
         }
         if self.stack.vm_nics.deliver(port, bytes, offload) {
             return true;
@@ -196,7 +199,8 @@ impl Network {
             if offload != Offload::None {
                 frame.checksums = ChecksumStatus::Trusted;
             }
-            self.rx(now, nics, handlers)
+            self.stack
+                .rx(&mut self.tcp, now, nics, handlers)
                 .on_buffer(port, PacketBuffer::from_nic(port, frame));
         }
         true

@@ -130,7 +130,8 @@ fn send_command(
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
-        network.command_dhcp(now, nics, handlers, interface, command)
+        let mut rx = network.stack.rx(&mut network.tcp, now, nics, handlers);
+        rx.command_dhcp(interface, command)
     })
 }
 
@@ -164,7 +165,7 @@ fn visit(
 ) -> Result<(), Failure> {
     let name = call.text(0);
     let mut found = false;
-    for view in cx.get::<Network>().dhcp().views() {
+    for view in cx.get::<Network>().stack.dhcp.views() {
         if name.is_none_or(|name| name == view.name) {
             found = true;
             each(&view);

@@ -31,15 +31,16 @@ fn serve(
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::of(name) {
         Some(service) => {
-            let offered = cx.get::<Network>().services().offered();
+            let offered = cx.get::<Network>().services.offered();
             offered.with(service, true)
         }
         None => TestServiceSet::NONE,
     };
-    let now = cx.now();
     cx.with(|network: &mut Network, cx| {
-        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
-        network.offer_services(now, nics, handlers, wanted)
+        let mut tx = network
+            .stack
+            .tx(cx.now(), &mut cx.machine, &mut cx.handlers);
+        network.services.offer(wanted, &mut network.tcp, &mut tx)
     })?;
     report
         .text("")
@@ -49,7 +50,7 @@ fn serve(
 
 fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("services", COLUMNS);
-    cx.get::<Network>().services().visit(&mut |view| {
+    cx.get::<Network>().services.visit(&mut |view| {
         let last = view.last.unwrap_or_default();
         let (bytes, sum) = (last.0, format_args!("{:016x}", last.1));
         let known = |value| match view.last {

@@ -165,7 +165,9 @@ pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -
         let own = core::mem::take(&mut network.stack.handoff.waiting);
         let mut path = DataPath {
             fabric: &mut fabric,
-            rx: network.rx(now, &mut nics, &mut cx.handlers),
+            rx: network
+                .stack
+                .rx(&mut network.tcp, now, &mut nics, &mut cx.handlers),
             now,
         };
         let whole = time(&clock, || _ = path.receive_batch(0));

@@ -10,6 +10,7 @@ use super::setup::{NO_NIC, NetworkSpec, refuse_if};
 use super::switch::{NetworkState, Switch};
 use super::{Fabric, NICS, PORT_FORWARDS_MAX};
 use crate::net::network::Network;
+use crate::net::stack::Stack;
 use crate::subsystem::{KernelContext, SavedSettings};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -41,19 +42,16 @@ enum Setting {
     Cores(u8),
 }
 
-impl Network {
-    pub(in crate::net) fn save_fabric(&self, saved: &mut SavedSettings) {
-        // If the fabric could not be allocated, leave the saved settings untouched.
-        let Some(fabric) = self.fabric() else { return };
-        let retained = fabric
+impl Fabric {
+    pub(in crate::net) fn save(&self, stack: &Stack, saved: &mut SavedSettings) {
+        let retained = self
             .networks()
             .filter(|(_, it)| it.admin_state != NetworkState::Deactivating);
         let networks = retained.flat_map(|(index, switch)| {
-            fabric
-                .settings_of(index, switch)
+            self.settings_of(index, switch)
                 .map(|it| (switch.name.clone(), it))
         });
-        let ports = fabric.ports.iter().enumerate();
+        let ports = self.ports.iter().enumerate();
         let shaped = ports.filter(|(index, it)| {
             it.is_shaped
                 && (*index < NICS
@@ -65,20 +63,20 @@ impl Network {
                 port.queues.shares.map(|it| (it.weight, it.shaper)),
             );
             (
-                fabric.full_name(index),
+                self.full_name(index),
                 Setting::Queues(queues.shaper, queues.discipline, shares.into()),
             )
         });
         let polled = (0..NICS)
-            .filter(|it| fabric.nics[*it].is_polled)
-            .map(|it| (fabric.full_name(it), Setting::Polled));
-        let routes = fabric.routes.iter().filter_map(|(one, other)| {
+            .filter(|it| self.nics[*it].is_polled)
+            .map(|it| (self.full_name(it), Setting::Polled));
+        let routes = self.routes.iter().filter_map(|(one, other)| {
             Some((
-                self.saved_name(*one)?,
-                Setting::Route(self.saved_name(*other)?),
+                stack.saved_name(*one)?,
+                Setting::Route(stack.saved_name(*other)?),
             ))
         });
-        let cores = fabric.cores.len() as u8;
+        let cores = self.cores.len() as u8;
         let cores = (cores > 0).then(|| ("netio dedicate".into(), Setting::Cores(cores)));
         saved.put(
             LIST,
@@ -89,7 +87,9 @@ impl Network {
                 .chain(cores),
         );
     }
+}
 
+impl Network {
     pub(in crate::net) fn restore_fabric(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         let networks = self.fabric().into_iter().flat_map(Fabric::networks);
         let newer: Vec<_> = networks.map(|(_, it)| it.name.clone()).collect();
@@ -201,10 +201,8 @@ impl DataPath<'_> {
             Setting::Cores(_) => {}
             Setting::Route(other) => {
                 let find = |name: &str| {
-                    let mut all = self.rx.tx.stack.interfaces.iter();
-                    all.find(|(_, it)| it.name == *name)
-                        .map(|it| it.0)
-                        .ok_or("one end of its route is missing")
+                    let found = self.rx.tx.stack.interfaces.find(name);
+                    found.ok_or("one end of its route is missing")
                 };
                 let (one, two) = (find(name)?, find(&other)?);
                 let pair = (one.min(two), one.max(two));

@@ -8,110 +8,155 @@ use super::router::ipv4;
 use super::setup::NO_NETWORK;
 use super::switch::NetworkState;
 use super::*;
-use crate::handlers::DeviceHandlers;
 use crate::net::network::Network;
-use crate::net::nics::Nics;
+use crate::net::rx::Rx;
+use crate::net::stack::Stack;
 use crate::subsystem::KernelContext;
 use rayos_base::limits::FORWARDING_CORES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::Offload;
 use rayos_base::wall_clock::WallClock;
+use rayos_tcp::Tcp;
 
-type Devices<'a> = (&'a mut dyn Nics, &'a mut DeviceHandlers);
-
-impl Network {
-    /// Runs `work` on the data path; `None` if there is no fabric.
-    pub(super) fn with_data_path<R>(
-        &mut self,
-        now: Instant,
-        (nics, handlers): Devices<'_>,
+impl Fabric {
+    /// Runs `work` on the data path.
+    pub(super) fn with_data_path<'a, R>(
+        &'a mut self,
+        rx: Rx<'a>,
         work: impl FnOnce(&mut DataPath<'_>) -> R,
-    ) -> Option<R> {
-        let mut fabric = self.fabric.take()?;
-        let mut path = DataPath {
-            fabric: &mut fabric,
-            rx: self.rx(now, nics, handlers),
-            now,
-        };
+    ) -> R {
+        let (fabric, now) = (self, rx.tx.now);
+        let mut path = DataPath { fabric, rx, now };
         path.reconfigure();
         let result = work(&mut path);
         path.fabric.sync_cores();
-        self.fabric = Some(fabric);
-        Some(result)
+        result
     }
 
-    pub fn fabric(&self) -> Option<&Fabric> {
-        self.fabric.as_deref()
-    }
-
-    pub fn fabric_mut(&mut self) -> Option<&mut Fabric> {
-        self.fabric.as_deref_mut()
-    }
-
-    fn active_fabric(&self) -> Option<&Fabric> {
-        self.fabric()
-            .filter(|it| it.is_in_use() || !self.stack.handoff.waiting.is_empty())
-    }
-
-    pub(in crate::net) fn on_nic_changed(&mut self) {
-        if let Some(fabric) = &mut self.fabric {
-            fabric.is_changed = true;
-        }
+    fn is_active(&self, stack: &Stack) -> bool {
+        self.is_in_use() || !stack.handoff.waiting.is_empty()
     }
 
     /// Receives from all NICs through the fabric; returns false if the fabric is not in use.
-    pub(in crate::net) fn receive_switched(
-        &mut self,
-        now: Instant,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) -> bool {
-        self.active_fabric().is_some()
-            && self
-                .with_data_path(now, (nics, handlers), |path| path.receive())
-                .is_some()
+    pub(in crate::net) fn receive<'a>(&'a mut self, rx: Rx<'a>, has_link_changed: bool) -> bool {
+        self.is_changed |= has_link_changed;
+        let is_active = self.is_active(rx.tx.stack);
+        if is_active {
+            self.with_data_path(rx, |path| path.receive());
+        }
+        is_active
     }
 
-    pub(in crate::net) fn step_fabric(&mut self, cx: &mut KernelContext) {
-        cx.is_unsaved |= self
-            .fabric_mut()
-            .is_some_and(|it| core::mem::take(&mut it.leases_changed));
-        if self
-            .active_fabric()
-            .is_some_and(|it| it.sweep_at <= cx.now())
-        {
-            let servers = self.name_servers(&cx.boot().config.dns);
-            self.with_data_path(cx.now(), (&mut cx.machine, &mut cx.handlers), |path| {
+    pub(in crate::net) fn step(
+        &mut self,
+        stack: &mut Stack,
+        tcp: &mut Tcp,
+        cx: &mut KernelContext,
+    ) {
+        cx.is_unsaved |= core::mem::take(&mut self.leases_changed);
+        if self.is_active(stack) && self.sweep_at <= cx.now() {
+            let servers = stack.name_servers(&cx.boot().config.dns);
+            let rx = stack.rx(tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
+            self.with_data_path(rx, |path| {
                 path.fabric.name_server = servers.iter().copied().find_map(ipv4);
                 path.sweep();
             });
         }
     }
 
-    pub(in crate::net) fn transmit_switched(
-        &mut self,
-        now: Instant,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) {
-        if self.active_fabric().is_some() {
-            self.with_data_path(now, (nics, handlers), |path| {
+    pub(in crate::net) fn transmit<'a>(&'a mut self, rx: Rx<'a>) {
+        if self.is_active(rx.tx.stack) {
+            self.with_data_path(rx, |path| {
                 (0..path.fabric.switches.len()).for_each(|it| path.step_tree(it));
                 path.flush();
             });
         }
     }
 
-    pub(in crate::net) fn fabric_deadline(&self) -> Option<Instant> {
-        let fabric = self.active_fabric()?;
-        if fabric.has_more || fabric.is_changed || !self.stack.handoff.waiting.is_empty() {
+    pub(in crate::net) fn next_deadline(&self, stack: &Stack) -> Option<Instant> {
+        if !self.is_active(stack) {
+            return None;
+        }
+        if self.has_more || self.is_changed || !stack.handoff.waiting.is_empty() {
             return Some(Instant::ZERO);
         }
-        let trees = fabric
+        let trees = self
             .switches
             .iter()
             .filter_map(|it| it.tree.as_ref()?.next_deadline());
-        trees.chain(fabric.serve_at).chain([fabric.sweep_at]).min()
+        trees.chain(self.serve_at).chain([self.sweep_at]).min()
+    }
+
+    pub(in crate::net) fn detach_workload(&mut self, mac: [u8; 6]) {
+        if let Some(port) = self
+            .ports
+            .iter_mut()
+            .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::of(mac)))
+        {
+            (port.mac, port.is_up) = (None, false);
+            self.is_changed = true;
+        }
+    }
+
+    /// Switches a frame from a VM in the network of the stack's port `gateway`; false if no buffer is free.
+    pub(in crate::net) fn switch_from_workload<'a>(
+        &'a mut self,
+        rx: Rx<'a>,
+        gateway: usize,
+        bytes: &[u8],
+        offload: Offload,
+    ) -> bool {
+        let taken = self.with_data_path(rx, |path| {
+            let port = path
+                .fabric
+                .owner_of(gateway - NICS, Mac::of(array_at(bytes, 6)?))?;
+            let mut packet = path.packet_of(bytes, &[])?;
+            packet.frame.pending = offload;
+            path.on_packet(PortPeer::at(port), packet);
+            // Process replies now, so that their buffers are counted as lent before the next frame allocates more.
+            path.drain_stack_frames();
+            Some(())
+        });
+        taken.is_some()
+    }
+
+    pub(in crate::net) fn visit_usages(&self, stack: &Stack, visit: &mut dyn FnMut(&Usage)) {
+        let max_of = |count: &dyn Fn(usize) -> usize| {
+            self.networks().map(|(it, _)| count(it)).max().unwrap_or(0)
+        };
+        let dropped = |reason: FabricDrop| self.drops[reason as usize];
+        let tables = || self.switches.iter().map(|it| &it.addresses);
+        let (addresses, refused) = (
+            tables().flat_map(|it| it.counts).max(),
+            tables().map(|it| it.refused).sum::<u64>(),
+        );
+        let buffers = self.store.used().max(stack.handoff.pool.used());
+        let peers = self.tunnels().map(|(_, it)| it.peers.len()).max();
+        let connections = Usage::of("ROUTED_CONNECTIONS_MAX", self.connections.capacity);
+        visit(&usage!(VIRTUAL_NETWORKS_MAX, used: self.networks().count()));
+        visit(&usage!(SWITCH_PORTS_MAX, used: max_of(&|it| self.port_count(it))));
+        visit(&usage!(VLANS_MAX, used: max_of(&|it| self.vlans_of(it).len())));
+        visit(&usage!(PORT_ADDRESSES_MAX, used: addresses.unwrap_or(0), refused: refused));
+        visit(&usage!(PACKET_BUFFERS_MAX, used: buffers, refused: dropped(FabricDrop::NoBuffer)));
+        visit(&usage!(CACHED_FLOWS_MAX, used: self.flows.entries.len()).ring());
+        visit(
+            &connections
+                .used(self.connections.entries.len() as u64)
+                .refused(dropped(FabricDrop::ConnectionsFull)),
+        );
+        visit(&usage!(FORWARDING_CORES_MAX, used: self.cores.len()));
+        visit(&usage!(PORT_FORWARDS_MAX, used: self.forwards.len()));
+        visit(&usage!(OVERLAY_PEERS_MAX, used: peers.unwrap_or(0)));
+    }
+}
+
+impl Network {
+    pub fn fabric(&self) -> Option<&Fabric> {
+        self.fabric.as_deref()
+    }
+
+    pub fn fabric_mut(&mut self) -> Option<&mut Fabric> {
+        self.fabric.as_deref_mut()
     }
 
     /// Connects a workload to the virtual network or NIC named `to`.
@@ -148,42 +193,10 @@ impl Network {
         let port = &mut fabric.ports[index];
         (port.mac, port.is_up) = (Some(Mac::of(mac)), true);
         fabric.is_changed = true;
-        self.add_vm_nic(NICS + network, mac)
-            .inspect_err(|_| self.detach_workload(mac))
-    }
-
-    pub(in crate::net) fn detach_workload(&mut self, mac: [u8; 6]) {
-        if let Some(fabric) = self.fabric_mut()
-            && let Some(port) = fabric
-                .ports
-                .iter_mut()
-                .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::of(mac)))
-        {
-            (port.mac, port.is_up) = (None, false);
-            fabric.is_changed = true;
-        }
-    }
-
-    /// Switches a frame from a VM in the network of the stack's port `gateway`; false if no buffer is free.
-    pub(in crate::net) fn switch_from_workload(
-        &mut self,
-        now: Instant,
-        devices: Devices<'_>,
-        gateway: usize,
-        (bytes, offload): (&[u8], Offload),
-    ) -> bool {
-        let taken = self.with_data_path(now, devices, |path| {
-            let port = path
-                .fabric
-                .owner_of(gateway - NICS, Mac::of(array_at(bytes, 6)?))?;
-            let mut packet = path.packet_of(bytes, &[])?;
-            packet.frame.pending = offload;
-            path.on_packet(PortPeer::at(port), packet);
-            // Process replies now, so that their buffers are counted as lent before the next frame allocates more.
-            path.drain_stack_frames();
-            Some(())
-        });
-        taken.flatten().is_some()
+        self.stack
+            .vm_nics
+            .add(NICS + network, mac)
+            .inspect_err(|_| fabric.detach_workload(mac))
     }
 
     /// The frames at the mirror port of a network, as a pcap file.
@@ -193,41 +206,5 @@ impl Network {
         Ok(mirror
             .ok_or("its mirror port is off; use network mirror NAME on")?
             .pcap(clock))
-    }
-
-    pub(in crate::net) fn visit_fabric_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let Some(fabric) = self.fabric() else {
-            return;
-        };
-        let max_of = |count: &dyn Fn(usize) -> usize| {
-            fabric
-                .networks()
-                .map(|(it, _)| count(it))
-                .max()
-                .unwrap_or(0)
-        };
-        let dropped = |reason: FabricDrop| fabric.drops[reason as usize];
-        let tables = || fabric.switches.iter().map(|it| &it.addresses);
-        let (addresses, refused) = (
-            tables().flat_map(|it| it.counts).max(),
-            tables().map(|it| it.refused).sum::<u64>(),
-        );
-        let buffers = fabric.store.used().max(self.stack.handoff.pool.used());
-        let peers = fabric.tunnels().map(|(_, it)| it.peers.len()).max();
-        let connections = Usage::of("ROUTED_CONNECTIONS_MAX", fabric.connections.capacity);
-        visit(&usage!(VIRTUAL_NETWORKS_MAX, used: fabric.networks().count()));
-        visit(&usage!(SWITCH_PORTS_MAX, used: max_of(&|it| fabric.port_count(it))));
-        visit(&usage!(VLANS_MAX, used: max_of(&|it| fabric.vlans_of(it).len())));
-        visit(&usage!(PORT_ADDRESSES_MAX, used: addresses.unwrap_or(0), refused: refused));
-        visit(&usage!(PACKET_BUFFERS_MAX, used: buffers, refused: dropped(FabricDrop::NoBuffer)));
-        visit(&usage!(CACHED_FLOWS_MAX, used: fabric.flows.entries.len()).ring());
-        visit(
-            &connections
-                .used(fabric.connections.entries.len() as u64)
-                .refused(dropped(FabricDrop::ConnectionsFull)),
-        );
-        visit(&usage!(FORWARDING_CORES_MAX, used: fabric.cores.len()));
-        visit(&usage!(PORT_FORWARDS_MAX, used: fabric.forwards.len()));
-        visit(&usage!(OVERLAY_PEERS_MAX, used: peers.unwrap_or(0)));
     }
 }

@@ -1,7 +1,6 @@
 //! Connects the responder to its socket and to the interfaces.
 
 use super::{MdnsResponder, MdnsState, PORT};
-use crate::net::network::Network;
 use crate::net::stack::Stack;
 use crate::net::tx::Tx;
 use crate::net::udp::UdpSocket;
@@ -20,25 +19,27 @@ const HOP_LIMIT: u8 = 255;
 /// Leaves room for the number that is added after a conflict.
 const LABEL_BYTES_MAX: usize = 48;
 
-#[derive(Default)]
 pub enum Mdns {
-    #[default]
-    Unopened,
+    Unopened { seed: u64 },
     Off,
     On(Box<MdnsResponder>, UdpSocket),
 }
 
 impl Mdns {
+    pub fn new(secret: &[u8; 32]) -> Self {
+        // The pauses before probes need not be secret, only different from those of other nodes.
+        let seed = secret.iter().step_by(4).map(|it| u64::from(*it)).sum();
+        Self::Unopened { seed }
+    }
+
     pub fn responder(&self) -> Option<&MdnsResponder> {
         match self {
             Self::On(responder, _) => Some(responder),
-            Self::Unopened | Self::Off => None,
+            Self::Unopened { .. } | Self::Off => None,
         }
     }
-}
 
-impl Network {
-    fn open_mdns(&mut self, cx: &KernelContext) -> Mdns {
+    fn open(seed: u64, stack: &mut Stack, cx: &KernelContext) -> Mdns {
         let config = &cx.boot().config;
         let label = match (&config.name, config.cluster.node) {
             _ if !config.has_mdns => return Mdns::Off,
@@ -51,14 +52,7 @@ impl Network {
             (None, None) => "rayos".into(),
         };
         let is_eager = config.name.is_some();
-        // The pauses before probes need not be secret, only different from those of other nodes.
-        let seed = self
-            .config
-            .secret
-            .iter()
-            .step_by(4)
-            .fold(0, |sum, it| sum + u64::from(*it));
-        match self.open_datagrams(PORT) {
+        match stack.open_datagrams(PORT) {
             Ok(socket) => Mdns::On(Box::new(MdnsResponder::new(&label, is_eager, seed)), socket),
             Err(error) => {
                 cx.write_log(Level::Error, "mdns", format_args!("{error}"));
@@ -67,21 +61,17 @@ impl Network {
         }
     }
 
-    pub(in crate::net) fn step_mdns(&mut self, cx: &mut KernelContext) {
-        if matches!(self.mdns, Mdns::Unopened) && cx.accepts_commands() {
-            self.mdns = self.open_mdns(cx);
+    pub(in crate::net) fn step(&mut self, stack: &mut Stack, cx: &mut KernelContext) {
+        if let Self::Unopened { seed } = *self
+            && cx.accepts_commands()
+        {
+            *self = Self::open(seed, stack, cx);
         }
-        let Mdns::On(responder, socket) = &mut self.mdns else {
+        let Mdns::On(responder, socket) = self else {
             return;
         };
         let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed().is_some());
-        let (nics, handlers) = (&mut cx.machine, &mut *cx.handlers);
-        let mut tx = Tx {
-            stack: &mut self.stack,
-            nics,
-            handlers,
-            now,
-        };
+        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
         // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
             let _ = tx.send_udp_on(socket, (interface, HOP_LIMIT), to, bytes);

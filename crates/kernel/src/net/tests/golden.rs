@@ -181,7 +181,9 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let mut rig = Rig::new();
     let id = rig
         .network
-        .start_ping(rig.now, PingRequest::new(PEER_IP.into()))
+        .stack
+        .pings
+        .start(rig.now, PingRequest::new(PEER_IP.into()))
         .unwrap();
     rig.tick();
     let sent = rig.take_sent();
@@ -196,12 +198,12 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let sent = rig.inject(&reply);
     assert_eq!((sent.len(), sent[0][34]), (1, 8), "the request went out");
     assert_eq!(sent[0][..6], PEER);
-    rig.network.stop_ping(id);
+    rig.network.stack.pings.stop(id);
     let silent = PingRequest::new([10, 0, 0, 77].into());
-    let id = rig.network.start_ping(rig.now, silent).unwrap();
+    let id = rig.network.stack.pings.start(rig.now, silent).unwrap();
     rig.run_for(Duration::from_secs(9));
-    assert!(rig.network.ping(id).unwrap().unreachable > 0);
-    rig.network.stop_ping(id);
+    assert!(rig.network.stack.pings.view(id).unwrap().unreachable > 0);
+    rig.network.stack.pings.stop(id);
     assert_eq!(rig.in_use()[0].1, 0, "nothing waits any more");
 }
 

@@ -89,7 +89,7 @@ fn addresses(rig: &Rig) -> Vec<String> {
 }
 
 fn name_servers(rig: &Rig) -> Vec<String> {
-    let servers = rig.network.name_servers(&[]);
+    let servers = rig.network.view().name_servers(&[]);
     servers.iter().map(ToString::to_string).collect()
 }
 
@@ -220,9 +220,9 @@ fn an_unreachable_router_is_replaced_by_another() {
     assert_eq!(default_router(&mut rig).as_deref(), Some(REAL));
     // Traffic triggers probes, which the first router does not answer.
     let request = crate::net::ping::PingRequest::new("2001:db8:9::1".parse().unwrap());
-    let ping = rig.network.start_ping(rig.now, request).unwrap();
+    let ping = rig.network.stack.pings.start(rig.now, request).unwrap();
     rig.run_for(Duration::from_secs(20));
-    rig.network.stop_ping(ping);
+    rig.network.stack.pings.stop(ping);
     assert_eq!(default_router(&mut rig).as_deref(), Some(other));
 }
 

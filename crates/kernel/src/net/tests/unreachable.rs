@@ -12,11 +12,13 @@ use std::vec::Vec;
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
     let id = rig
         .network
-        .start_ping(rig.now, PingRequest::new(target.into()));
+        .stack
+        .pings
+        .start(rig.now, PingRequest::new(target.into()));
     let id = id.unwrap();
     rig.run_for(span);
-    let view = rig.network.ping(id).unwrap();
-    rig.network.stop_ping(id);
+    let view = rig.network.stack.pings.view(id).unwrap();
+    rig.network.stack.pings.stop(id);
     view
 }
 
@@ -74,11 +76,11 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
         rig.introduce_peer();
         let far = [192, 0, 2, 1];
         let request = PingRequest::new(far.into());
-        let id = rig.network.start_ping(rig.now, request).unwrap();
+        let id = rig.network.stack.pings.start(rig.now, request).unwrap();
         rig.tick();
         let icmp_error = error(&mut rig, kind, code);
         rig.inject(&icmp_error);
-        let view = rig.network.ping(id).unwrap();
+        let view = rig.network.stack.pings.view(id).unwrap();
         assert_eq!((view.is_done, view.error), (true, Some(reason)));
         assert_eq!(connect(&mut rig, far, Duration::from_millis(1)), None);
         let icmp_error = error(&mut rig, kind, code);

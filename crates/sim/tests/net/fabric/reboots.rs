@@ -64,7 +64,7 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
         "network create first --nat; network create web --nat; network delete first",
         "network nat add udp 7 10.88.1.2:7",
     ]);
-    let interface = site.network(0).find_interface("web").unwrap();
+    let interface = site.network(0).view().interfaces.find("web").unwrap();
     site.ask(0, &format!("firewall add deny tcp interface {interface}"));
     site.world.run_for(Duration::from_secs(1));
     let machine = site.attach(0, 1, "web");
@@ -79,10 +79,10 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
     let request = udp((mac(99), card), "192.0.2.99:5", "192.0.2.1:7", b"?");
     assert_eq!(site.exchange(Wire(0), &request, machine).len(), 1);
     let network = site.network(0);
-    assert_ne!(network.find_interface("web"), Some(interface));
+    assert_ne!(network.view().interfaces.find("web"), Some(interface));
     assert_eq!(
         network.firewall().rules()[0].rule.interface,
-        network.find_interface("web")
+        network.view().interfaces.find("web")
     );
 }
 

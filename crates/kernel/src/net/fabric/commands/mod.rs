@@ -51,15 +51,17 @@ impl Network {
             )));
         }
         cx.is_unsaved = true;
-        let now = cx.now();
-        let result = self.with_data_path(now, (&mut cx.machine, &mut cx.handlers), |path| {
+        let fabric = self.fabric.as_mut().expect("created above");
+        let rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
+        Ok(fabric.with_data_path(rx, |path| {
             let result = work(path);
             path.fabric.is_changed = true;
             path.reconfigure();
             path.flush();
             result
-        });
-        result.ok_or(NO_MEMORY)
+        }))
     }
 
     /// Sets the number of forwarding cores; changes nothing on failure.
