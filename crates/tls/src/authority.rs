@@ -89,12 +89,7 @@ impl Authority {
             Extension::KeyUsage.with(SIGNS_CERTIFICATES),
             Extension::SubjectKeyId.with(&value(OCTET_STRING, &[&own.key_id])),
         ];
-        own.root = own.sign(
-            &own.key_id,
-            (&own.name, &own.key),
-            ROOT_VALIDITY,
-            &extensions,
-        )?;
+        own.root = own.sign(&own.key_id, &own.name, &own.key, ROOT_VALIDITY, &extensions)?;
         Ok(own)
     }
 
@@ -138,14 +133,15 @@ impl Authority {
         let validity = now.saturating_sub(DAY_SECS)..now + LIFETIME_SECS;
         let subject = names.first().ok_or(TlsError::Internal)?;
         let serial = provider.random.bytes::<16>();
-        let signed = self.sign(&serial, (subject, &key), validity, &extensions)?;
+        let signed = self.sign(&serial, subject, &key, validity, &extensions)?;
         Certificate::new(vec![signed], key)
     }
 
     fn sign(
         &self,
         serial: &[u8],
-        (subject, key): (&str, &PrivateKey),
+        subject: &str,
+        key: &PrivateKey,
         validity: Range<u64>,
         extensions: &[Vec<u8>],
     ) -> Result<CertificateDer<'static>, TlsError> {

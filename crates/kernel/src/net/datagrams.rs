@@ -41,24 +41,27 @@ impl Tx<'_> {
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {
-        self.send_datagram(socket, (source, None, HOP_LIMIT), to, payload)
+        self.send_datagram(socket, source, None, HOP_LIMIT, to, payload)
     }
 
     /// Like `send_udp`, with an explicit interface and hop limit.
     pub fn send_udp_on(
         &mut self,
         socket: UdpSocket,
-        (interface, hop_limit): (usize, u8),
+        interface: usize,
+        hop_limit: u8,
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {
-        self.send_datagram(socket, (None, Some(interface), hop_limit), to, payload)
+        self.send_datagram(socket, None, Some(interface), hop_limit, to, payload)
     }
 
     fn send_datagram(
         &mut self,
         socket: UdpSocket,
-        (source, interface, hop_limit): (Option<IpAddr>, Option<usize>, u8),
+        source: Option<IpAddr>,
+        interface: Option<usize>,
+        hop_limit: u8,
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {

@@ -353,9 +353,15 @@ impl Rx<'_> {
             return Disposition::Recycle;
         }
         self.count_transport(header.protocol, false);
-        let at = (ingress.interface, ingress.tenant);
         let addresses = (header.source, header.destination);
-        let facts = parsed.facts(Direction::In, at, addresses, header.protocol, header.end);
+        let facts = parsed.facts(
+            Direction::In,
+            ingress.interface,
+            ingress.tenant,
+            addresses,
+            header.protocol,
+            header.end,
+        );
         let (local, remote) = parsed.endpoints(header.destination, header.source);
         let is_connected = || self.tcp.is_connected(ingress.tenant, local, remote);
         let firewall = &mut self.tx.stack.firewall;

@@ -64,8 +64,10 @@ impl Tx<'_> {
     /// Like `submit`, for a frame that holds only the headers.
     pub(super) fn submit_gathered(
         &mut self,
-        (path, to): (&TxPath, EthernetAddress),
-        (port, mut headers): (usize, Frame),
+        path: &TxPath,
+        to: EthernetAddress,
+        port: usize,
+        mut headers: Frame,
         segment: &OutgoingSegment<'_>,
     ) -> Result<(), SendError> {
         let tail = segment.payload;

@@ -161,7 +161,7 @@ impl Tx<'_> {
         };
         let (port, mut headers) = buffer.into_frame().map_err(|_| SendError::Unreachable)?;
         headers.pending = offload;
-        self.submit_gathered((path, hop), (port, headers), segment)
+        self.submit_gathered(path, hop, port, headers, segment)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariants: an address is used only after duplicate address detection (DAD) has passed; preferred lifetimes are at
 //! most valid lifetimes.
 
-use super::advertisement::{RouterAdvertisement, SLAAC_PREFIX_LENGTH};
+use super::advertisement::{AdvertisedPrefix, RouterAdvertisement, SLAAC_PREFIX_LENGTH};
 use super::routers::{Router, RouterList, remove, until};
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
@@ -168,8 +168,7 @@ impl Slaac {
             .iter()
             .filter(|advertised| advertised.is_autonomous)
         {
-            let lifetimes = (prefix.preferred_seconds, prefix.valid_seconds);
-            self.on_address_prefix(now, prefix.address, lifetimes);
+            self.on_address_prefix(now, prefix);
         }
     }
 
@@ -329,8 +328,9 @@ impl Slaac {
         });
     }
 
-    fn on_address_prefix(&mut self, now: Instant, prefix: Ipv6Addr, lifetimes: (u32, u32)) {
-        let (preferred, valid) = lifetimes;
+    fn on_address_prefix(&mut self, now: Instant, option: &AdvertisedPrefix) {
+        let prefix = option.address;
+        let (preferred, valid) = (option.preferred_seconds, option.valid_seconds);
         let address = eui64_address(prefix, self.mac);
         let mut own = self.addresses.iter_mut();
         let Some(own) = own.find(|own| own.address == address) else {

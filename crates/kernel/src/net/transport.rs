@@ -101,7 +101,8 @@ impl TransportHeader {
     pub fn facts(
         &self,
         direction: Direction,
-        (interface, tenant): (usize, Tenant),
+        interface: usize,
+        tenant: Tenant,
         (source, destination): (IpAddr, IpAddr),
         protocol: u8,
         bytes: usize,

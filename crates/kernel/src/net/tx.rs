@@ -287,9 +287,15 @@ impl Tx<'_> {
                 SendError::TooLarge,
             ));
         };
-        let egress = (path.interface, path.tenant);
         let addresses = (path.source, path.destination);
-        let facts = parsed.facts(Direction::Out, egress, addresses, number, content.bytes);
+        let facts = parsed.facts(
+            Direction::Out,
+            path.interface,
+            path.tenant,
+            addresses,
+            number,
+            content.bytes,
+        );
         // Outgoing segments come from TCP itself, so no connection look-up is needed.
         match self.stack.firewall.check(self.now, &facts, || true) {
             Verdict::Allow => Ok(()),

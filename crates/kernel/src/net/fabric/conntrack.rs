@@ -107,8 +107,10 @@ impl Conntrack {
     pub fn on_request(
         &mut self,
         now: Instant,
-        (owner, flags): (u8, u8),
-        (ingress, mut egress): (InterfaceTuple, InterfaceTuple),
+        owner: u8,
+        flags: u8,
+        ingress: InterfaceTuple,
+        mut egress: InterfaceTuple,
         random: Option<&mut Prng>,
     ) -> Result<NatTuple, FabricDrop> {
         let route = |(interface, tuple): InterfaceTuple| (interface, *tuple.from.ip(), tuple.to);

@@ -190,7 +190,7 @@ impl DataPath<'_> {
             for (packet, (key, verdict), as_of) in decided {
                 let mut tag = core.flows.find(&key);
                 if as_of == epoch {
-                    core.flows.insert(now, &mut tag, (&key, 0), verdict);
+                    core.flows.insert(now, &mut tag, &key, 0, verdict);
                 }
                 match tag.is_cached() || as_of != epoch {
                     true => retry.push(packet),

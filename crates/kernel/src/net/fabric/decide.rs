@@ -71,10 +71,13 @@ impl DataPath<'_> {
             _ => self.decide_in_switch(headers, packet, &mut verdict),
         };
         verdict.action = action.unwrap_or_else(FlowAction::Drop);
-        let sized = (&headers.key, packet.frame.len());
-        self.fabric
-            .flows
-            .insert(self.now, &mut packet.metadata.flow, sized, verdict);
+        self.fabric.flows.insert(
+            self.now,
+            &mut packet.metadata.flow,
+            &headers.key,
+            packet.frame.len(),
+            verdict,
+        );
         verdict
     }
 
@@ -108,7 +111,7 @@ impl DataPath<'_> {
                 Ok(FlowAction::Decapsulate)
             }
             Some(interface) if key.ether_type == IPV4 => {
-                let routed = self.route(interface, (headers, packet), None, verdict)?;
+                let routed = self.route(interface, headers, packet, None, verdict)?;
                 Ok(routed.unwrap_or(FlowAction::Stack(origin.port)))
             }
             None if is_member => self.decide_in_switch(headers, packet, verdict),
@@ -139,7 +142,7 @@ impl DataPath<'_> {
         verdict.queue = verdict.mark.map_or(verdict.queue, TrafficClass::queue);
         self.admit(network, key, verdict.vlan)?;
         if key.origin.peer != NODE {
-            if let Some(action) = self.decide_at_gateway(network, (headers, packet), verdict)? {
+            if let Some(action) = self.decide_at_gateway(network, headers, packet, verdict)? {
                 return Ok(action);
             }
             let gateway = self.fabric.switches[network].gateway.as_ref();
@@ -181,7 +184,8 @@ impl DataPath<'_> {
     fn decide_at_gateway(
         &mut self,
         network: usize,
-        (headers, packet): (&FrameHeaders, &mut FabricPacket),
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
         verdict: &mut FlowVerdict,
     ) -> Result<Option<FlowAction>, FabricDrop> {
         let (key, fabric) = (&headers.key, &*self.fabric);
@@ -219,7 +223,7 @@ impl DataPath<'_> {
             FlowAction::Port(PortPeer::at(gateway.port)),
         );
         Ok(self
-            .route(interface, (headers, packet), target, verdict)?
+            .route(interface, headers, packet, target, verdict)?
             .or(Some(own)))
     }
 

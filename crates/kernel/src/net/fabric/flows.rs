@@ -126,7 +126,8 @@ impl FlowCache {
         &mut self,
         now: Instant,
         tag: &mut FlowTag,
-        (key, bytes): (&FrameKey, usize),
+        key: &FrameKey,
+        bytes: usize,
         verdict: FlowVerdict,
     ) {
         let expires_at = if verdict.is_uncacheable {

@@ -114,7 +114,8 @@ impl LeasePool {
     pub fn respond(
         &mut self,
         now: Instant,
-        (from, workload): (Mac, Option<&str>),
+        from: Mac,
+        workload: Option<&str>,
         message: &[u8],
     ) -> Result<Option<(Ipv4Addr, Vec<u8>)>, FabricDrop> {
         let packet = DhcpPacket::new_checked(message).map_err(|_| FabricDrop::Malformed)?;
@@ -151,7 +152,7 @@ impl LeasePool {
             }
             Some([REQUEST]) if requested == Some(address) => {
                 let claimed = option(HOST_NAME).and_then(|it| str::from_utf8(it).ok());
-                self.bind(now, (address, from), workload, claimed);
+                self.bind(now, address, from, workload, claimed);
                 ACK
             }
             Some([REQUEST]) => NAK,
@@ -180,7 +181,7 @@ impl LeasePool {
     /// Restores a saved lease for a full term, since its host may use it for that long.
     pub fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
-            self.bind(now, (address, mac), None, None);
+            self.bind(now, address, mac, None, None);
         }
     }
 
@@ -193,7 +194,7 @@ impl LeasePool {
             .of(mac)
             .map(|it| it.0)
             .or_else(|| self.free_address(None, true))?;
-        self.bind(now, (address, mac), Some(name), None);
+        self.bind(now, address, mac, Some(name), None);
         self.entries.get_mut(&address)?.expires = Instant::FAR_FUTURE;
         Some(address)
     }
@@ -214,7 +215,8 @@ impl LeasePool {
     fn bind(
         &mut self,
         now: Instant,
-        (address, mac): (Ipv4Addr, Mac),
+        address: Ipv4Addr,
+        mac: Mac,
         workload: Option<&str>,
         claimed: Option<&str>,
     ) {

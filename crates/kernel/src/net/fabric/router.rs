@@ -94,7 +94,8 @@ impl DataPath<'_> {
     pub(super) fn route(
         &mut self,
         interface: usize,
-        (headers, packet): (&FrameHeaders, &mut FabricPacket),
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
         target: Option<SocketAddrV4>,
         verdict: &mut FlowVerdict,
     ) -> Result<Option<FlowAction>, FabricDrop> {
@@ -112,7 +113,7 @@ impl DataPath<'_> {
         let egress = match known {
             Some(egress) => Some(egress),
             None => self
-                .open(ingress, (headers, packet), target)
+                .open(ingress, headers, packet, target)
                 .inspect_err(|_| self.fabric.connections.close(ingress))?,
         };
         egress
@@ -124,7 +125,8 @@ impl DataPath<'_> {
     fn open(
         &mut self,
         ingress: InterfaceTuple,
-        (headers, packet): (&FrameHeaders, &FabricPacket),
+        headers: &FrameHeaders,
+        packet: &FabricPacket,
         target: Option<SocketAddrV4>,
     ) -> Result<Option<InterfaceTuple>, FabricDrop> {
         let (interface, mut tuple) = (usize::from(ingress.0), ingress.1);
@@ -185,10 +187,14 @@ impl DataPath<'_> {
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
                 let random = is_masqueraded.then_some(&mut self.rx.tx.stack.prng);
-                let sender = (headers.key.origin.port, headers.flags);
-                self.fabric
-                    .connections
-                    .on_request(self.now, sender, (ingress, egress), random)
+                self.fabric.connections.on_request(
+                    self.now,
+                    headers.key.origin.port,
+                    headers.flags,
+                    ingress,
+                    egress,
+                    random,
+                )
             }
             _ => Err(FabricDrop::Untranslatable),
         };

@@ -40,7 +40,7 @@ impl DataPath<'_> {
             Some(leases) if own.port() == leases::SERVER_PORT => {
                 let workload = port.mac.map(|_| port.name.as_str());
                 self.fabric.leases_changed = true;
-                leases.respond(self.now, (key.from, workload), request)?
+                leases.respond(self.now, key.from, workload, request)?
             }
             _ => {
                 let query = NameQuery::parse(request).ok_or(FabricDrop::Malformed)?;

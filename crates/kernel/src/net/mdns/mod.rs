@@ -148,7 +148,8 @@ impl MdnsResponder {
     pub fn receive(
         &mut self,
         now: Instant,
-        (interface, port): (usize, u16),
+        interface: usize,
+        port: u16,
         bytes: &[u8],
     ) -> Option<Vec<u8>> {
         let index = self.links.iter().position(|it| it.interface == interface)?;

@@ -74,7 +74,7 @@ impl Mdns {
         let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
         // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
-            let _ = tx.send_udp_on(socket, (interface, HOP_LIMIT), to, bytes);
+            let _ = tx.send_udp_on(socket, interface, HOP_LIMIT, to, bytes);
         };
         while let Some(datagram) = tx.take_udp(socket) {
             responder.set_addresses(now, addresses(tx.stack));
@@ -87,7 +87,7 @@ impl Mdns {
             if !is_own
                 && (is_on_link || datagram.local.address == MDNS_GROUP)
                 && let Some(reply) =
-                    responder.receive(now, (interface, from.port), datagram.payload())
+                    responder.receive(now, interface, from.port, datagram.payload())
                 && is_on_link
             {
                 send(&mut tx, interface, from, &reply);

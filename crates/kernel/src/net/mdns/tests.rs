@@ -30,7 +30,7 @@ fn run_until_idle(hosts: &mut [MdnsResponder], now: &mut Instant) -> Vec<(Instan
         hosts[index].step(*now, &mut |_, bytes| all.push((*now, bytes.to_vec())));
         for (_, bytes) in &all[known..] {
             for other in (0..hosts.len()).filter(|it| *it != index) {
-                hosts[other].receive(*now, (1, PORT), bytes);
+                hosts[other].receive(*now, 1, PORT, bytes);
             }
         }
         assert!(all.len() < 2000, "they never agree");
@@ -50,9 +50,9 @@ fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
         &DomainName::parse("rayosx.local").unwrap(),
         DnsRecordType::A,
     );
-    hosts[0].receive(now, (1, PORT), &other);
+    hosts[0].receive(now, 1, PORT, &other);
     assert_eq!(run_until_idle(&mut hosts, &mut now), []);
-    assert_eq!(hosts[0].receive(now, (1, 40_000), &question()), None);
+    assert_eq!(hosts[0].receive(now, 1, 40_000, &question()), None);
     let sent = run_until_idle(&mut hosts, &mut now);
     let times = sent
         .iter()
@@ -64,7 +64,7 @@ fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
     let expected = b"\0\0\x84\0\0\0\0\x01\0\0\0\x01\x05rayos\x05local\0\0\x01\x80\x01\0\0\0\x78\0\x04\x0a\0\0\x02\
         \xc0\x0c\0\x2f\x80\x01\0\0\0\x78\0\x05\xc0\x0c\0\x01\x40";
     assert_eq!(sent[4].1, expected);
-    let legacy = hosts[0].receive(now, (1, 40_000), &question()).unwrap();
+    let legacy = hosts[0].receive(now, 1, 40_000, &question()).unwrap();
     assert!(legacy.ends_with(b"\0\0\0\x0a\0\x04\x0a\0\0\x02"));
 }
 
@@ -88,7 +88,7 @@ fn joining_two_links_resolves_a_name_conflict() {
     hosts
         .chunks_mut(1)
         .for_each(|alone| _ = run_until_idle(alone, &mut now));
-    hosts[0].receive(now, (1, PORT), &question());
+    hosts[0].receive(now, 1, PORT, &question());
     run_until_idle(&mut hosts, &mut now);
     assert_eq!(names(&hosts), ["rayos.local", "rayos-2.local"]);
 }
@@ -99,9 +99,9 @@ fn answers_are_rate_limited_and_known_answers_suppressed() {
     let answer = run_until_idle(&mut hosts, &mut now).pop().unwrap().1;
     let (start, mut with_known_answer) = (now, [&question(), &answer[12..39]].concat());
     with_known_answer[7] = 1;
-    hosts[0].receive(now, (1, PORT), &with_known_answer);
+    hosts[0].receive(now, 1, PORT, &with_known_answer);
     assert_eq!(run_until_idle(&mut hosts, &mut now), []);
-    (0..100).for_each(|_| _ = hosts[0].receive(now, (1, PORT), &question()));
+    (0..100).for_each(|_| _ = hosts[0].receive(now, 1, PORT, &question()));
     assert_eq!(
         run_until_idle(&mut hosts, &mut now),
         [(start + SECOND, answer)]
@@ -117,7 +117,7 @@ fn service_names_are_skipped_and_malformed_messages_counted() {
         &question()[12..],
     ]
     .concat();
-    hosts[0].receive(now, (1, PORT), &both);
+    hosts[0].receive(now, 1, PORT, &both);
     assert_eq!(run_until_idle(&mut hosts, &mut now).len(), 1);
     for _ in 0..20_000 {
         let mut noise = if prng.one_in(2) {
@@ -128,7 +128,7 @@ fn service_names_are_skipped_and_malformed_messages_counted() {
         let index = prng.below(noise.len() as u64) as usize;
         noise[index] = prng.below(256) as u8;
         noise.truncate(prng.below(100) as usize);
-        hosts[0].receive(now, (1, PORT + prng.below(2) as u16), &noise);
+        hosts[0].receive(now, 1, PORT + prng.below(2) as u16, &noise);
     }
     run_until_idle(&mut hosts, &mut now);
     assert!(hosts[0].counters.malformed > 0 && hosts[0].claimed().is_some());

@@ -88,7 +88,8 @@ pub struct TlsLink {
 impl TlsLink {
     pub fn new(
         now: Instant,
-        (id, peer): (StreamId, Endpoint),
+        id: StreamId,
+        peer: Endpoint,
         role: Role,
         owner: LinkOwner,
         service: TlsService,

@@ -104,7 +104,9 @@ impl Tls {
                 self.tick.has_more |= count == ACCEPTS_PER_STEP;
                 self.adopt(
                     id,
-                    (listener.role.clone(), LinkOwner::Port, listener.service),
+                    listener.role.clone(),
+                    LinkOwner::Port,
+                    listener.service,
                     tcp,
                 );
             }
@@ -115,7 +117,9 @@ impl Tls {
     pub(super) fn adopt(
         &mut self,
         id: StreamId,
-        (role, owner, service): (Role, LinkOwner, TlsService),
+        role: Role,
+        owner: LinkOwner,
+        service: TlsService,
         tcp: &mut Tcp,
     ) {
         let Some((_, peer)) = tcp.endpoints(id) else {
@@ -130,13 +134,8 @@ impl Tls {
                 ..TcpOptions::default()
             },
         );
-        self.links.insert(TlsLink::new(
-            self.tick.now,
-            (id, peer),
-            role,
-            owner,
-            service,
-        ));
+        self.links
+            .insert(TlsLink::new(self.tick.now, id, peer, role, owner, service));
     }
 
     /// Reads the port that another node requests, or its response.

@@ -143,7 +143,7 @@ impl Streams for TlsStreams<'_> {
             timeout: None,
         };
         let owner = LinkOwner::User(self.plain.ports.owner);
-        self.tls.adopt(id, (role, owner, service), self.plain.tcp);
+        self.tls.adopt(id, role, owner, service, self.plain.tcp);
         Ok(id)
     }
 
