@@ -40,7 +40,6 @@ mod incoming;
 mod index_queue;
 mod input;
 mod listeners;
-mod lists;
 mod outgoing;
 mod output;
 mod peer_groups;

@@ -4,7 +4,6 @@
 //! the server needs no state for it.
 
 use crate::flow::Flow;
-use crate::lists::{Links, List};
 use crate::types::{ListenerId, TcpError};
 use alloc::boxed::Box;
 use core::net::IpAddr;
@@ -12,6 +11,7 @@ use rayos_base::limits::TCP_LISTENERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
+use rayos_socket::lists::{Links, List};
 
 /// A listening socket.
 pub struct Listener {

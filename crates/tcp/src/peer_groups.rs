@@ -3,8 +3,8 @@
 //! A keyed hash maps addresses to `GROUPS` groups, so counting needs no search and no memory per address. Colliding
 //! addresses share their limits, but an attacker cannot force a collision.
 
-use crate::lists::{Links, List};
 use alloc::boxed::Box;
+use rayos_socket::lists::{Links, List};
 
 /// More than the usual number of peers, yet few enough to scan for the largest group.
 pub(crate) const GROUPS: usize = 1024;

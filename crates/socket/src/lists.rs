@@ -8,24 +8,24 @@ const NONE: u16 = u16::MAX;
 
 /// One list; its members are linked in `Links`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct List {
+pub struct List {
     first: u16,
     last: u16,
     count: u16,
 }
 
 impl List {
-    pub(crate) const EMPTY: Self = Self {
+    pub const EMPTY: Self = Self {
         first: NONE,
         last: NONE,
         count: 0,
     };
 
-    pub(crate) fn first(&self) -> Option<u16> {
+    pub fn first(&self) -> Option<u16> {
         (self.count > 0).then_some(self.first)
     }
 
-    pub(crate) const fn count(&self) -> usize {
+    pub const fn count(&self) -> usize {
         self.count as usize
     }
 }
@@ -36,15 +36,15 @@ struct Link {
     next: u16,
 }
 
-pub(crate) struct Links(Vec<Link>);
+pub struct Links(Vec<Link>);
 
 impl Links {
     /// Memory is touched when a member first needs it.
-    pub(crate) fn new(members: usize) -> Self {
+    pub fn new(members: usize) -> Self {
         Self(Vec::with_capacity(members))
     }
 
-    pub(crate) fn append(&mut self, list: &mut List, member: u16) {
+    pub fn append(&mut self, list: &mut List, member: u16) {
         let index = usize::from(member);
         let link = Link {
             previous: list.last,
@@ -63,7 +63,7 @@ impl Links {
     }
 
     /// `member` must be in `list`.
-    pub(crate) fn remove(&mut self, list: &mut List, member: u16) {
+    pub fn remove(&mut self, list: &mut List, member: u16) {
         let Link { previous, next } = self.0[usize::from(member)];
         match self.0.get_mut(usize::from(previous)) {
             Some(link) => link.next = next,
