@@ -7,7 +7,7 @@
 //! `FLOWS_TENANT_MAX` at a time.
 //! Invariant: each state has a queue of its flows, ordered by last packet, so the head of each queue expires first.
 
-use crate::chains::{Buckets, Links, NONE, Queue};
+use crate::chains::Buckets;
 use crate::flow::{Flow, FlowKey, FlowState, Grant};
 use crate::shares::Shares;
 use crate::tuple::SeededHash;
@@ -17,6 +17,7 @@ use rayos_base::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_socket::lists::{Links, List};
 use rayos_socket::packet::Direction;
 
 /// Machine memory per flow; gives twice as many flows as TCP has connections.
@@ -30,8 +31,8 @@ pub struct FlowTable {
     seed: SeededHash,
     /// Each slot is in the queue of its flow's state, or in `free`.
     order: Links,
-    by_state: [Queue; FlowState::ALL.len()],
-    free: Queue,
+    by_state: [List; FlowState::ALL.len()],
+    free: List,
     shares: Shares,
     counts: FlowCounts,
     high_water: usize,
@@ -64,14 +65,14 @@ impl FlowTable {
             buckets: Buckets::new(flows),
             seed,
             order: Links::new(flows),
-            by_state: [Queue::EMPTY; FlowState::ALL.len()],
-            free: Queue::EMPTY,
+            by_state: [List::EMPTY; FlowState::ALL.len()],
+            free: List::EMPTY,
             shares: Shares::new(flows, seed),
             counts: FlowCounts::default(),
             high_water: 0,
         };
         for slot in 0..flows as u16 {
-            table.order.push(&mut table.free, slot);
+            table.order.append(&mut table.free, slot);
         }
         table
     }
@@ -101,7 +102,7 @@ impl FlowTable {
             true => self.order.move_to_back(&mut self.by_state[after], slot),
             false => {
                 self.order.remove(&mut self.by_state[before], slot);
-                self.order.push(&mut self.by_state[after], slot);
+                self.order.append(&mut self.by_state[after], slot);
             }
         }
         self.shares.touch(slot);
@@ -122,12 +123,11 @@ impl FlowTable {
             self.remove(old);
         }
         self.ensure_slot(now, &flow);
-        let slot = self.free.head;
-        invariant!(slot != NONE, "nothing gave way in a full table of flows");
+        let slot = self.free.first().expect("a slot was just freed");
         self.counts.begun += 1;
         self.order.remove(&mut self.free, slot);
         self.order
-            .push(&mut self.by_state[flow.state() as usize], slot);
+            .append(&mut self.by_state[flow.state() as usize], slot);
         self.buckets.insert(self.hash(&flow.key), slot);
         self.shares.add(slot, flow.owner());
         self.slots[usize::from(slot)] = Some(flow);
@@ -142,10 +142,10 @@ impl FlowTable {
             self.counts.pushed_out_for_tenant += 1;
             self.remove(oldest);
         }
-        if self.free.head == NONE {
+        if self.free.count() == 0 {
             self.expire(now);
         }
-        if self.free.head == NONE {
+        if self.free.count() == 0 {
             let of_tenant = || {
                 let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
                 shares.max_by_key(|(_, count)| *count)?.0
@@ -173,19 +173,17 @@ impl FlowTable {
         self.shares.remove(slot);
         self.order
             .remove(&mut self.by_state[flow.state() as usize], slot);
-        self.order.push(&mut self.free, slot);
+        self.order.append(&mut self.free, slot);
     }
 
     /// Removes expired flows.
     pub(crate) fn expire(&mut self, now: Instant) {
         for state in FlowState::ALL {
-            let head = |table: &Self| table.by_state[state as usize].head;
-            while self
-                .get(head(self))
-                .is_some_and(|flow| flow.expires_at() <= now)
+            while let Some(slot) = self.by_state[state as usize].first()
+                && self.get(slot).is_some_and(|flow| flow.expires_at() <= now)
             {
                 self.counts.expired += 1;
-                self.remove(head(self));
+                self.remove(slot);
             }
         }
     }
@@ -195,18 +193,19 @@ impl FlowTable {
         let heads = self
             .by_state
             .iter()
-            .filter_map(|state| self.get(state.head));
+            .filter_map(|state| self.get(state.first()?));
         heads.map(Flow::expires_at).min()
     }
 
     /// All flows, least recently used first.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Flow)> {
-        let mut heads = self.by_state.map(|state| state.head);
+        let mut heads = self.by_state.map(|state| state.first());
         core::iter::from_fn(move || {
             let flows = heads.iter_mut();
-            let flows = flows.filter_map(|head| Some((self.get(*head)?, head)));
+            let flows = flows.filter_map(|head| Some((self.get((*head)?)?, head)));
             let (flow, head) = flows.min_by_key(|(flow, _)| flow.last_at)?;
-            let slot = core::mem::replace(head, self.order.next(*head).unwrap_or(NONE));
+            let slot = (*head)?;
+            *head = self.order.next(slot);
             Some((slot, flow))
         })
     }
@@ -217,11 +216,11 @@ impl FlowTable {
     }
 
     pub fn count_in_state(&self, state: FlowState) -> usize {
-        usize::from(self.by_state[state as usize].length)
+        self.by_state[state as usize].count()
     }
 
     pub fn used(&self) -> usize {
-        self.capacity() - usize::from(self.free.length)
+        self.capacity() - self.free.count()
     }
 
     pub const fn capacity(&self) -> usize {

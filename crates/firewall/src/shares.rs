@@ -7,13 +7,14 @@
 //! Invariant: the rank of a remote address equals its number of flows, and each owner's flows are ordered by last
 //! packet.
 
-use crate::chains::{Buckets, Links, NONE, Queue};
+use crate::chains::{Buckets, NONE};
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::limits::TENANTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::network_of;
+use rayos_socket::lists::{Links, List};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FlowOwner {
@@ -27,7 +28,7 @@ pub(crate) struct Shares {
     buckets: Buckets,
     seed: SeededHash,
     /// `ranks[n]` holds the remote addresses with n flows in LRU order; `ranks[0]` holds the free slots.
-    ranks: Vec<Queue>,
+    ranks: Vec<List>,
     order: Links,
     /// No rank above this one is in use.
     highest: usize,
@@ -40,7 +41,7 @@ pub(crate) struct Shares {
 #[derive(Clone, Copy)]
 struct Slot {
     address: IpAddr,
-    flows: Queue,
+    flows: List,
 }
 
 impl Shares {
@@ -48,20 +49,20 @@ impl Shares {
         let slots = TENANTS_MAX + flows;
         let empty = Slot {
             address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-            flows: Queue::EMPTY,
+            flows: List::EMPTY,
         };
         let mut shares = Self {
             owners: alloc::vec![empty; slots],
             buckets: Buckets::new(slots),
             seed,
-            ranks: alloc::vec![Queue::EMPTY; flows + 1],
+            ranks: alloc::vec![List::EMPTY; flows + 1],
             order: Links::new(slots),
             highest: 0,
             owner_of: alloc::vec![NONE; flows],
             flows: Links::new(flows),
         };
         for slot in TENANTS_MAX..slots {
-            shares.order.push(&mut shares.ranks[0], slot as u16);
+            shares.order.append(&mut shares.ranks[0], slot as u16);
         }
         shares
     }
@@ -73,7 +74,7 @@ impl Shares {
             FlowOwner::Remote(address) => self.slot_for(network_of(address)),
         };
         self.owner_of[usize::from(flow)] = slot;
-        self.rank(slot, |links, flows| links.push(flows, flow));
+        self.rank(slot, |links, flows| links.append(flows, flow));
     }
 
     /// Marks a flow as recently used.
@@ -86,23 +87,21 @@ impl Shares {
         let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.remove(flows, flow));
         let Slot { address, flows } = self.owners[usize::from(slot)];
-        if flows.length == 0 && is_remote(slot) {
+        if flows.count() == 0 && is_remote(slot) {
             self.buckets.remove(self.seed.address(address), slot);
         }
     }
 
     /// The least recently used flow of the remote address with the most flows.
     pub(crate) fn heaviest(&self) -> Option<u16> {
-        let heaviest = self.ranks[self.highest].head;
-        let flows = self.owners.get(usize::from(heaviest))?.flows;
-        (flows.head != NONE).then_some(flows.head)
+        let heaviest = self.ranks[self.highest].first()?;
+        self.owners[usize::from(heaviest)].flows.first()
     }
 
     /// The least recently used flow that a tenant started, and its number of flows.
     pub(crate) fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
         let flows = self.owners[tenant.index()].flows;
-        let oldest = (flows.head != NONE).then_some(flows.head);
-        (oldest, usize::from(flows.length))
+        (flows.first(), flows.count())
     }
 
     /// Remote addresses and their flow counts, in descending order.
@@ -115,11 +114,11 @@ impl Shares {
     }
 
     /// Modifies an owner's flows and moves the owner to the back of its new rank.
-    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut Queue)) {
+    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut List)) {
         let flows = &mut self.owners[usize::from(slot)].flows;
-        let before = usize::from(flows.length);
+        let before = flows.count();
         change(&mut self.flows, flows);
-        let after = usize::from(flows.length);
+        let after = flows.count();
         if !is_remote(slot) {
             return;
         }
@@ -128,9 +127,9 @@ impl Shares {
             return;
         }
         self.order.remove(&mut self.ranks[before], slot);
-        self.order.push(&mut self.ranks[after], slot);
+        self.order.append(&mut self.ranks[after], slot);
         self.highest = self.highest.max(after);
-        if self.ranks[self.highest].length == 0 {
+        if self.ranks[self.highest].count() == 0 {
             // The last owner in the top rank moved down by one.
             self.highest = after;
         }
@@ -143,8 +142,9 @@ impl Shares {
         if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
         }
-        let slot = self.ranks[0].head;
-        invariant!(slot != NONE, "more holders than flows");
+        let slot = self.ranks[0]
+            .first()
+            .expect("every flow can have its own owner");
         self.owners[usize::from(slot)].address = address;
         self.buckets.insert(hash, slot);
         slot

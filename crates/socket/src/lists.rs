@@ -21,6 +21,7 @@ impl List {
         count: 0,
     };
 
+    #[inline]
     pub fn first(&self) -> Option<u16> {
         (self.count > 0).then_some(self.first)
     }
@@ -44,6 +45,7 @@ impl Links {
         Self(Vec::with_capacity(members))
     }
 
+    #[inline]
     pub fn append(&mut self, list: &mut List, member: u16) {
         let index = usize::from(member);
         let link = Link {
@@ -63,6 +65,7 @@ impl Links {
     }
 
     /// `member` must be in `list`.
+    #[inline]
     pub fn remove(&mut self, list: &mut List, member: u16) {
         let Link { previous, next } = self.0[usize::from(member)];
         match self.0.get_mut(usize::from(previous)) {
@@ -74,6 +77,23 @@ impl Links {
             None => list.last = previous,
         }
         list.count -= 1;
+    }
+
+    #[inline]
+    pub fn move_to_back(&mut self, list: &mut List, member: u16) {
+        if list.last != member {
+            self.remove(list, member);
+            self.append(list, member);
+        }
+    }
+
+    pub fn iter(&self, list: &List) -> impl Iterator<Item = u16> {
+        core::iter::successors(list.first(), |member| self.next(*member))
+    }
+
+    /// The next member of the same list.
+    pub fn next(&self, member: u16) -> Option<u16> {
+        Some(self.0[usize::from(member)].next).filter(|next| *next != NONE)
     }
 }
 
@@ -92,6 +112,11 @@ mod tests {
         for _ in 0..20_000 {
             let (member, to) = (prng.below(64) as u16, prng.below(3) as usize);
             match models.iter().position(|model| model.contains(&member)) {
+                Some(from) if from == to => {
+                    links.move_to_back(&mut lists[to], member);
+                    models[to].retain(|other| *other != member);
+                    models[to].push_back(member);
+                }
                 Some(from) => {
                     links.remove(&mut lists[from], member);
                     models[from].retain(|other| *other != member);
@@ -102,7 +127,7 @@ mod tests {
                 }
             }
             for (list, model) in lists.iter().zip(&models) {
-                assert_eq!(list.first(), model.front().copied());
+                assert!(links.iter(list).eq(model.iter().copied()));
                 assert_eq!(list.count(), model.len());
             }
         }

@@ -42,8 +42,7 @@ impl PeerGroups {
     /// Marks the connection as the most recently active of its group.
     pub(crate) fn touch(&mut self, group: u16, connection: u16) {
         let group = &mut self.groups[usize::from(group)];
-        self.links.remove(group, connection);
-        self.links.append(group, connection);
+        self.links.move_to_back(group, connection);
     }
 
     pub(crate) const fn count(&self) -> usize {

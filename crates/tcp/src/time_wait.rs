@@ -6,13 +6,14 @@ use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
 use crate::sequence::Sequence;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use rayos_base::limits::TCP_TIME_WAIT_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::lists::{Links, List};
 
 /// Twice the maximum segment lifetime, taken as 30 s.
 const WAIT: Duration = Duration::from_secs(60);
-const NONE: u16 = u16::MAX;
 
 /// The state needed to reply for a closed connection.
 #[derive(Clone, Copy, Debug)]
@@ -56,124 +57,77 @@ impl TimeWait {
     }
 }
 
-#[derive(Clone, Copy)]
-struct Slot {
-    entry: Option<TimeWait>,
-    previous: u16,
-    next: u16,
-}
-
 /// A fixed table with entries linked in order of expiry, and a free list.
 pub(crate) struct TimeWaitTable {
-    slots: Box<[Slot]>,
-    oldest: u16,
-    newest: u16,
-    free: u16,
-    count: usize,
+    slots: Box<[Option<TimeWait>]>,
+    links: Links,
+    by_expiry: List,
+    free: Vec<u16>,
     high_water: usize,
 }
 
 impl TimeWaitTable {
     pub(crate) fn new() -> Self {
-        let slots = (0..TCP_TIME_WAIT_MAX).map(|index| Slot {
-            entry: None,
-            previous: NONE,
-            next: match index + 1 < TCP_TIME_WAIT_MAX {
-                true => index as u16 + 1,
-                false => NONE,
-            },
-        });
         Self {
-            slots: slots.collect(),
-            oldest: NONE,
-            newest: NONE,
-            free: 0,
-            count: 0,
+            slots: alloc::vec![None; TCP_TIME_WAIT_MAX].into_boxed_slice(),
+            links: Links::new(TCP_TIME_WAIT_MAX),
+            by_expiry: List::EMPTY,
+            free: (0..TCP_TIME_WAIT_MAX as u16).rev().collect(),
             high_water: 0,
         }
     }
 
     pub(crate) fn get(&self, index: u16) -> Option<&TimeWait> {
-        self.slots.get(usize::from(index))?.entry.as_ref()
+        self.slots.get(usize::from(index))?.as_ref()
     }
 
     /// The oldest entry, if the table is full.
     pub(crate) fn eviction_candidate(&self) -> Option<u16> {
-        (self.free == NONE).then_some(self.oldest)
+        self.by_expiry.first().filter(|_| self.free.is_empty())
     }
 
     /// The oldest entry, if it has expired.
     pub(crate) fn due(&self, now: Instant) -> Option<u16> {
         let until = self.next_deadline()?;
-        (until <= now).then_some(self.oldest)
+        self.by_expiry.first().filter(|_| until <= now)
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        Some(self.get(self.oldest)?.until)
+        Some(self.get(self.by_expiry.first()?)?.until)
     }
 
     /// Returns `None` if the table is full.
     pub(crate) fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
-        let index = self.free;
-        let slot = self.slots.get_mut(usize::from(index))?;
-        self.free = slot.next;
-        slot.entry = Some(TimeWait {
+        let index = self.free.pop()?;
+        self.slots[usize::from(index)] = Some(TimeWait {
             until: now + WAIT,
             ..entry
         });
-        self.link(index);
-        self.count += 1;
-        self.high_water = self.high_water.max(self.count);
+        self.links.append(&mut self.by_expiry, index);
+        self.high_water = self.high_water.max(self.count());
         Some(index)
     }
 
     pub(crate) fn remove(&mut self, index: u16) -> Option<TimeWait> {
-        let entry = self.slots.get_mut(usize::from(index))?.entry.take()?;
-        self.unlink(index);
-        self.slots[usize::from(index)].next = self.free;
-        self.free = index;
-        self.count -= 1;
+        let entry = self.slots.get_mut(usize::from(index))?.take()?;
+        self.links.remove(&mut self.by_expiry, index);
+        self.free.push(index);
         Some(entry)
     }
 
     /// Restarts the timer after a retransmitted FIN.
     pub(crate) fn restart(&mut self, now: Instant, index: u16) {
-        if let Some(slot) = self.slots.get_mut(usize::from(index))
-            && let Some(entry) = &mut slot.entry
-        {
+        if let Some(Some(entry)) = self.slots.get_mut(usize::from(index)) {
             entry.until = now + WAIT;
-            self.unlink(index);
-            self.link(index);
+            self.links.move_to_back(&mut self.by_expiry, index);
         }
     }
 
     pub(crate) const fn count(&self) -> usize {
-        self.count
+        self.by_expiry.count()
     }
 
     pub(crate) fn usage(&self) -> Usage {
         usage!(TCP_TIME_WAIT_MAX, used: self.count(), high_water: self.high_water).ring()
-    }
-
-    fn link(&mut self, index: u16) {
-        let newest = core::mem::replace(&mut self.newest, index);
-        let slot = &mut self.slots[usize::from(index)];
-        (slot.previous, slot.next) = (newest, NONE);
-        match self.slots.get_mut(usize::from(newest)) {
-            Some(previous) => previous.next = index,
-            None => self.oldest = index,
-        }
-    }
-
-    fn unlink(&mut self, index: u16) {
-        let Slot { previous, next, .. } = self.slots[usize::from(index)];
-        match self.slots.get_mut(usize::from(previous)) {
-            Some(slot) => slot.next = next,
-            None => self.oldest = next,
-        }
-        match self.slots.get_mut(usize::from(next)) {
-            Some(slot) => slot.previous = previous,
-            None => self.newest = previous,
-        }
     }
 }
