@@ -464,7 +464,6 @@ pub(crate) fn send_from(
         header: header.emit(flow.local.port, flow.remote.port, &mut buffer),
         payload,
         segment_bytes: mss,
-        is_ecn_capable: false,
     })
 }
 

@@ -13,8 +13,6 @@ pub struct IncomingSegment<'a> {
     /// The TCP header with its options.
     pub header: &'a [u8],
     pub payload: &'a [u8],
-    /// Whether the IP header has the Congestion Experienced mark (RFC 3168).
-    pub is_congestion_marked: bool,
 }
 
 /// A segment to send. The sink or the device (TSO) splits it if it exceeds `segment_bytes`.
@@ -29,7 +27,6 @@ pub struct OutgoingSegment<'a> {
     pub payload: &'a [&'a [u8]],
     /// The maximum payload of one segment on the wire.
     pub segment_bytes: usize,
-    pub is_ecn_capable: bool,
 }
 
 /// The properties of the path to an address.

@@ -11,8 +11,6 @@ use smoltcp::wire::{
 pub const IPV4_HEADER_BYTES: usize = 20;
 pub const IPV6_HEADER_BYTES: usize = 40;
 pub const FRAGMENT_HEADER_BYTES: usize = 8;
-/// The Congestion Experienced codepoint (RFC 3168).
-pub const ECN_CE: u8 = 0b11;
 /// The default hop limit (TTL) of outgoing packets.
 pub const HOP_LIMIT: u8 = 64;
 

@@ -4,7 +4,7 @@ use super::counters::DropReason;
 use super::frame_port::remote_port;
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
-use super::ip::{ECN_CE, IpError, IpHeader};
+use super::ip::{IpError, IpHeader};
 use super::reassembly::FragmentOutcome;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport::{self, TransportHeader};
@@ -419,7 +419,6 @@ impl Rx<'_> {
                         remote,
                         header: head,
                         payload: data,
-                        is_congestion_marked: header.ecn == ECN_CE,
                     },
                 );
             }

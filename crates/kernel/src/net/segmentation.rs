@@ -1,7 +1,7 @@
 //! Transmits TCP segments, with TSO or software segmentation.
 
 use super::counters::DropReason;
-use super::ip::{HOP_LIMIT, OutgoingIpHeader};
+use super::ip::OutgoingIpHeader;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::tx::{IpParameters, Tx, TxPath};
 use core::net::IpAddr;
@@ -15,8 +15,6 @@ use rayos_tcp::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 /// The size of a TCP header without options.
 const TCP_HEADER_BYTES: usize = 20;
 const TCP_HEADER_BYTES_MAX: usize = 60;
-/// The ECT(0) codepoint: ECN-capable transport (RFC 3168).
-const ECN_ECT0: u8 = 0b10;
 /// Field offsets in the TCP header.
 const SEQUENCE: core::ops::Range<usize> = 4..8;
 const FLAGS: usize = 13;
@@ -97,7 +95,7 @@ impl Tx<'_> {
         total: usize,
     ) -> Result<(), SendError> {
         let header_bytes = segment.header.len();
-        let content = content(segment, header_bytes + range.len());
+        let content = IpParameters::new(protocol::TCP, header_bytes + range.len());
         self.send_packet(path, content, &mut |bytes| {
             let (header, payload) = bytes.split_at_mut(header_bytes);
             header.copy_from_slice(segment.header);
@@ -114,7 +112,7 @@ impl Tx<'_> {
         total: usize,
     ) -> Result<(), SendError> {
         let header_bytes = segment.header.len();
-        let content = content(segment, header_bytes + total);
+        let content = IpParameters::new(protocol::TCP, header_bytes + total);
         let ip: OutgoingIpHeader = self.header(path, &content);
         let start = ETHERNET_HEADER_BYTES + ip.bytes();
         // A payload of this size is in TCP's full-size chunks, never in a small buffer.
@@ -162,18 +160,6 @@ impl Tx<'_> {
         let (port, mut headers) = buffer.into_frame().map_err(|_| SendError::Unreachable)?;
         headers.pending = offload;
         self.submit_gathered(path, hop, port, headers, segment)
-    }
-}
-
-const fn content(segment: &OutgoingSegment<'_>, bytes: usize) -> IpParameters {
-    IpParameters {
-        protocol: protocol::TCP,
-        hop_limit: HOP_LIMIT,
-        ecn: match segment.is_ecn_capable {
-            true => ECN_ECT0,
-            false => 0,
-        },
-        bytes,
     }
 }
 

@@ -119,7 +119,6 @@ fn a_syn_flood_does_not_affect_open_connections() {
             remote,
             header: header.emit(remote.port, 80, &mut buffer),
             payload: &[],
-            is_congestion_marked: false,
         };
         sim.sides[1].on_segment(sim.now, &arrival);
     }

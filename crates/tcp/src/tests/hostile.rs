@@ -129,7 +129,6 @@ impl Attack {
             remote: Endpoint::new(address(0), key.1),
             header: &bytes,
             payload: &payload,
-            is_congestion_marked: self.prng.one_in(10),
         };
         self.tcp.on_segment(self.now, &arrival);
     }

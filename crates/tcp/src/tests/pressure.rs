@@ -65,7 +65,6 @@ impl Server {
             remote,
             header: header.emit(remote.port, PORT, &mut buffer),
             payload,
-            is_congestion_marked: false,
         };
         self.tcp.on_segment(self.now, &arrival);
         self.wait(MILLISECOND);
@@ -194,7 +193,6 @@ fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8
         remote,
         header: header.emit(remote.port, PORT, &mut buffer),
         payload,
-        is_congestion_marked: false,
     };
     server.tcp.on_segment(server.now, &arrival);
     server.tcp.transmit(server.now, &mut server.peers);

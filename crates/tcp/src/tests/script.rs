@@ -265,7 +265,6 @@ impl Script {
             remote: remote(),
             header: header.emit(remote().port, self.local_port, &mut buffer),
             payload: &std::vec![b'y'; bytes],
-            is_congestion_marked: false,
         };
         self.tcp.on_segment(self.now, &arrival);
     }

@@ -281,7 +281,6 @@ impl Simulation {
                 remote: packet.remote,
                 header: &packet.header,
                 payload: &packet.payload,
-                is_congestion_marked: false,
             },
         );
         if self.is_checked {

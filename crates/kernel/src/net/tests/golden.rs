@@ -216,7 +216,6 @@ fn segment<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> OutgoingSegment<'a>
         header,
         payload,
         segment_bytes: 100,
-        is_ecn_capable: false,
     }
 }
 
