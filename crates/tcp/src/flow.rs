@@ -7,10 +7,21 @@ use rayos_socket::packet::Endpoint;
 
 /// The tenant and endpoints that identify a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Flow {
+pub struct Flow {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
+}
+
+impl Flow {
+    #[inline]
+    pub const fn new(tenant: Tenant, local: Endpoint, remote: Endpoint) -> Self {
+        Self {
+            tenant,
+            local,
+            remote,
+        }
+    }
 }
 
 /// The table that holds a flow, and its index there.

@@ -11,19 +11,13 @@ use crate::incoming::reset_for;
 use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
 use crate::types::TcpCloseReason;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_socket::packet::Endpoint;
 
 impl Tcp {
     pub fn on_segment(&mut self, now: Instant, arrival: &IncomingSegment<'_>) {
         self.counters.segments_received += 1;
         self.now = now;
-        let flow = Flow {
-            tenant: arrival.tenant,
-            local: arrival.local,
-            remote: arrival.remote,
-        };
+        let flow = arrival.flow;
         let (Ok(header), false) = (Header::parse(arrival.header), has_invalid_endpoint(&flow))
         else {
             self.counters.malformed += 1;
@@ -254,20 +248,7 @@ impl Tcp {
 
     /// Handles an ICMP report that packets larger than `mtu` cannot reach `remote`. It is ignored unless the quoted
     /// `sequence` is in flight.
-    pub fn on_path_mtu(
-        &mut self,
-        now: Instant,
-        tenant: Tenant,
-        local: Endpoint,
-        remote: Endpoint,
-        sequence: u32,
-        mtu: usize,
-    ) {
-        let flow = Flow {
-            tenant,
-            local,
-            remote,
-        };
+    pub fn on_path_mtu(&mut self, now: Instant, flow: Flow, sequence: u32, mtu: usize) {
         if let Some(index) = self.find_quoted(&flow, sequence) {
             self.with_connection(now, index, |connection, _| {
                 connection.reduce_path_mtu(now, mtu)
@@ -277,20 +258,7 @@ impl Tcp {
 
     /// Handles an ICMP report that `remote` is unreachable. `end` is the close reason if the connection fails as a
     /// result.
-    pub fn on_unreachable(
-        &mut self,
-        now: Instant,
-        tenant: Tenant,
-        local: Endpoint,
-        remote: Endpoint,
-        sequence: u32,
-        end: TcpCloseReason,
-    ) {
-        let flow = Flow {
-            tenant,
-            local,
-            remote,
-        };
+    pub fn on_unreachable(&mut self, now: Instant, flow: Flow, sequence: u32, end: TcpCloseReason) {
         let Some(index) = self.find_quoted(&flow, sequence) else {
             return;
         };

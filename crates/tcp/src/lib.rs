@@ -67,6 +67,7 @@ mod timers;
 mod types;
 mod view;
 
+pub use flow::Flow;
 pub use listeners::Listener;
 pub use saved::{SavedConnection, SavedPort};
 pub use streams::{ServicePorts, TcpStreams};

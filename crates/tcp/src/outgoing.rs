@@ -458,9 +458,7 @@ pub(crate) fn send_from(
 ) -> Result<(), SendError> {
     let mut buffer = [0; HEADER_BYTES_MAX];
     sink.send(&OutgoingSegment {
-        tenant: flow.tenant,
-        local: flow.local,
-        remote: flow.remote,
+        flow,
         header: header.emit(flow.local.port, flow.remote.port, &mut buffer),
         payload,
         segment_bytes: mss,

@@ -84,11 +84,7 @@ struct SavedHalfOpen {
 }
 
 const fn flow((local, remote): (Endpoint, Endpoint)) -> Flow {
-    Flow {
-        tenant: Tenant::KERNEL,
-        local,
-        remote,
-    }
+    Flow::new(Tenant::KERNEL, local, remote)
 }
 
 /// The offset that makes this machine's timestamps continue from `clock`.

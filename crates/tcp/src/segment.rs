@@ -1,15 +1,13 @@
 //! The interface between TCP and IP: incoming and outgoing segments.
 
+use crate::Flow;
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
-use rayos_socket::packet::Endpoint;
 
 /// A received segment with a valid checksum. `header` and `payload` borrow from the frame.
 #[derive(Clone, Copy, Debug)]
 pub struct IncomingSegment<'a> {
-    pub tenant: Tenant,
-    pub local: Endpoint,
-    pub remote: Endpoint,
+    pub flow: Flow,
     /// The TCP header with its options.
     pub header: &'a [u8],
     pub payload: &'a [u8],
@@ -18,9 +16,7 @@ pub struct IncomingSegment<'a> {
 /// A segment to send. The sink or the device (TSO) splits it if it exceeds `segment_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct OutgoingSegment<'a> {
-    pub tenant: Tenant,
-    pub local: Endpoint,
-    pub remote: Endpoint,
+    pub flow: Flow,
     /// The TCP header with its options; the sink fills in the checksum.
     pub header: &'a [u8],
     /// The payload as consecutive slices, which may be empty.

@@ -137,11 +137,7 @@ impl Tcp {
         source: IpAddr,
         remote: Endpoint,
     ) -> Result<(Flow, u32), TcpError> {
-        let mut flow = Flow {
-            tenant,
-            local: Endpoint::new(source, 0),
-            remote,
-        };
+        let mut flow = Flow::new(tenant, Endpoint::new(source, 0), remote);
         let offset = self.secret.number(Purpose::PortOffset, &flow) >> 1;
         for _ in 0..EPHEMERAL_PORTS {
             self.port_step += 1;
@@ -316,12 +312,7 @@ impl Tcp {
     }
 
     /// Whether a connection exists between the endpoints, including in TIME-WAIT.
-    pub fn is_connected(&self, tenant: Tenant, local: Endpoint, remote: Endpoint) -> bool {
-        let flow = Flow {
-            tenant,
-            local,
-            remote,
-        };
+    pub fn is_connected(&self, flow: Flow) -> bool {
         self.lookup(self.flows.hash(&flow), &flow).is_some()
     }
 

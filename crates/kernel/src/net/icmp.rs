@@ -10,6 +10,7 @@ use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
+use rayos_tcp::Flow;
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
@@ -266,16 +267,8 @@ impl Rx<'_> {
     ) {
         match quoted.protocol {
             protocol::TCP => {
-                let (local, remote) = endpoints(quoted);
-                let now = self.tx.now;
-                self.tcp.on_unreachable(
-                    now,
-                    tenant,
-                    local,
-                    remote,
-                    sequence,
-                    reason.close_reason(),
-                );
+                let (flow, end) = (flow_of(tenant, quoted), reason.close_reason());
+                self.tcp.on_unreachable(self.tx.now, flow, sequence, end);
             }
             protocol::ICMP | protocol::ICMPV6 => {
                 let pings = &mut self.tx.stack.pings;
@@ -293,9 +286,8 @@ impl Rx<'_> {
         let paths = &mut self.tx.stack.path_mtus;
         let mtu = paths.on_too_big(now, quoted.destination, mtu);
         if quoted.protocol == protocol::TCP {
-            let (local, remote) = endpoints(&quoted);
-            self.tcp
-                .on_path_mtu(now, ingress.tenant, local, remote, sequence, mtu);
+            let flow = flow_of(ingress.tenant, &quoted);
+            self.tcp.on_path_mtu(now, flow, sequence, mtu);
         }
     }
 }
@@ -310,10 +302,10 @@ pub(super) fn quoted_sequence(packet: &[u8]) -> u32 {
     sequence.map_or(0, |it| u32::from_be_bytes(*it))
 }
 
-fn endpoints(quoted: &QuotedPacket) -> (Endpoint, Endpoint) {
+fn flow_of(tenant: Tenant, quoted: &QuotedPacket) -> Flow {
     let local = Endpoint::new(quoted.source, quoted.source_port);
     let remote = Endpoint::new(quoted.destination, quoted.destination_port);
-    (local, remote)
+    Flow::new(tenant, local, remote)
 }
 
 pub(super) fn word(bytes: &[u8], at: usize) -> Option<u16> {

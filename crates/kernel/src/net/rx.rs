@@ -19,6 +19,7 @@ use rayos_firewall::Verdict;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Direction, Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_tcp::Flow;
 use rayos_tcp::Tcp;
 use rayos_tcp::segment::IncomingSegment;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
@@ -363,7 +364,8 @@ impl Rx<'_> {
             header.end,
         );
         let (local, remote) = parsed.endpoints(header.destination, header.source);
-        let is_connected = || self.tcp.is_connected(ingress.tenant, local, remote);
+        let flow = Flow::new(ingress.tenant, local, remote);
+        let is_connected = || self.tcp.is_connected(flow);
         let firewall = &mut self.tx.stack.firewall;
         match firewall.check(self.tx.now, &facts, is_connected) {
             Verdict::Allow => {}
@@ -414,9 +416,7 @@ impl Rx<'_> {
                 self.tcp.on_segment(
                     self.tx.now,
                     &IncomingSegment {
-                        tenant: ingress.tenant,
-                        local,
-                        remote,
+                        flow: Flow::new(ingress.tenant, local, remote),
                         header: head,
                         payload: data,
                     },

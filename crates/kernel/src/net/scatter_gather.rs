@@ -77,7 +77,7 @@ impl Tx<'_> {
         let admitted = self
             .handlers
             .admit_frame(self.now, path.tenant, operation, || {
-                Some(segment.remote.port)
+                Some(segment.flow.remote.port)
             });
         let iface = self.stack.interfaces.get_mut(path.interface);
         let (Ok(_), Some(iface), Some(nic)) = (admitted, iface, self.nics.port(port)) else {

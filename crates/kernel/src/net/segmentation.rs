@@ -45,9 +45,9 @@ impl SegmentSink for Tx<'_> {
     }
 
     fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<(), SendError> {
-        let source = Some(segment.local.address);
-        let to = segment.remote.address;
-        let path = self.path(segment.tenant, source, to, None);
+        let source = Some(segment.flow.local.address);
+        let to = segment.flow.remote.address;
+        let path = self.path(segment.flow.tenant, source, to, None);
         let path = path.ok_or(SendError::Unreachable)?;
         let total: usize = segment.payload.iter().map(|chunk| chunk.len()).sum();
         let segment_bytes = segment.segment_bytes.max(1);

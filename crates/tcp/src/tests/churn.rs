@@ -1,6 +1,7 @@
 //! Opening and closing many connections leaks nothing.
 
 use super::simulation::{LinkConditions, Simulation, address};
+use crate::Flow;
 use crate::header::{HEADER_BYTES_MAX, Header, flags};
 use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
@@ -114,9 +115,7 @@ fn a_syn_flood_does_not_affect_open_connections() {
             1 + index as u16,
         );
         let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local: Endpoint::new(address(1), 80),
-            remote,
+            flow: Flow::new(Tenant::KERNEL, Endpoint::new(address(1), 80), remote),
             header: header.emit(remote.port, 80, &mut buffer),
             payload: &[],
         };

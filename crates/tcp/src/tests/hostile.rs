@@ -1,6 +1,7 @@
 //! Malicious segments against connections in every state.
 
 use super::simulation::{PORT, address};
+use crate::Flow;
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps};
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
@@ -47,7 +48,7 @@ impl SegmentSink for Sniffer {
             acknowledgement: header.acknowledgement.number(),
             clock: header.timestamps.map_or(0, |it| it.value),
         };
-        let key = (departure.local.port, departure.remote.port);
+        let key = (departure.flow.local.port, departure.flow.remote.port);
         self.seen.insert(key, seen);
         match self.prng.below(20) {
             0 => Err(SendError::Busy),
@@ -124,9 +125,11 @@ impl Attack {
         let length = self.prng.below(60_000) as usize >> self.prng.below(16);
         let payload = std::vec![0x5a; if self.prng.one_in(2) { 0 } else { length }];
         let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local: Endpoint::new(address(1), key.0),
-            remote: Endpoint::new(address(0), key.1),
+            flow: Flow::new(
+                Tenant::KERNEL,
+                Endpoint::new(address(1), key.0),
+                Endpoint::new(address(0), key.1),
+            ),
             header: &bytes,
             payload: &payload,
         };
@@ -172,15 +175,13 @@ impl Attack {
                     .copied()
                     .unwrap_or_default();
                 let (local, remote) = self.tcp.endpoints(id).unwrap();
+                let flow = Flow::new(Tenant::KERNEL, local, remote);
                 let (now, sequence) = (self.now, seen.sequence.wrapping_sub(1));
                 let mtu = self.prng.below(2000) as usize;
-                self.tcp
-                    .on_path_mtu(now, Tenant::KERNEL, local, remote, sequence, mtu);
+                self.tcp.on_path_mtu(now, flow, sequence, mtu);
                 self.tcp.on_unreachable(
                     now,
-                    Tenant::KERNEL,
-                    local,
-                    remote,
+                    flow,
                     sequence,
                     crate::TcpCloseReason::HostUnreachable,
                 );

@@ -1,6 +1,7 @@
 //! Fairness among many peers when slots or memory run short.
 
 use super::simulation::{PORT, address};
+use crate::Flow;
 use crate::connection::Connection;
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
@@ -32,7 +33,7 @@ impl SegmentSink for Peers {
 
     fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
-        self.0.insert(departure.remote, header);
+        self.0.insert(departure.flow.remote, header);
         Ok(())
     }
 }
@@ -60,9 +61,7 @@ impl Server {
         let mut buffer = [0; HEADER_BYTES_MAX];
         let local = Endpoint::new(address(1), PORT);
         let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local,
-            remote,
+            flow: Flow::new(Tenant::KERNEL, local, remote),
             header: header.emit(remote.port, PORT, &mut buffer),
             payload,
         };
@@ -188,9 +187,7 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
 fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
     let mut buffer = [0; HEADER_BYTES_MAX];
     let arrival = IncomingSegment {
-        tenant: Tenant::KERNEL,
-        local: Endpoint::new(address(1), PORT),
-        remote,
+        flow: Flow::new(Tenant::KERNEL, Endpoint::new(address(1), PORT), remote),
         header: header.emit(remote.port, PORT, &mut buffer),
         payload,
     };

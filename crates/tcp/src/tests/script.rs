@@ -6,6 +6,7 @@
 //! action began.
 
 use super::simulation::{PORT, address};
+use crate::Flow;
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
@@ -93,7 +94,7 @@ impl SegmentSink for Recorder {
     fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
         let bytes = departure.payload.iter().map(|slice| slice.len()).sum();
-        self.out.push((header, bytes, departure.local.port));
+        self.out.push((header, bytes, departure.flow.local.port));
         Ok(())
     }
 }
@@ -150,9 +151,8 @@ impl Script {
             "too-large" => {
                 let mtu = argument.unwrap().parse().unwrap();
                 let sequence = self.our_isn.unwrap().wrapping_add(1);
-                let (local, remote) = (self.local(), remote());
-                self.tcp
-                    .on_path_mtu(self.now, Tenant::KERNEL, local, remote, sequence, mtu);
+                let flow = Flow::new(Tenant::KERNEL, self.local(), remote());
+                self.tcp.on_path_mtu(self.now, flow, sequence, mtu);
             }
             "status" => {
                 let status = self.connection.and_then(|id| self.tcp.status(id));
@@ -260,9 +260,7 @@ impl Script {
         }
         let mut buffer = [0; HEADER_BYTES_MAX];
         let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local: self.local(),
-            remote: remote(),
+            flow: Flow::new(Tenant::KERNEL, self.local(), remote()),
             header: header.emit(remote().port, self.local_port, &mut buffer),
             payload: &std::vec![b'y'; bytes],
         };

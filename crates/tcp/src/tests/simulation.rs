@@ -1,5 +1,6 @@
 //! Two TCP instances on a link that drops, delays, reorders and duplicates.
 
+use crate::Flow;
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::{ConnectionId, ListenerId, Tcp};
 use core::net::{IpAddr, Ipv4Addr};
@@ -138,8 +139,8 @@ impl SegmentSink for Socket<'_> {
                 arrives: self.now,
                 number: 0,
                 to: 1 - self.side,
-                local: departure.remote,
-                remote: departure.local,
+                local: departure.flow.remote,
+                remote: departure.flow.local,
                 header,
                 payload: payload[start..end].to_vec(),
             };
@@ -276,9 +277,7 @@ impl Simulation {
         self.sides[packet.to].on_segment(
             self.now,
             &IncomingSegment {
-                tenant: Tenant::KERNEL,
-                local: packet.local,
-                remote: packet.remote,
+                flow: Flow::new(Tenant::KERNEL, packet.local, packet.remote),
                 header: &packet.header,
                 payload: &packet.payload,
             },

@@ -7,6 +7,7 @@ use rayos_base::network_port::Offload;
 use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
+use rayos_tcp::Flow;
 use rayos_tcp::segment::{OutgoingSegment, SegmentSink, SendError};
 use std::vec::Vec;
 
@@ -210,9 +211,7 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
 fn segment<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> OutgoingSegment<'a> {
     let end = |address: [u8; 4], port| Endpoint::new(address.into(), port);
     OutgoingSegment {
-        tenant: TENANT,
-        local: end(OWN_IP, 80),
-        remote: end(PEER_IP, 5000),
+        flow: Flow::new(TENANT, end(OWN_IP, 80), end(PEER_IP, 5000)),
         header,
         payload,
         segment_bytes: 100,
@@ -297,7 +296,7 @@ fn sending_fails_without_a_route_or_a_buffer() {
     rig.introduce_peer();
     let header = tcp_header();
     let mut nowhere = segment(&[], &header);
-    nowhere.remote.address = "2001:db8::1".parse().unwrap();
+    nowhere.flow.remote.address = "2001:db8::1".parse().unwrap();
     assert_eq!(rig.tx().send(&nowhere), Err(SendError::Unreachable));
     rig.port.drain_frames();
     let result = rig.tx().send(&segment(&[], &header));
