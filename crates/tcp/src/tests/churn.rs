@@ -1,9 +1,7 @@
 //! Opening and closing many connections leaks nothing.
 
 use super::simulation::{LinkConditions, Simulation, address};
-use crate::Flow;
-use crate::header::{HEADER_BYTES_MAX, Header, flags};
-use crate::segment::IncomingSegment;
+use crate::header::{Header, flags};
 use crate::sequence::Sequence;
 use crate::{Tcp, TcpError, TcpEvent};
 use rayos_base::limits::{TCP_HALF_OPEN_MAX, TCP_TIME_WAIT_MAX};
@@ -109,17 +107,11 @@ fn a_syn_flood_does_not_affect_open_connections() {
             window: 1000,
             ..Header::default()
         };
-        let mut buffer = [0; HEADER_BYTES_MAX];
         let remote = Endpoint::new(
             core::net::IpAddr::V4(core::net::Ipv4Addr::from_bits(0x0b00_0000 + index)),
             1 + index as u16,
         );
-        let arrival = IncomingSegment {
-            flow: Flow::new(Tenant::KERNEL, Endpoint::new(address(1), 80), remote),
-            header: header.emit(remote.port, 80, &mut buffer),
-            payload: &[],
-        };
-        sim.sides[1].on_segment(sim.now, &arrival);
+        sim.sides[1].inject(sim.now, 80, remote, &header, &[]);
     }
     sim.sides[1].assert_consistent();
     let counters = sim.sides[1].view().counters;
@@ -149,10 +141,7 @@ fn events_are_delivered_once_and_in_order() {
     sim.run_for(Duration::from_millis(500));
     let events = core::iter::from_fn(|| sim.sides[1].next_event(0)).collect::<Vec<_>>();
     assert_eq!(events, [(server, TcpEvent::Readable)]);
-    while !sim.sides[1].readable(server).is_empty() {
-        let count = sim.sides[1].readable(server).len();
-        sim.sides[1].consume(server, count);
-    }
+    sim.sides[1].drain(server);
     sim.run_for(Duration::from_millis(500));
     sim.sides[1].abort(server);
     sim.run_for(Duration::from_millis(500));

@@ -1,10 +1,9 @@
 //! Fairness among many peers when slots or memory run short.
 
 use super::simulation::{PORT, address};
-use crate::Flow;
 use crate::connection::Connection;
-use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
+use crate::header::{Header, Timestamps, flags};
+use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionFilter, ConnectionId, ListenerId, Tcp, TcpEvent, TcpState};
 use core::net::{IpAddr, Ipv4Addr};
@@ -58,14 +57,7 @@ impl Server {
     }
 
     fn send(&mut self, remote: Endpoint, header: &Header, payload: &[u8]) {
-        let mut buffer = [0; HEADER_BYTES_MAX];
-        let local = Endpoint::new(address(1), PORT);
-        let arrival = IncomingSegment {
-            flow: Flow::new(Tenant::KERNEL, local, remote),
-            header: header.emit(remote.port, PORT, &mut buffer),
-            payload,
-        };
-        self.tcp.on_segment(self.now, &arrival);
+        self.tcp.inject(self.now, PORT, remote, header, payload);
         self.wait(MILLISECOND);
     }
 
@@ -185,13 +177,7 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
 
 /// Delivers a segment without the slow consistency check.
 fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
-    let mut buffer = [0; HEADER_BYTES_MAX];
-    let arrival = IncomingSegment {
-        flow: Flow::new(Tenant::KERNEL, Endpoint::new(address(1), PORT), remote),
-        header: header.emit(remote.port, PORT, &mut buffer),
-        payload,
-    };
-    server.tcp.on_segment(server.now, &arrival);
+    server.tcp.inject(server.now, PORT, remote, header, payload);
     server.tcp.transmit(server.now, &mut server.peers);
 }
 

@@ -7,8 +7,8 @@
 
 use super::simulation::{PORT, address};
 use crate::Flow;
-use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
+use crate::header::{Header, Timestamps, flags};
+use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionId, ListenerId, Tcp, TcpOptions};
 use core::net::IpAddr;
@@ -197,15 +197,7 @@ impl Script {
     }
 
     fn read(&mut self) {
-        let mut count = 0;
-        loop {
-            let bytes = self.tcp.readable(self.id()).len();
-            if bytes == 0 {
-                break;
-            }
-            self.tcp.consume(self.id(), bytes);
-            count += bytes;
-        }
+        let count = self.tcp.drain(self.id());
         let status = self.tcp.status(self.id()).unwrap();
         let end = if status.is_end_of_stream { " end" } else { "" };
         let _ = writeln!(self.transcript, "  = {count}{end}");
@@ -258,13 +250,8 @@ impl Script {
                 other => panic!("no such word: {other}"),
             }
         }
-        let mut buffer = [0; HEADER_BYTES_MAX];
-        let arrival = IncomingSegment {
-            flow: Flow::new(Tenant::KERNEL, self.local(), remote()),
-            header: header.emit(remote().port, self.local_port, &mut buffer),
-            payload: &std::vec![b'y'; bytes],
-        };
-        self.tcp.on_segment(self.now, &arrival);
+        let (port, payload) = (self.local_port, std::vec![b'y'; bytes]);
+        self.tcp.inject(self.now, port, remote(), &header, &payload);
     }
 
     fn transmit(&mut self) {

@@ -1,6 +1,7 @@
 //! Two TCP instances on a link that drops, delays, reorders and duplicates.
 
 use crate::Flow;
+use crate::header::{HEADER_BYTES_MAX, Header};
 use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::{ConnectionId, ListenerId, Tcp};
 use core::net::{IpAddr, Ipv4Addr};
@@ -15,6 +16,36 @@ pub(crate) const PORT: u16 = 80;
 
 pub(crate) fn address(side: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, side as u8 + 1))
+}
+
+impl Tcp {
+    /// Receives a segment from `remote`, addressed to `port` of side 1.
+    pub(crate) fn inject(
+        &mut self,
+        now: Instant,
+        port: u16,
+        remote: Endpoint,
+        header: &Header,
+        payload: &[u8],
+    ) {
+        let mut buffer = [0; HEADER_BYTES_MAX];
+        let segment = IncomingSegment {
+            flow: Flow::new(Tenant::KERNEL, Endpoint::new(address(1), port), remote),
+            header: header.emit(remote.port, port, &mut buffer),
+            payload,
+        };
+        self.on_segment(now, &segment);
+    }
+
+    /// Consumes all received data and returns its length.
+    pub(crate) fn drain(&mut self, id: ConnectionId) -> usize {
+        let mut total = 0;
+        while let count @ 1.. = self.readable(id).len() {
+            self.consume(id, count);
+            total += count;
+        }
+        total
+    }
 }
 
 /// Properties and fault rates of the simulated link.
@@ -254,14 +285,10 @@ impl Simulation {
         self.transmit();
         let timers = self.sides.iter().filter_map(Tcp::next_deadline);
         let arrival = self.wire.packets.peek().map(|packet| packet.arrives);
-        let Some(next) = timers.chain(arrival).min() else {
+        let Some(next) = timers.chain(arrival).min().filter(|it| *it <= deadline) else {
             self.now = deadline;
             return false;
         };
-        if next > deadline {
-            self.now = deadline;
-            return false;
-        }
         self.now = self.now.max(next);
         while let Some(packet) = self.wire.packets.peek()
             && packet.arrives <= self.now

@@ -23,14 +23,7 @@ fn measures_throughput() {
     while read < total {
         while sim.sides[0].write(client, &block) > 0 {}
         assert!(sim.step(deadline));
-        loop {
-            let count = sim.sides[1].readable(server).len();
-            if count == 0 {
-                break;
-            }
-            sim.sides[1].consume(server, count);
-            read += count;
-        }
+        read += sim.sides[1].drain(server);
     }
     let rate = read as f64 / start.elapsed().as_secs_f64() / 1e9;
     let counters = sim.sides[0].view().counters;

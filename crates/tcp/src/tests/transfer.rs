@@ -263,14 +263,7 @@ fn a_transfer_resumes_after_an_outage() {
     let mut read = 0;
     while read < sent {
         assert!(sim.step(deadline));
-        loop {
-            let count = sim.sides[1].readable(server).len();
-            sim.sides[1].consume(server, count);
-            read += count;
-            if count == 0 {
-                break;
-            }
-        }
+        read += sim.sides[1].drain(server);
     }
     assert!(sim.sides[0].view().counters.timeouts >= 3);
 }

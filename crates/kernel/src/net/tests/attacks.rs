@@ -20,8 +20,7 @@ fn peer_mac(rig: &mut Rig) -> Vec<u8> {
 
 #[test]
 fn an_arp_flood_does_not_disturb_neighbours_in_use() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     assert_eq!(peer_mac(&mut rig), PEER);
     for host in 0..2000_u16 {
         let [high, low] = host.to_be_bytes();
@@ -43,8 +42,7 @@ fn an_arp_flood_does_not_disturb_neighbours_in_use() {
 
 #[test]
 fn a_fixed_address_that_others_claim_is_defended_at_most_every_ten_seconds() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let claim = arp(1, ATTACKER, OWN_IP, OWN_IP);
     let is_announcement = |frame: &&Vec<u8>| frame[..6] == [0xff; 6] && frame[28..32] == OWN_IP;
     for (wait, expected) in [(0, 1), (1, 0), (8, 0), (1, 1)] {
@@ -69,17 +67,12 @@ fn a_flood_from_unknown_hosts_causes_bounded_solicitations() {
     }
     assert_eq!(solicitations, rayos_base::limits::NEIGHBOURS_ASKED_MAX);
     rig.run_for(Duration::from_secs(10));
-    assert!(
-        rig.in_use().iter().all(|(_, used)| *used == 0),
-        "{:?}",
-        rig.in_use()
-    );
+    rig.assert_no_leaks();
 }
 
 #[test]
 fn fragments_that_overlap_are_never_delivered() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let request = echo(24);
     let fragment = |start: usize, end: usize, has_more| {
         ipv4(
@@ -97,11 +90,7 @@ fn fragments_that_overlap_are_never_delivered() {
     assert!(rig.inject(&fragment(0, 16, true)).is_empty());
     assert!(rig.inject(&fragment(16, 32, false)).is_empty());
     rig.run_for(Duration::from_secs(31));
-    assert!(
-        rig.in_use().iter().all(|(_, used)| *used == 0),
-        "{:?}",
-        rig.in_use()
-    );
+    rig.assert_no_leaks();
     // After the timeout, the same fragments reassemble normally.
     rig.inject(&fragment(0, 16, true));
     assert_eq!(rig.inject(&fragment(16, 32, false)).len(), 1);
@@ -109,8 +98,7 @@ fn fragments_that_overlap_are_never_delivered() {
 
 #[test]
 fn a_fragment_flood_stays_within_the_reassembly_limit() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let mut prng = Prng::new(3);
     for _ in 0..5000 {
         let offset = (prng.below(8192) * 8) as u16;
@@ -125,17 +113,12 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
         .map(|(_, used)| *used);
     assert!(long.is_some_and(|used| used <= rayos_base::limits::REASSEMBLIES_MAX as u64));
     rig.run_for(Duration::from_secs(31));
-    assert!(
-        rig.in_use().iter().all(|(_, used)| *used == 0),
-        "{:?}",
-        rig.in_use()
-    );
+    rig.assert_no_leaks();
 }
 
 #[test]
 fn all_datagrams_in_a_full_reassembly_table_can_complete() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let request = echo(24);
     let ids = 0..rayos_base::limits::REASSEMBLIES_MAX as u16;
     for id in ids.clone() {
@@ -149,8 +132,7 @@ fn all_datagrams_in_a_full_reassembly_table_can_complete() {
 
 #[test]
 fn a_reassembly_timeout_is_reported_to_the_sender() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     rig.inject(&ipv4(PEER_IP, 17, (9, 0, true), &udp(1, 7, &[0; 16])));
     rig.run_for(Duration::from_secs(31));
     let sent = rig.take_sent();

@@ -153,8 +153,7 @@ fn repair(frame: &mut [u8]) {
 fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     let seeds = seeds();
     let mut prng = Prng::new(2);
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     for round in 0..FRAMES {
         let mut frame = seeds[prng.below(seeds.len() as u64) as usize].clone();
@@ -177,11 +176,7 @@ fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     }
     rig.tx().close_udp(socket);
     rig.run_for(Duration::from_secs(200));
-    assert!(
-        rig.in_use().iter().all(|(_, used)| *used == 0),
-        "{:?}",
-        rig.in_use()
-    );
+    rig.assert_no_leaks();
     rig.port.are_checksums_trusted = false;
     rig.take_sent();
     rig.introduce_peer();

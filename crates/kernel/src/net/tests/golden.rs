@@ -5,7 +5,7 @@ use crate::net::ping::PingRequest;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::time::Duration;
-use rayos_socket::checksum::checksum;
+use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::Flow;
 use rayos_tcp::segment::{OutgoingSegment, SegmentSink, SendError};
@@ -28,8 +28,7 @@ fn an_arp_request_gets_a_unicast_reply() {
 
 #[test]
 fn an_echo_request_comes_back_with_the_same_data() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let sent = rig.inject(&ipv4(PEER_IP, 1, WHOLE, &echo(56)));
     assert_eq!(sent.len(), 1);
     let reply = &sent[0];
@@ -45,8 +44,7 @@ fn an_echo_request_comes_back_with_the_same_data() {
 
 #[test]
 fn a_large_echo_is_reassembled_and_answered_in_fragments() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let request = echo(4000);
     let mut parts: Vec<_> = (0..3)
         .map(|index| {
@@ -72,17 +70,12 @@ fn a_large_echo_is_reassembled_and_answered_in_fragments() {
     }
     assert_eq!((reply[0], checksum(&reply)), (0, 0));
     assert_eq!(reply[4..], request[4..]);
-    assert!(
-        rig.in_use().iter().all(|(_, used)| *used == 0),
-        "{:?}",
-        rig.in_use()
-    );
+    rig.assert_no_leaks();
 }
 
 #[test]
 fn a_datagram_to_a_closed_port_gets_port_unreachable() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let frame = ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"hello"));
     let sent = rig.inject(&frame);
     assert_eq!(sent.len(), 1);
@@ -96,8 +89,7 @@ fn a_datagram_to_a_closed_port_gets_port_unreachable() {
 
 #[test]
 fn errors_are_sent_at_a_bounded_rate() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let mut count = 0;
     for _ in 0..1000 {
         count += rig
@@ -115,8 +107,7 @@ fn errors_are_sent_at_a_bounded_rate() {
 
 #[test]
 fn a_socket_receives_datagrams_without_copying() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     assert!(
         rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")))
@@ -140,8 +131,7 @@ fn a_socket_receives_datagrams_without_copying() {
 
 #[test]
 fn a_burst_is_lossless_if_read_and_blocks_nothing_if_not() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     let burst = std::vec![ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")); 200];
     rig.port.incoming.extend(burst.clone());
@@ -166,8 +156,7 @@ fn a_burst_is_lossless_if_read_and_blocks_nothing_if_not() {
 
 #[test]
 fn a_full_queue_drops_and_closing_releases_all_frames() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     for _ in 0..200 {
         rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")));
@@ -180,12 +169,8 @@ fn a_full_queue_drops_and_closing_releases_all_frames() {
 #[test]
 fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let mut rig = Rig::new();
-    let id = rig
-        .network
-        .stack
-        .pings
-        .start(rig.now, PingRequest::new(PEER_IP.into()))
-        .unwrap();
+    let request = PingRequest::new(PEER_IP.into());
+    let id = rig.network.stack.pings.start(rig.now, request).unwrap();
     rig.tick();
     let sent = rig.take_sent();
     assert_eq!(
@@ -229,8 +214,7 @@ fn tcp_header() -> Vec<u8> {
 
 #[test]
 fn without_tso_segmentation_is_done_in_software() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let data: Vec<u8> = (0..=249).collect();
     let header = tcp_header();
     let parts = [&data[..30], &data[30..30], &data[30..]];
@@ -246,12 +230,8 @@ fn without_tso_segmentation_is_done_in_software() {
             index == 2,
             "FIN and PSH at the end"
         );
-        let mut sum = rayos_socket::checksum::InternetChecksum::pseudo_header(
-            OWN_IP.into(),
-            PEER_IP.into(),
-            6,
-            frame.len() - 34,
-        );
+        let mut sum =
+            InternetChecksum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, frame.len() - 34);
         sum.add(&frame[34..]);
         assert_eq!(sum.checksum(), 0);
         joined.extend_from_slice(&frame[54..]);
@@ -281,19 +261,13 @@ fn with_tso_the_device_gets_one_large_frame() {
         is_ipv6: false,
     };
     assert_eq!(sent[0].1, expected);
-    let pseudo = rayos_socket::checksum::InternetChecksum::pseudo_header(
-        OWN_IP.into(),
-        PEER_IP.into(),
-        6,
-        270,
-    );
+    let pseudo = InternetChecksum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, 270);
     assert_eq!(sent[0].0[50..52], pseudo.partial().to_be_bytes());
 }
 
 #[test]
 fn sending_fails_without_a_route_or_a_buffer() {
-    let mut rig = Rig::new();
-    rig.introduce_peer();
+    let mut rig = Rig::with_peer();
     let header = tcp_header();
     let mut nowhere = segment(&[], &header);
     nowhere.flow.remote.address = "2001:db8::1".parse().unwrap();

@@ -120,6 +120,13 @@ impl Rig {
         Self::with(|_| {})
     }
 
+    /// Like `new`, with the peer in the neighbour cache.
+    pub fn with_peer() -> Self {
+        let mut rig = Self::new();
+        rig.introduce_peer();
+        rig
+    }
+
     pub fn with(change: impl FnOnce(&mut NicInfo)) -> Self {
         let [a, b, c, d] = OWN_IP;
         let setup = NetworkConfig {
@@ -155,15 +162,10 @@ impl Rig {
     }
 
     pub fn tick(&mut self) {
-        let Self {
-            network,
-            port,
-            handlers,
-            now,
-        } = self;
-        network.receive(*now, port, handlers);
-        network.step(*now, port, handlers);
-        network.transmit(*now, port, handlers);
+        let (port, handlers) = (&mut self.port, &mut self.handlers);
+        self.network.receive(self.now, port, handlers);
+        self.network.step(self.now, port, handlers);
+        self.network.transmit(self.now, port, handlers);
     }
 
     pub fn run_for(&mut self, span: Duration) {
@@ -204,6 +206,12 @@ impl Rig {
         assert_eq!(self.inject(&request).len(), 1);
     }
 
+    #[track_caller]
+    pub fn assert_no_leaks(&self) {
+        let in_use = self.in_use();
+        assert!(in_use.iter().all(|(_, used)| *used == 0), "{in_use:?}");
+    }
+
     /// The usage of each pool that incoming frames can consume.
     pub fn in_use(&self) -> Vec<(&'static str, u64)> {
         let mut list = std::vec![("FRAMES", (FRAMES - self.port.free.len()) as u64)];
@@ -224,19 +232,12 @@ impl Rig {
 pub const TENANT: Tenant = Tenant::KERNEL;
 
 pub fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, payload: &[u8]) -> Vec<u8> {
-    let mut frame = to.to_vec();
-    frame.extend_from_slice(&from);
-    frame.extend_from_slice(&kind.to_be_bytes());
-    frame.extend_from_slice(payload);
-    frame
+    [&to[..], &from, &kind.to_be_bytes(), payload].concat()
 }
 
 pub fn arp(operation: u8, from: [u8; 6], source: [u8; 4], target: [u8; 4]) -> Vec<u8> {
-    let mut packet = std::vec![0, 1, 8, 0, 6, 4, 0, operation];
-    packet.extend_from_slice(&from);
-    packet.extend_from_slice(&source);
-    packet.extend_from_slice(&[0; 6]);
-    packet.extend_from_slice(&target);
+    let head = [0, 1, 8, 0, 6, 4, 0, operation];
+    let packet = [&head[..], &from, &source, &[0; 6], &target].concat();
     ethernet([0xff; 6], from, 0x0806, &packet)
 }
 
@@ -268,10 +269,6 @@ pub fn echo(size: usize) -> Vec<u8> {
 
 /// A UDP datagram without a checksum.
 pub fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
-    let mut datagram = from.to_be_bytes().to_vec();
-    datagram.extend_from_slice(&to.to_be_bytes());
-    datagram.extend_from_slice(&((8 + payload.len()) as u16).to_be_bytes());
-    datagram.extend_from_slice(&[0, 0]);
-    datagram.extend_from_slice(payload);
-    datagram
+    let header = [from, to, 8 + payload.len() as u16, 0].map(u16::to_be_bytes);
+    [header.as_flattened(), payload].concat()
 }

@@ -10,12 +10,8 @@ use rayos_tcp::TcpCloseReason;
 use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
-    let id = rig
-        .network
-        .stack
-        .pings
-        .start(rig.now, PingRequest::new(target.into()));
-    let id = id.unwrap();
+    let request = PingRequest::new(target.into());
+    let id = rig.network.stack.pings.start(rig.now, request).unwrap();
     rig.run_for(span);
     let view = rig.network.stack.pings.view(id).unwrap();
     rig.network.stack.pings.stop(id);
@@ -72,8 +68,7 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
             TcpCloseReason::HostUnreachable,
         ),
     ] {
-        let mut rig = Rig::new();
-        rig.introduce_peer();
+        let mut rig = Rig::with_peer();
         let far = [192, 0, 2, 1];
         let request = PingRequest::new(far.into());
         let id = rig.network.stack.pings.start(rig.now, request).unwrap();
