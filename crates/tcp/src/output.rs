@@ -98,9 +98,7 @@ impl Tcp {
 
     fn send_replies(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         for _ in 0..self.replies.queue.len() {
-            let Some(mut reply) = self.replies.queue.pop_front() else {
-                return;
-            };
+            let mut reply = self.replies.queue.pop_front().expect("length checked");
             if reply.header.has(flags::SYN) {
                 // A cookie SYN-ACK gets its MSS from the route.
                 let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
@@ -125,9 +123,7 @@ impl Tcp {
 
     fn send_syn_acks(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         for _ in 0..self.syn_ack_queue.len() {
-            let Some(index) = self.syn_ack_queue.pop() else {
-                return;
-            };
+            let index = self.syn_ack_queue.pop().expect("length checked");
             let Some(half_open) = self.half_opens.get_mut(index) else {
                 continue;
             };
@@ -167,9 +163,7 @@ impl Tcp {
     fn transmit_connections(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         let mut busy_streak = 0;
         while busy_streak < BUSY_STREAK_MAX.min(self.send_queue.len()) {
-            let Some(index) = self.send_queue.pop() else {
-                return;
-            };
+            let index = self.send_queue.pop().expect("length checked");
             let Some(status) = self.transmit_one(now, index, sink) else {
                 continue;
             };

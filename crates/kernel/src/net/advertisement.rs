@@ -14,8 +14,6 @@ use smoltcp::wire::{
 const NAME_SERVERS: u8 = 25;
 /// Maximum options per message. Each has at least 8 bytes, so the frame size is a bound too.
 const OPTIONS_MAX: usize = 64;
-/// Offset of the server list, after the reserved bytes and the lifetime.
-const NAME_SERVERS_START: usize = 6;
 const ADDRESS_BYTES: usize = 16;
 /// The only prefix length used for autoconfiguration.
 pub const SLAAC_PREFIX_LENGTH: u8 = 64;
@@ -76,10 +74,7 @@ impl RouterAdvertisement {
 
     /// `data` is the option after its type and length.
     fn on_name_servers(&mut self, data: &[u8]) {
-        let Some((head, servers)) = data.split_at_checked(NAME_SERVERS_START) else {
-            return;
-        };
-        let [_, _, a, b, c, d] = *head else {
+        let [_, _, a, b, c, d, ref servers @ ..] = *data else {
             return;
         };
         let seconds = u32::from_be_bytes([a, b, c, d]);

@@ -180,12 +180,8 @@ impl IpHeader {
     }
 
     fn skip_fragment_header(&mut self, rest: &[u8]) -> Result<bool, IpError> {
-        let (head, body) = rest
-            .split_at_checked(FRAGMENT_HEADER_BYTES)
-            .ok_or(IpError::Malformed)?;
-        let [next, _, header @ ..] = head else {
-            return Err(IpError::Malformed);
-        };
+        let parts = rest.split_first_chunk::<FRAGMENT_HEADER_BYTES>();
+        let ([next, _, header @ ..], body) = parts.ok_or(IpError::Malformed)?;
         let header = Ipv6FragmentHeader::new_checked(header).map_err(|_| IpError::Malformed)?;
         let (units, has_more) = (usize::from(header.frag_offset()), header.more_frags());
         self.advance(*next, FRAGMENT_HEADER_BYTES);

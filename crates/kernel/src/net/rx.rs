@@ -4,7 +4,7 @@ use super::counters::DropReason;
 use super::frame_port::remote_port;
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
-use super::ip::{IpError, IpHeader};
+use super::ip::{Fragment, IpError, IpHeader};
 use super::reassembly::FragmentOutcome;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport::{self, TransportHeader};
@@ -220,8 +220,8 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, reason);
             return Disposition::Recycle;
         }
-        if header.fragment.is_some() {
-            self.on_fragment(&ingress, &header, packet);
+        if let Some(fragment) = header.fragment {
+            self.on_fragment(&ingress, &header, fragment, packet);
             return Disposition::Recycle;
         }
         self.on_packet(&ingress, &header, bytes, start)
@@ -279,10 +279,13 @@ impl Rx<'_> {
         }
     }
 
-    fn on_fragment(&mut self, ingress: &Ingress, header: &IpHeader, packet: &[u8]) {
-        let Some(fragment) = header.fragment else {
-            return;
-        };
+    fn on_fragment(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        fragment: Fragment,
+        packet: &[u8],
+    ) {
         let (now, index) = (self.tx.now, ingress.interface);
         let stack = &mut self.tx.stack;
         let evicted = stack
