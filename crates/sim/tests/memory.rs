@@ -105,8 +105,10 @@ fn client_hello() -> Vec<u8> {
     let names = ["client".into()];
     let config = Config::new(
         &provider,
-        (&authority, &names),
-        (Vec::new(), None),
+        &authority,
+        &names,
+        Vec::new(),
+        None,
         Roots::public(),
     );
     let role = Role::Client("web.mesh".into(), Alpn::Http1);

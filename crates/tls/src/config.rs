@@ -54,8 +54,10 @@ impl Config {
     /// certificate.
     pub fn new(
         provider: &Provider,
-        (authority, names): (&Authority, &[String]),
-        (mut certificates, fallback): (Vec<Certificate>, Option<&Certificate>),
+        authority: &Authority,
+        names: &[String],
+        mut certificates: Vec<Certificate>,
+        fallback: Option<&Certificate>,
         Roots(mut roots): Roots,
     ) -> Result<Self, TlsError> {
         let identity = authority.issue(names, provider)?;

@@ -17,8 +17,10 @@ pub fn node(authority: &Authority, seed: u8, now: u64) -> Config {
     let roots = Roots::public().with_pem((OURS.pem() + &THEIRS.pem()).as_bytes());
     Config::new(
         &provider,
-        (authority, &names),
-        (Vec::new(), None),
+        authority,
+        &names,
+        Vec::new(),
+        None,
         roots.unwrap(),
     )
     .unwrap()

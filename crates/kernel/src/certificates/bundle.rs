@@ -67,8 +67,10 @@ impl CertificateBundle {
         let fallback = DEFAULT_FILES.iter().find_map(|name| files.get(*name));
         let config = Config::new(
             &sources.provider,
-            (&authority, &sources.inputs.names),
-            (files.values().cloned().collect(), fallback),
+            &authority,
+            &sources.inputs.names,
+            files.values().cloned().collect(),
+            fallback,
             roots.clone(),
         )?;
         Ok(Self {

@@ -163,7 +163,8 @@ impl Network {
     pub fn send_from_vm(
         &mut self,
         now: Instant,
-        (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
+        nics: &mut dyn Nics,
+        handlers: &mut DeviceHandlers,
         bytes: &[u8],
         offload: Offload,
     ) -> bool {

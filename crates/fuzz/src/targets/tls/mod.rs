@@ -33,8 +33,15 @@ pub fn config() -> Option<&'static Config> {
 fn new_config(provider: &Provider) -> Option<Config> {
     static AUTHORITY: LazyLock<Option<Authority>> = LazyLock::new(|| Authority::new(b"fuzz").ok());
     provider.set_time(1_800_000_000);
-    let own = (AUTHORITY.as_ref()?, &["node".into(), "10.0.0.2".into()][..]);
-    Config::new(provider, own, (Vec::new(), None), Roots::public()).ok()
+    Config::new(
+        provider,
+        AUTHORITY.as_ref()?,
+        &["node".into(), "10.0.0.2".into()][..],
+        Vec::new(),
+        None,
+        Roots::public(),
+    )
+    .ok()
 }
 
 fn endpoint(input: &[u8], role: &Role) -> Option<()> {

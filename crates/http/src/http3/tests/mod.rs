@@ -49,13 +49,20 @@ impl Rig {
         provider.set_time(1_800_000_000);
         // This many names make the certificate exceed the anti-amplification limit.
         let names: Vec<_> = (0..300).map(|it| format!("node{it}.example")).collect();
-        let own = (&Authority::new(b"ours").unwrap(), &names[..]);
         let mut sides = [1, 2].map(|secret| Http3::new(Quic::new([secret; 32], 1 << 30)));
         sides[SERVER].listen(443, SERVICE, 4);
         Self {
             now: Instant::ZERO,
             sides,
-            config: Config::new(&provider, own, (Vec::new(), None), Roots::public()).unwrap(),
+            config: Config::new(
+                &provider,
+                &Authority::new(b"ours").unwrap(),
+                &names[..],
+                Vec::new(),
+                None,
+                Roots::public(),
+            )
+            .unwrap(),
             prng: Prng::new(seed),
             client_address: at(1, 50_000),
             faults_one_in: u64::MAX,

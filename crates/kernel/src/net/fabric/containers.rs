@@ -30,7 +30,8 @@ impl Network {
     pub fn join(
         &mut self,
         now: Instant,
-        (network, name): (&str, &str),
+        network: &str,
+        name: &str,
         ports: &[u16],
         timeout: Duration,
     ) -> Result<NetworkAttachment, &'static str> {

@@ -24,9 +24,13 @@ fn rig() -> Rig {
 }
 
 fn send(rig: &mut Rig, frame: &[u8]) -> Vec<Vec<u8>> {
-    let outside = (&mut rig.port as _, &mut rig.handlers);
-    rig.network
-        .send_from_vm(rig.now, outside, frame, Default::default());
+    rig.network.send_from_vm(
+        rig.now,
+        &mut rig.port,
+        &mut rig.handlers,
+        frame,
+        Default::default(),
+    );
     rig.take_sent()
 }
 

@@ -22,7 +22,7 @@ impl Container {
         let settings = &self.settings;
         if let (Some(name), None) = (&settings.network, &self.attachment) {
             let own: Vec<_> = settings.listeners().collect();
-            let attachment = network.join(now, (name, &settings.name), &own, FIRST_BYTE_TIMEOUT);
+            let attachment = network.join(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
             self.attachment = Some(
                 attachment
                     .map_err(|why| format!("network {name}: {why}"))?

@@ -114,7 +114,8 @@ impl Site {
                     .with(|network: &mut Network, cx| {
                         network.send_from_vm(
                             cx.now(),
-                            (&mut cx.machine, &mut cx.handlers),
+                            &mut cx.machine,
+                            &mut cx.handlers,
                             frame,
                             Default::default(),
                         )

@@ -143,12 +143,7 @@ impl GuestLink {
     pub fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
         while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
             let is_sent = cx.with(|network: &mut Network, cx| {
-                network.send_from_vm(
-                    cx.now(),
-                    (&mut cx.machine, &mut cx.handlers),
-                    bytes,
-                    *offload,
-                )
+                network.send_from_vm(cx.now(), &mut cx.machine, &mut cx.handlers, bytes, *offload)
             });
             if !is_sent {
                 return account.retry_soon(cx);
