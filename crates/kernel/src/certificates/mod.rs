@@ -94,7 +94,12 @@ impl IssueInputs {
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
         let responder = cx.get::<Network>().mdns.responder();
         names.extend(responder.and_then(|it| it.claimed()).map(String::from));
-        names.extend(cx.get::<Network>().addresses().map(|it| it.to_string()));
+        names.extend(
+            cx.get::<Network>()
+                .view()
+                .addresses()
+                .map(|it| it.to_string()),
+        );
         names.retain(|name| is_server_name(name));
         Self {
             names,

@@ -60,7 +60,7 @@ fn dns(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
         _ => DnsRecordType::A,
     };
     Ok(CommandOutcome::wait(LOOKUP_TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Network>().is_ready_for(None))
+        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
             .await;
         let answer = cx.request(|kernel, reply| {
             let now = kernel.now();
@@ -126,7 +126,8 @@ pub async fn get(
 ) -> Result<Box<Fetch>, Failure> {
     let (address, is_saved) = (url.address(), file.is_some());
     cx.until(|kernel| {
-        kernel.get::<Network>().is_ready_for(address) && (!is_saved || files::is_ready(kernel))
+        kernel.get::<Network>().view().is_ready_for(address)
+            && (!is_saved || files::is_ready(kernel))
     })
     .await;
     let span = cx.with(|kernel, _| begin_span(kernel, &url));
@@ -237,7 +238,7 @@ fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
     let limit = LOOKUP_TIMEOUT.plus(request.max_duration());
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
         let known = address;
-        cx.until(|kernel| kernel.get::<Network>().is_ready_for(known))
+        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(known))
             .await;
         if let Some(name) = name {
             request.target = resolve(&mut cx, name).await?;

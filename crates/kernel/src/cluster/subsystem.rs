@@ -307,7 +307,7 @@ impl Subsystem for Cluster {
             member.reseed_at = now + RESEED_INTERVAL;
             member.transport.reseed(&cx.seed());
         }
-        let subnet = cx.get::<Network>().peer_network();
+        let subnet = cx.get::<Network>().view().peer_network();
         let broadcast = subnet.and_then(|own| own.broadcast());
         member.transport.step(now, broadcast.map(IpAddr::V4));
         member.echoes.step(now);

@@ -114,15 +114,6 @@ impl Network {
         }
     }
 
-    /// This node's address on the network most likely to contain its peers: that of the second NIC, or else of the
-    /// first.
-    pub fn peer_network(&self) -> Option<Prefix> {
-        let interfaces = self.stack.interfaces.iter().map(|(_, iface)| iface);
-        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
-        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
-        networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
-    }
-
     /// Lends streams and datagrams to services, between `receive` and `transmit`.
     pub fn with_sockets(
         &mut self,
@@ -163,10 +154,21 @@ impl Network {
         };
         work(&mut TlsStreams::new(plain, &mut self.tls));
     }
+}
+
+impl Stack {
+    /// This node's address on the network most likely to contain its peers: that of the second NIC, or else of the
+    /// first.
+    pub fn peer_network(&self) -> Option<Prefix> {
+        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
+        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
+        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
+        networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
+    }
 
     /// The kernel's addresses on its ports, without the link-local ones of IPv6.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let interfaces = self.stack.interfaces.iter().map(|(_, iface)| iface);
+        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
         let own =
             interfaces.filter(|iface| iface.tenant == Tenant::KERNEL && iface.port().is_some());
         own.flat_map(|iface| {
@@ -180,12 +182,10 @@ impl Network {
 
     /// Whether the address belongs to this machine.
     pub fn is_local_address(&self, address: IpAddr) -> bool {
-        let interfaces = &self.stack.interfaces;
+        let interfaces = &self.interfaces;
         interfaces.owner(Tenant::KERNEL, address).is_some()
     }
-}
 
-impl Stack {
     /// The configured DNS servers, or else those from DHCP leases and router advertisements.
     pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
         let mut servers = NameServers::new();

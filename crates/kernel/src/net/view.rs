@@ -53,14 +53,12 @@ impl Stack {
         }
         sum
     }
-}
 
-impl Network {
     /// Whether address configuration for reaching `target` is complete, or waiting will not help. `None` means a name
     /// that is still to be resolved, and is treated as IPv4.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
         let external = || {
-            let interfaces = self.stack.interfaces.iter();
+            let interfaces = self.interfaces.iter();
             interfaces.filter(|(_, iface)| {
                 iface.is_up && iface.port().is_some() && iface.tenant == Tenant::KERNEL
             })
@@ -76,11 +74,13 @@ impl Network {
             }
             _ => {
                 external().any(|(_, iface)| !iface.ipv4.is_empty())
-                    || !external().any(|(index, _)| self.stack.dhcp.is_active(index))
+                    || !external().any(|(index, _)| self.dhcp.is_active(index))
             }
         }
     }
+}
 
+impl Network {
     pub const fn view(&self) -> &Stack {
         &self.stack
     }

@@ -53,7 +53,7 @@ pub struct Updates {
 }
 
 fn has_address(cx: &KernelContext) -> bool {
-    cx.get::<Network>().addresses().next().is_some()
+    cx.get::<Network>().view().addresses().next().is_some()
 }
 
 /// If the running kernel is on trial, confirms it once it is ready, or reboots at the deadline.

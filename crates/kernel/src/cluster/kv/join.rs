@@ -137,7 +137,7 @@ fn token(
     let id = kernel.seed();
     let transport = kernel.get::<Cluster>().transport();
     let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
-    let own = kernel.get::<Network>().peer_network();
+    let own = kernel.get::<Network>().view().peer_network();
     let own = own
         .ok_or("this machine has no address yet; see net")?
         .address;

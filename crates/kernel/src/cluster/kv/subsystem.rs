@@ -201,6 +201,7 @@ impl Database {
             if now >= self.address_due {
                 self.address_due = now + Duration::from_secs(1);
                 self.info.address = network
+                    .view()
                     .peer_network()
                     .map(|own| (own.address, REDIS_PORT).into());
             }

@@ -170,7 +170,7 @@ fn add(
     let mut weight = 1;
     let options = call.arguments.get(2..).unwrap_or_default();
     read(options, &[BACKEND_OPTIONS], &mut weight)?;
-    let is_own = cx.get::<Network>().is_local_address(address.address);
+    let is_own = cx.get::<Network>().view().is_local_address(address.address);
     let balancer = cx.get_mut::<Balancers>().find(name)?;
     if is_own && address.port == balancer.port {
         return Err("that is the port of the load balancer itself".into());

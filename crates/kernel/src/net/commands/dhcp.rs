@@ -115,7 +115,7 @@ fn inform(
     let interface = selected_interface(call, kernel)?;
     report.text("").line(SENT);
     Ok(CommandOutcome::wait(SEND_TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Network>().is_ready_for(None))
+        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
             .await;
         cx.with(|kernel, _| send_command(kernel, interface, DhcpCommand::Inform))?;
         Ok(())

@@ -108,7 +108,7 @@ impl Network {
             .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
         let mut listeners = self.tcp.listeners();
         is_inside
-            && (!self.is_local_address(to.address)
+            && (!self.stack.is_local_address(to.address)
                 || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
     }
 }

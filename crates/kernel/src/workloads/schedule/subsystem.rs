@@ -226,7 +226,11 @@ impl Scheduler {
         NodeReport {
             plan: plan.number,
             address: match cx.get::<Cluster>().node() {
-                Some(_) => cx.get::<Network>().peer_network().map(|own| own.address),
+                Some(_) => cx
+                    .get::<Network>()
+                    .view()
+                    .peer_network()
+                    .map(|own| own.address),
                 None => Some(Ipv4Addr::LOCALHOST.into()),
             },
             region: config.cluster.region.as_ref().map(ToString::to_string),

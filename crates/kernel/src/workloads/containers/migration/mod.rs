@@ -157,14 +157,14 @@ impl Container {
     /// The container's floating address, if `to` has a route back to it. Connections from that address can migrate.
     pub(super) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
         let network = cx.get::<Network>();
-        let is_node = network.is_local_address(to)
+        let is_node = network.view().is_local_address(to)
             || cx
                 .get::<Cluster>()
                 .peers()
                 .any(|it| it.address.address == to);
         let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
         self.address
-            .filter(|own| has_route && network.is_local_address(*own))
+            .filter(|own| has_route && network.view().is_local_address(*own))
     }
 }
 
