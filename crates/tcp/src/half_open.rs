@@ -9,6 +9,7 @@ use crate::sequence::Sequence;
 use crate::timers::Timers;
 use alloc::boxed::Box;
 use rayos_base::limits::TCP_HALF_OPEN_MAX;
+use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// SYN-ACK retransmissions before the entry is dropped: after 1, 2, 4, 8 and 16 s.
@@ -105,7 +106,7 @@ impl HalfOpenTable {
         };
         entry.is_due = false;
         entry.sent = now;
-        let wait = Duration::from_secs(1 << entry.retries.min(RETRIES_MAX));
+        let wait = Duration::from_secs(1).doubled(entry.retries.min(RETRIES_MAX));
         self.timers.arm(index, now + wait);
     }
 
@@ -132,7 +133,7 @@ impl HalfOpenTable {
         self.count
     }
 
-    pub(crate) const fn high_water(&self) -> usize {
-        self.high_water
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(TCP_HALF_OPEN_MAX, used: self.count(), high_water: self.high_water).ring()
     }
 }

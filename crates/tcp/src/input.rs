@@ -11,19 +11,13 @@ use crate::incoming::reset_for;
 use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
 use crate::types::TcpCloseReason;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_socket::packet::Endpoint;
 
 impl Tcp {
     pub fn on_segment(&mut self, now: Instant, arrival: &IncomingSegment<'_>) {
         self.counters.segments_received += 1;
         self.now = now;
-        let flow = Flow {
-            tenant: arrival.tenant,
-            local: arrival.local,
-            remote: arrival.remote,
-        };
+        let flow = arrival.flow;
         let (Ok(header), false) = (Header::parse(arrival.header), has_invalid_endpoint(&flow))
         else {
             self.counters.malformed += 1;
@@ -150,9 +144,7 @@ impl Tcp {
     }
 
     fn on_half_open(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
-        let Some(half_open) = self.half_opens.get_mut(index) else {
-            return;
-        };
+        let half_open = self.half_opens.get_mut(index).expect("found by lookup");
         let next = half_open.syn.sequence + 1;
         if header.has(flags::RST) {
             if header.sequence == next {
@@ -231,9 +223,7 @@ impl Tcp {
     }
 
     fn on_time_wait(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
-        let Some(time_wait) = self.time_waits.get(index).copied() else {
-            return;
-        };
+        let time_wait = *self.time_waits.get(index).expect("found by lookup");
         if header.has(flags::RST) {
             // RFC 1337: a late reset must not end TIME-WAIT.
             return;
@@ -254,20 +244,7 @@ impl Tcp {
 
     /// Handles an ICMP report that packets larger than `mtu` cannot reach `remote`. It is ignored unless the quoted
     /// `sequence` is in flight.
-    pub fn on_path_mtu(
-        &mut self,
-        now: Instant,
-        tenant: Tenant,
-        local: Endpoint,
-        remote: Endpoint,
-        sequence: u32,
-        mtu: usize,
-    ) {
-        let flow = Flow {
-            tenant,
-            local,
-            remote,
-        };
+    pub fn on_path_mtu(&mut self, now: Instant, flow: Flow, sequence: u32, mtu: usize) {
         if let Some(index) = self.find_quoted(&flow, sequence) {
             self.with_connection(now, index, |connection, _| {
                 connection.reduce_path_mtu(now, mtu)
@@ -277,20 +254,7 @@ impl Tcp {
 
     /// Handles an ICMP report that `remote` is unreachable. `end` is the close reason if the connection fails as a
     /// result.
-    pub fn on_unreachable(
-        &mut self,
-        now: Instant,
-        tenant: Tenant,
-        local: Endpoint,
-        remote: Endpoint,
-        sequence: u32,
-        end: TcpCloseReason,
-    ) {
-        let flow = Flow {
-            tenant,
-            local,
-            remote,
-        };
+    pub fn on_unreachable(&mut self, now: Instant, flow: Flow, sequence: u32, end: TcpCloseReason) {
         let Some(index) = self.find_quoted(&flow, sequence) else {
             return;
         };

@@ -369,7 +369,6 @@ impl Connection {
             }
         } else {
             sender.scoreboard.mark_retransmitted(range.start, end, now);
-            sender.retransmitted += range.bytes as u64;
             counters.segments_retransmitted += segments;
         }
         if range.reason == SendReason::TailProbe {
@@ -459,13 +458,10 @@ pub(crate) fn send_from(
 ) -> Result<(), SendError> {
     let mut buffer = [0; HEADER_BYTES_MAX];
     sink.send(&OutgoingSegment {
-        tenant: flow.tenant,
-        local: flow.local,
-        remote: flow.remote,
+        flow,
         header: header.emit(flow.local.port, flow.remote.port, &mut buffer),
         payload,
         segment_bytes: mss,
-        is_ecn_capable: false,
     })
 }
 

@@ -32,8 +32,8 @@ impl Subsystem for NetClients {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
-            let leased = network.time_servers();
-            let names = network.name_servers(&cx.boot().config.dns);
+            let leased = network.view().time_servers();
+            let names = network.view().name_servers(&cx.boot().config.dns);
             cx.with(|storage: &mut Storage, cx| {
                 storage.files.clock = *self.time.clock();
                 let files = &mut *storage.files;

@@ -1,6 +1,5 @@
 //! Connects DHCP clients to interfaces: packets, addresses, routes.
 
-use super::ip::HOP_LIMIT;
 use super::routes::{RouteEntry, RouteSource};
 use super::rx::Rx;
 use super::tx::{Hop, IpParameters, TxPath};
@@ -18,20 +17,43 @@ const LINK_LOCAL_LENGTH: u8 = 16;
 impl Rx<'_> {
     /// Passes an input to the interface's client. Returns false if there is none.
     pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
-        let now = self.tx.now;
-        let has_client = self.dhcp.step(interface, now, input, self.dhcp_outputs);
+        let (now, stack) = (self.tx.now, &mut *self.tx.stack);
+        let has_client = stack
+            .dhcp
+            .step(interface, now, input, &mut stack.dhcp_outputs);
         self.apply_dhcp_outputs(interface);
         has_client
     }
 
     fn apply_dhcp_outputs(&mut self, interface: usize) {
-        while let Some(output) = self.dhcp_outputs.pop() {
+        while let Some(output) = self.tx.stack.dhcp_outputs.pop() {
             self.on_dhcp_output(interface, output);
         }
     }
 
+    /// Sends a command to one interface's DHCP client, or to all clients.
+    pub fn command_dhcp(
+        &mut self,
+        interface: Option<usize>,
+        command: rayos_dhcp::DhcpCommand,
+    ) -> Result<(), &'static str> {
+        let mut result = Err("no DHCP client runs; it needs a network port and ip=dhcp");
+        for index in 0..self.tx.stack.interfaces.len() {
+            let is_selected = match interface {
+                Some(chosen) => chosen == index,
+                None => self.tx.stack.dhcp.views().any(|it| it.interface == index),
+            };
+            if is_selected {
+                let outcome = self.command_client(index, command);
+                // Succeeds if any client accepts the command.
+                result = result.or(outcome);
+            }
+        }
+        result
+    }
+
     /// Runs a user command on the interface's client.
-    pub(super) fn command_dhcp(
+    fn command_client(
         &mut self,
         interface: usize,
         command: rayos_dhcp::DhcpCommand,
@@ -43,9 +65,8 @@ impl Rx<'_> {
             IpAddr::V6(_) => None,
         });
         let now = self.tx.now;
-        let outputs = &mut *self.dhcp_outputs;
-        self.dhcp
-            .command(interface, command, static_address, now, outputs)?;
+        let (dhcp, outputs) = (&mut self.tx.stack.dhcp, &mut self.tx.stack.dhcp_outputs);
+        dhcp.command(interface, command, static_address, now, outputs)?;
         self.apply_dhcp_outputs(interface);
         Ok(())
     }
@@ -67,7 +88,7 @@ impl Rx<'_> {
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
             // Nothing to do: the client stores this information, and it is read on demand.
-            DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
+            DhcpOutput::Informed(_) => {}
         }
     }
 
@@ -87,12 +108,7 @@ impl Rx<'_> {
         let Some(path) = self.dhcp_path(interface, source, destination) else {
             return;
         };
-        let content = IpParameters {
-            protocol: protocol::UDP,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: UDP_HEADER_BYTES + message.len(),
-        };
+        let content = IpParameters::new(protocol::UDP, UDP_HEADER_BYTES + message.len());
         self.tx.send_best_effort(&path, content, &mut |bytes| {
             write_udp(bytes, CLIENT_PORT, SERVER_PORT, message);
         });
@@ -141,11 +157,7 @@ impl Rx<'_> {
     /// Replaces the interface's IPv4 address.
     fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
-        let is_old = |route: &RouteEntry| {
-            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
-        };
-        stack.routes.remove(is_old);
+        stack.routes.remove(|route| is_leased(route, interface));
         let Some(entry) = stack.interfaces.get_mut(interface) else {
             return;
         };
@@ -172,11 +184,13 @@ impl Rx<'_> {
                 entry.leased_mtu = None;
             }
         }
-        stack.routes.remove(|route| {
-            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
-        });
+        stack.routes.remove(|route| is_leased(route, interface));
     }
+}
+
+fn is_leased(route: &RouteEntry, interface: usize) -> bool {
+    let is_of_lease = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
+    route.interface == interface && is_of_lease && route.prefix.address.is_ipv4()
 }
 
 /// Writes a UDP datagram without its checksum; `bytes` must have exactly its size.

@@ -1,14 +1,16 @@
 //! ICMP and ICMPv6: echo, and sending and receiving errors.
 
-use super::ip::{HOP_LIMIT, IpHeader};
+use super::ip::IpHeader;
 use super::ping::EchoRequest;
 use super::rx::{Ingress, Rx};
 use super::transport;
 use super::tx::{Hop, IpParameters, Tx, TxPath};
 use super::unreachable::Unreachable;
 use core::net::IpAddr;
+use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
+use rayos_tcp::Flow;
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
@@ -73,12 +75,7 @@ impl Tx<'_> {
             .saturating_sub(header_bytes + ICMP_HEADER_BYTES);
         let quoted = &packet[..packet.len().min(quote_max)];
         let (kind, code, rest) = error.code(is_ipv6);
-        let content = IpParameters {
-            protocol: number,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: ICMP_HEADER_BYTES + quoted.len(),
-        };
+        let content = IpParameters::new(number, ICMP_HEADER_BYTES + quoted.len());
         self.send_best_effort(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
             head[..4].copy_from_slice(&[kind, code, 0, 0]);
@@ -134,12 +131,7 @@ impl Tx<'_> {
             IpAddr::V4(_) => (protocol::ICMP, u8::from(Icmpv4Message::EchoRequest)),
             IpAddr::V6(_) => (protocol::ICMPV6, u8::from(Icmpv6Message::EchoRequest)),
         };
-        let content = IpParameters {
-            protocol: number,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: ICMP_HEADER_BYTES + due.size,
-        };
+        let content = IpParameters::new(number, ICMP_HEADER_BYTES + due.size);
         let (identifier, sequence) = (due.identifier.to_be_bytes(), due.sequence.to_be_bytes());
         self.send_packet(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
@@ -234,12 +226,7 @@ impl Rx<'_> {
         let Some(path) = path else {
             return;
         };
-        let content = IpParameters {
-            protocol: header.protocol,
-            hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: bytes.len(),
-        };
+        let content = IpParameters::new(header.protocol, bytes.len());
         self.tx.send_best_effort(&path, content, &mut |reply| {
             reply.copy_from_slice(bytes);
             reply[..4].copy_from_slice(&[kind, 0, 0, 0]);
@@ -261,31 +248,27 @@ impl Rx<'_> {
             .stack
             .interfaces
             .owner(ingress.tenant, quoted.source)?;
-        let start = match inner.first()? >> 4 {
-            4 => usize::from(inner.first()? & 0xf) * 4,
-            _ => 40,
-        };
-        let sequence = inner.get(start + 4..start + 8).unwrap_or_default();
-        let sequence = <[u8; 4]>::try_from(sequence).unwrap_or_default();
-        Some((quoted, u32::from_be_bytes(sequence)))
+        Some((quoted, quoted_sequence(inner)))
     }
 
     fn on_unreachable(&mut self, ingress: &Ingress, bytes: &[u8], reason: Unreachable) {
-        let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) else {
-            return;
-        };
+        if let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) {
+            self.notify_unreachable(ingress.tenant, &quoted, sequence, reason);
+        }
+    }
+
+    /// Tells the connection or ping that sent a packet that it was not delivered.
+    pub(super) fn notify_unreachable(
+        &mut self,
+        tenant: Tenant,
+        quoted: &QuotedPacket,
+        sequence: u32,
+        reason: Unreachable,
+    ) {
         match quoted.protocol {
             protocol::TCP => {
-                let (local, remote) = endpoints(&quoted);
-                let now = self.tx.now;
-                self.tcp.on_unreachable(
-                    now,
-                    ingress.tenant,
-                    local,
-                    remote,
-                    sequence,
-                    reason.close_reason(),
-                );
+                let (flow, end) = (flow_of(tenant, quoted), reason.close_reason());
+                self.tcp.on_unreachable(self.tx.now, flow, sequence, end);
             }
             protocol::ICMP | protocol::ICMPV6 => {
                 let pings = &mut self.tx.stack.pings;
@@ -303,26 +286,29 @@ impl Rx<'_> {
         let paths = &mut self.tx.stack.path_mtus;
         let mtu = paths.on_too_big(now, quoted.destination, mtu);
         if quoted.protocol == protocol::TCP {
-            let (local, remote) = endpoints(&quoted);
-            self.tcp
-                .on_path_mtu(now, ingress.tenant, local, remote, sequence, mtu);
+            let flow = flow_of(ingress.tenant, &quoted);
+            self.tcp.on_path_mtu(now, flow, sequence, mtu);
         }
     }
 }
 
-fn endpoints(quoted: &QuotedPacket) -> (Endpoint, Endpoint) {
-    let local = Endpoint {
-        address: quoted.source,
-        port: quoted.source_port,
+/// The TCP sequence number of a quoted IP packet; 0 if it is cut off.
+pub(super) fn quoted_sequence(packet: &[u8]) -> u32 {
+    let start = match packet {
+        [first @ 0x40..0x50, ..] => usize::from(first & 0xf) * 4,
+        _ => 40,
     };
-    let remote = Endpoint {
-        address: quoted.destination,
-        port: quoted.destination_port,
-    };
-    (local, remote)
+    let sequence = packet.get(start + 4..).and_then(|it| it.first_chunk());
+    sequence.map_or(0, |it| u32::from_be_bytes(*it))
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u16> {
+fn flow_of(tenant: Tenant, quoted: &QuotedPacket) -> Flow {
+    let local = Endpoint::new(quoted.source, quoted.source_port);
+    let remote = Endpoint::new(quoted.destination, quoted.destination_port);
+    Flow::new(tenant, local, remote)
+}
+
+pub(super) fn word(bytes: &[u8], at: usize) -> Option<u16> {
     let bytes = bytes.get(at..at + 2)?;
     Some(u16::from_be_bytes(bytes.try_into().ok()?))
 }

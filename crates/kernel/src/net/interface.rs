@@ -54,6 +54,25 @@ pub struct Interface {
 }
 
 impl Interface {
+    pub(super) fn new(name: &str, medium: Medium, tenant: Tenant, mac: EthernetAddress) -> Self {
+        Self {
+            name: Text::truncated(name),
+            medium,
+            tenant,
+            mac,
+            port_mtu: 0,
+            leased_mtu: None,
+            is_up: false,
+            is_removed: false,
+            ipv4: Vec::new(),
+            floating: alloc::vec::Vec::new(),
+            slaac: Slaac::default(),
+            counters: InterfaceCounters::default(),
+            is_primary: false,
+            changed_at: None,
+        }
+    }
+
     /// Whether the address is assigned to this interface.
     pub fn has_address(&self, address: IpAddr) -> bool {
         match (self.medium, address) {
@@ -182,21 +201,11 @@ pub struct Interfaces {
 impl Interfaces {
     pub fn new(loopback_mtu: usize) -> Self {
         let mut entries = alloc::vec::Vec::with_capacity(INTERFACES_MAX);
+        let mac = EthernetAddress([0; 6]);
         let loopback = Interface {
-            name: Text::truncated("lo"),
-            medium: Medium::Loopback,
-            tenant: Tenant::KERNEL,
-            mac: EthernetAddress([0; 6]),
             port_mtu: loopback_mtu,
-            leased_mtu: None,
             is_up: true,
-            is_removed: false,
-            ipv4: Vec::new(),
-            floating: alloc::vec::Vec::new(),
-            slaac: Slaac::default(),
-            counters: InterfaceCounters::default(),
-            is_primary: false,
-            changed_at: None,
+            ..Interface::new("lo", Medium::Loopback, Tenant::KERNEL, mac)
         };
         entries.push(loopback);
         Self {
@@ -248,6 +257,17 @@ impl Interfaces {
 
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// The interface with that name.
+    pub fn find(&self, name: &str) -> Option<usize> {
+        Some(self.iter().find(|(_, it)| it.name == *name)?.0)
+    }
+
+    /// Like `get_mut`, but only for an interface on `port`.
+    pub fn on_port(&mut self, index: usize, port: usize) -> Option<&mut Interface> {
+        self.get_mut(index)
+            .filter(|it| !it.is_removed && it.medium == Medium::Port(port))
     }
 
     /// The tenant's interface that has the address, even if it is down.

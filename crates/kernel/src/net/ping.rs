@@ -7,6 +7,7 @@ use core::net::IpAddr;
 use rayos_base::fixed::{Full, Handle, Pool, Vec};
 use rayos_base::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
@@ -59,7 +60,6 @@ pub struct PingView {
     pub rtt_max: Option<Duration>,
     /// Mean deviation, as other implementations of ping print it.
     pub deviation: Option<Duration>,
-    pub rtt_last: Option<Duration>,
     pub is_done: bool,
 }
 
@@ -95,8 +95,10 @@ struct Ping {
 }
 
 /// All running pings, and finished ones that have not been collected.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Pings {
+    /// Pings whose result a caller awaits.
+    pub(super) awaited: Vec<(Sender<PingView>, PingId), PINGS_MAX>,
     pings: Pool<Ping, PINGS_MAX>,
     next_identifier: u16,
 }
@@ -213,7 +215,6 @@ impl PingView {
             average: None,
             rtt_max: None,
             deviation: None,
-            rtt_last: None,
             is_done: request.count == 0,
         }
     }
@@ -289,13 +290,8 @@ impl Ping {
         let average = self.sum_nanos / count;
         let variance = (self.sum_squares / count).saturating_sub(average * average);
         let span = |nanos: u128| Some(Duration::from_nanos(nanos as u64));
-        view.rtt_last = Some(time);
-        view.rtt_min = view
-            .rtt_min
-            .map_or(Some(time), |known| Some(known.min(time)));
-        view.rtt_max = view
-            .rtt_max
-            .map_or(Some(time), |known| Some(known.max(time)));
+        view.rtt_min = Some(view.rtt_min.unwrap_or(time).min(time));
+        view.rtt_max = view.rtt_max.max(Some(time));
         view.average = span(average);
         view.deviation = span(variance.isqrt());
     }

@@ -4,7 +4,7 @@ use super::counters::DropReason;
 use super::frame_port::remote_port;
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
-use super::ip::{ECN_CE, IpError, IpHeader};
+use super::ip::{Fragment, IpError, IpHeader};
 use super::reassembly::FragmentOutcome;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport::{self, TransportHeader};
@@ -19,6 +19,7 @@ use rayos_firewall::Verdict;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Direction, Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_tcp::Flow;
 use rayos_tcp::Tcp;
 use rayos_tcp::segment::IncomingSegment;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
@@ -53,9 +54,6 @@ pub(super) struct UdpDelivery {
 pub struct Rx<'a> {
     pub tx: Tx<'a>,
     pub tcp: &'a mut Tcp,
-    pub dhcp: &'a mut rayos_dhcp::DhcpClients,
-    /// Scratch space, empty between steps; too large for the call stack.
-    pub dhcp_outputs: &'a mut rayos_dhcp::DhcpOutputs,
 }
 
 impl Rx<'_> {
@@ -222,8 +220,8 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, reason);
             return Disposition::Recycle;
         }
-        if header.fragment.is_some() {
-            self.on_fragment(&ingress, &header, packet);
+        if let Some(fragment) = header.fragment {
+            self.on_fragment(&ingress, &header, fragment, packet);
             return Disposition::Recycle;
         }
         self.on_packet(&ingress, &header, bytes, start)
@@ -281,10 +279,13 @@ impl Rx<'_> {
         }
     }
 
-    fn on_fragment(&mut self, ingress: &Ingress, header: &IpHeader, packet: &[u8]) {
-        let Some(fragment) = header.fragment else {
-            return;
-        };
+    fn on_fragment(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        fragment: Fragment,
+        packet: &[u8],
+    ) {
         let (now, index) = (self.tx.now, ingress.interface);
         let stack = &mut self.tx.stack;
         let evicted = stack
@@ -356,11 +357,18 @@ impl Rx<'_> {
             return Disposition::Recycle;
         }
         self.count_transport(header.protocol, false);
-        let at = (ingress.interface, ingress.tenant);
         let addresses = (header.source, header.destination);
-        let facts = parsed.facts(Direction::In, at, addresses, header.protocol, header.end);
+        let facts = parsed.facts(
+            Direction::In,
+            ingress.interface,
+            ingress.tenant,
+            addresses,
+            header.protocol,
+            header.end,
+        );
         let (local, remote) = parsed.endpoints(header.destination, header.source);
-        let is_connected = || self.tcp.is_connected(ingress.tenant, local, remote);
+        let flow = Flow::new(ingress.tenant, local, remote);
+        let is_connected = || self.tcp.is_connected(flow);
         let firewall = &mut self.tx.stack.firewall;
         match firewall.check(self.tx.now, &facts, is_connected) {
             Verdict::Allow => {}
@@ -411,12 +419,9 @@ impl Rx<'_> {
                 self.tcp.on_segment(
                     self.tx.now,
                     &IncomingSegment {
-                        tenant: ingress.tenant,
-                        local,
-                        remote,
+                        flow: Flow::new(ingress.tenant, local, remote),
                         header: head,
                         payload: data,
-                        is_congestion_marked: header.ecn == ECN_CE,
                     },
                 );
             }
@@ -491,10 +496,18 @@ impl Rx<'_> {
     /// Queues the buffer on its socket.
     fn enqueue_udp(&mut self, ingress: &Ingress, delivery: UdpDelivery, buffer: PacketBuffer) {
         let (index, now) = (ingress.interface, self.tx.now);
-        let datagram = Datagram::new(delivery.endpoints, index, now, buffer, delivery.window);
+        let (local, remote) = delivery.endpoints;
+        let datagram = Datagram {
+            local,
+            remote,
+            interface: index,
+            at: now,
+            buffer,
+            window: delivery.window,
+        };
         if let Err(datagram) = self.tx.stack.udp.deliver(delivery.socket, datagram) {
             self.drop_at(index, DropReason::QueueFull);
-            self.tx.recycle(datagram.into_buffer());
+            self.tx.recycle(datagram.buffer);
         }
     }
 

@@ -64,8 +64,10 @@ impl Tx<'_> {
     /// Like `submit`, for a frame that holds only the headers.
     pub(super) fn submit_gathered(
         &mut self,
-        (path, to): (&TxPath, EthernetAddress),
-        (port, mut headers): (usize, Frame),
+        path: &TxPath,
+        to: EthernetAddress,
+        port: usize,
+        mut headers: Frame,
         segment: &OutgoingSegment<'_>,
     ) -> Result<(), SendError> {
         let tail = segment.payload;
@@ -75,7 +77,7 @@ impl Tx<'_> {
         let admitted = self
             .handlers
             .admit_frame(self.now, path.tenant, operation, || {
-                Some(segment.remote.port)
+                Some(segment.flow.remote.port)
             });
         let iface = self.stack.interfaces.get_mut(path.interface);
         let (Ok(_), Some(iface), Some(nic)) = (admitted, iface, self.nics.port(port)) else {

@@ -2,8 +2,8 @@
 
 use super::simulation::{PORT, address};
 use crate::connection::Connection;
-use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
+use crate::header::{Header, Timestamps, flags};
+use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionFilter, ConnectionId, ListenerId, Tcp, TcpEvent, TcpState};
 use core::net::{IpAddr, Ipv4Addr};
@@ -32,7 +32,7 @@ impl SegmentSink for Peers {
 
     fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
-        self.0.insert(departure.remote, header);
+        self.0.insert(departure.flow.remote, header);
         Ok(())
     }
 }
@@ -57,20 +57,7 @@ impl Server {
     }
 
     fn send(&mut self, remote: Endpoint, header: &Header, payload: &[u8]) {
-        let mut buffer = [0; HEADER_BYTES_MAX];
-        let local = Endpoint {
-            address: address(1),
-            port: PORT,
-        };
-        let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local,
-            remote,
-            header: header.emit(remote.port, PORT, &mut buffer),
-            payload,
-            is_congestion_marked: false,
-        };
-        self.tcp.on_segment(self.now, &arrival);
+        self.tcp.inject(self.now, PORT, remote, header, payload);
         self.wait(MILLISECOND);
     }
 
@@ -156,10 +143,10 @@ fn syn(sequence: u32) -> Header {
 
 /// An endpoint on the numbered test host.
 fn peer(host: u32, port: u16) -> Endpoint {
-    Endpoint {
-        address: IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
-        port: 1000 + port,
-    }
+    Endpoint::new(
+        IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
+        1000 + port,
+    )
 }
 
 #[test]
@@ -190,19 +177,7 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
 
 /// Delivers a segment without the slow consistency check.
 fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
-    let mut buffer = [0; HEADER_BYTES_MAX];
-    let arrival = IncomingSegment {
-        tenant: Tenant::KERNEL,
-        local: Endpoint {
-            address: address(1),
-            port: PORT,
-        },
-        remote,
-        header: header.emit(remote.port, PORT, &mut buffer),
-        payload,
-        is_congestion_marked: false,
-    };
-    server.tcp.on_segment(server.now, &arrival);
+    server.tcp.inject(server.now, PORT, remote, header, payload);
     server.tcp.transmit(server.now, &mut server.peers);
 }
 

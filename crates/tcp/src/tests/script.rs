@@ -6,8 +6,9 @@
 //! action began.
 
 use super::simulation::{PORT, address};
-use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
+use crate::Flow;
+use crate::header::{Header, Timestamps, flags};
+use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionId, ListenerId, Tcp, TcpOptions};
 use core::net::IpAddr;
@@ -93,7 +94,7 @@ impl SegmentSink for Recorder {
     fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
         let bytes = departure.payload.iter().map(|slice| slice.len()).sum();
-        self.out.push((header, bytes, departure.local.port));
+        self.out.push((header, bytes, departure.flow.local.port));
         Ok(())
     }
 }
@@ -150,9 +151,8 @@ impl Script {
             "too-large" => {
                 let mtu = argument.unwrap().parse().unwrap();
                 let sequence = self.our_isn.unwrap().wrapping_add(1);
-                let (local, remote) = (self.local(), remote());
-                self.tcp
-                    .on_path_mtu(self.now, Tenant::KERNEL, local, remote, sequence, mtu);
+                let flow = Flow::new(Tenant::KERNEL, self.local(), remote());
+                self.tcp.on_path_mtu(self.now, flow, sequence, mtu);
             }
             "status" => {
                 let status = self.connection.and_then(|id| self.tcp.status(id));
@@ -185,10 +185,7 @@ impl Script {
     }
 
     fn local(&self) -> Endpoint {
-        Endpoint {
-            address: address(1),
-            port: self.local_port,
-        }
+        Endpoint::new(address(1), self.local_port)
     }
 
     fn connect(&mut self) {
@@ -200,15 +197,7 @@ impl Script {
     }
 
     fn read(&mut self) {
-        let mut count = 0;
-        loop {
-            let bytes = self.tcp.readable(self.id()).len();
-            if bytes == 0 {
-                break;
-            }
-            self.tcp.consume(self.id(), bytes);
-            count += bytes;
-        }
+        let count = self.tcp.drain(self.id());
         let status = self.tcp.status(self.id()).unwrap();
         let end = if status.is_end_of_stream { " end" } else { "" };
         let _ = writeln!(self.transcript, "  = {count}{end}");
@@ -261,16 +250,8 @@ impl Script {
                 other => panic!("no such word: {other}"),
             }
         }
-        let mut buffer = [0; HEADER_BYTES_MAX];
-        let arrival = IncomingSegment {
-            tenant: Tenant::KERNEL,
-            local: self.local(),
-            remote: remote(),
-            header: header.emit(remote().port, self.local_port, &mut buffer),
-            payload: &std::vec![b'y'; bytes],
-            is_congestion_marked: false,
-        };
-        self.tcp.on_segment(self.now, &arrival);
+        let (port, payload) = (self.local_port, std::vec![b'y'; bytes]);
+        self.tcp.inject(self.now, port, remote(), &header, &payload);
     }
 
     fn transmit(&mut self) {
@@ -339,10 +320,7 @@ impl Script {
 }
 
 fn remote() -> Endpoint {
-    Endpoint {
-        address: address(0),
-        port: 4000,
-    }
+    Endpoint::new(address(0), 4000)
 }
 
 /// Parses a relative sequence number, which may be negative.

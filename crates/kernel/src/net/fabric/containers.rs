@@ -30,7 +30,8 @@ impl Network {
     pub fn join(
         &mut self,
         now: Instant,
-        (network, name): (&str, &str),
+        network: &str,
+        name: &str,
         ports: &[u16],
         timeout: Duration,
     ) -> Result<NetworkAttachment, &'static str> {
@@ -107,7 +108,7 @@ impl Network {
             .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
         let mut listeners = self.tcp.listeners();
         is_inside
-            && (!self.is_local_address(to.address)
+            && (!self.stack.is_local_address(to.address)
                 || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
     }
 }

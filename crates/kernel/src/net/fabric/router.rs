@@ -10,7 +10,6 @@ use super::packet::FabricPacket;
 use super::path::DataPath;
 use super::rewrite::{self, TTL};
 use super::spanning_tree::PortState;
-use crate::net::ip::HOP_LIMIT;
 use crate::net::links::EXTERNAL_NIC;
 use crate::net::transport::parse_quoted;
 use crate::net::tx::{Hop, IpParameters, TxPath};
@@ -95,7 +94,8 @@ impl DataPath<'_> {
     pub(super) fn route(
         &mut self,
         interface: usize,
-        (headers, packet): (&FrameHeaders, &mut FabricPacket),
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
         target: Option<SocketAddrV4>,
         verdict: &mut FlowVerdict,
     ) -> Result<Option<FlowAction>, FabricDrop> {
@@ -113,7 +113,7 @@ impl DataPath<'_> {
         let egress = match known {
             Some(egress) => Some(egress),
             None => self
-                .open(ingress, (headers, packet), target)
+                .open(ingress, headers, packet, target)
                 .inspect_err(|_| self.fabric.connections.close(ingress))?,
         };
         egress
@@ -125,7 +125,8 @@ impl DataPath<'_> {
     fn open(
         &mut self,
         ingress: InterfaceTuple,
-        (headers, packet): (&FrameHeaders, &FabricPacket),
+        headers: &FrameHeaders,
+        packet: &FabricPacket,
         target: Option<SocketAddrV4>,
     ) -> Result<Option<InterfaceTuple>, FabricDrop> {
         let (interface, mut tuple) = (usize::from(ingress.0), ingress.1);
@@ -186,10 +187,14 @@ impl DataPath<'_> {
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
                 let random = is_masqueraded.then_some(&mut self.rx.tx.stack.prng);
-                let sender = (headers.key.origin.port, headers.flags);
-                self.fabric
-                    .connections
-                    .on_request(self.now, sender, (ingress, egress), random)
+                self.fabric.connections.on_request(
+                    self.now,
+                    headers.key.origin.port,
+                    headers.flags,
+                    ingress,
+                    egress,
+                    random,
+                )
             }
             _ => Err(FabricDrop::Untranslatable),
         };
@@ -343,12 +348,7 @@ impl DataPath<'_> {
             let quoted =
                 &packet.frame.bytes()[headers.ip..headers.end.min(headers.ip + QUOTED_BYTES_MAX)];
             let [high, low] = mtu.to_be_bytes();
-            let content = IpParameters {
-                protocol: ICMP,
-                hop_limit: HOP_LIMIT,
-                ecn: 0,
-                bytes: 8 + quoted.len(),
-            };
+            let content = IpParameters::new(ICMP, 8 + quoted.len());
             self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
                 bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
                 bytes[8..].copy_from_slice(quoted);

@@ -10,22 +10,17 @@ use rayos_tcp::TcpCloseReason;
 use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
-    let id = rig
-        .network
-        .start_ping(rig.now, PingRequest::new(target.into()));
-    let id = id.unwrap();
+    let request = PingRequest::new(target.into());
+    let id = rig.network.stack.pings.start(rig.now, request).unwrap();
     rig.run_for(span);
-    let view = rig.network.ping(id).unwrap();
-    rig.network.stop_ping(id);
+    let view = rig.network.stack.pings.view(id).unwrap();
+    rig.network.stack.pings.stop(id);
     view
 }
 
 /// Connects, waits for `span` and returns why the connection ended, if it did.
 fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<TcpCloseReason> {
-    let remote = Endpoint {
-        address: to.into(),
-        port: 80,
-    };
+    let remote = Endpoint::new(to.into(), 80);
     let (now, source) = (rig.now, OWN_IP.into());
     let id = rig.network.tcp_mut().connect(now, TENANT, source, remote);
     let id = id.unwrap();
@@ -73,15 +68,14 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
             TcpCloseReason::HostUnreachable,
         ),
     ] {
-        let mut rig = Rig::new();
-        rig.introduce_peer();
+        let mut rig = Rig::with_peer();
         let far = [192, 0, 2, 1];
         let request = PingRequest::new(far.into());
-        let id = rig.network.start_ping(rig.now, request).unwrap();
+        let id = rig.network.stack.pings.start(rig.now, request).unwrap();
         rig.tick();
         let icmp_error = error(&mut rig, kind, code);
         rig.inject(&icmp_error);
-        let view = rig.network.ping(id).unwrap();
+        let view = rig.network.stack.pings.view(id).unwrap();
         assert_eq!((view.is_done, view.error), (true, Some(reason)));
         assert_eq!(connect(&mut rig, far, Duration::from_millis(1)), None);
         let icmp_error = error(&mut rig, kind, code);
