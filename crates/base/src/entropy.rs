@@ -23,30 +23,21 @@ pub struct EntropyView {
     pub refused: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SeedSource {
-    Rdseed,
-    Rdrand,
-    Virtio,
-    Jitter,
-    Tpm,
-    Disk,
+crate::named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum SeedSource {
+        Rdseed => "rdseed",
+        Rdrand => "rdrand",
+        Virtio => "virtio-rng",
+        Jitter => "jitter",
+        Tpm => "tpm",
+        Disk => "disk",
+    }
 }
 
 impl SeedSource {
     /// The sources that are cheap enough to read on every request.
     const FAST: [Self; 3] = [Self::Rdseed, Self::Rdrand, Self::Virtio];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Rdseed => "rdseed",
-            Self::Rdrand => "rdrand",
-            Self::Virtio => "virtio-rng",
-            Self::Jitter => "jitter",
-            Self::Tpm => "tpm",
-            Self::Disk => "disk",
-        }
-    }
 }
 
 pub struct SystemRng {

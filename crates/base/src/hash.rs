@@ -6,18 +6,18 @@ use sha2::{Sha256, Sha384, Sha512};
 /// The length of the longest digest.
 pub const DIGEST_BYTES_MAX: usize = 64;
 
-/// An algorithm that this kernel can compute (TCG Algorithm Registry, 6.1).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum HashAlgorithm {
-    Sha1,
-    Sha256,
-    Sha384,
-    Sha512,
+crate::named_enum! {
+    /// An algorithm that this kernel can compute (TCG Algorithm Registry, 6.1).
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum HashAlgorithm {
+        Sha1 => "sha1",
+        Sha256 => "sha256",
+        Sha384 => "sha384",
+        Sha512 => "sha512",
+    }
 }
 
 impl HashAlgorithm {
-    pub const ALL: [Self; 4] = [Self::Sha1, Self::Sha256, Self::Sha384, Self::Sha512];
-
     pub const fn id(self) -> u16 {
         match self {
             Self::Sha1 => 0x0004,
@@ -29,15 +29,6 @@ impl HashAlgorithm {
 
     pub fn from_id(id: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| algorithm.id() == id)
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Sha1 => "sha1",
-            Self::Sha256 => "sha256",
-            Self::Sha384 => "sha384",
-            Self::Sha512 => "sha512",
-        }
     }
 
     pub const fn digest_bytes(self) -> usize {

@@ -9,47 +9,25 @@ use crate::time::Instant;
 use core::fmt;
 use core::panic::Location;
 
-/// The default level is 0, so that an empty log is all zeros.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[repr(i8)]
-pub enum Level {
-    /// Requires immediate attention.
-    Critical = -3,
-    Error = -2,
-    Warn = -1,
-    Info = 0,
-    Debug = 1,
-    Trace = 2,
+crate::named_enum! {
+    /// The default level is 0, so that an empty log is all zeros.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    #[repr(i8)]
+    pub enum Level {
+        /// Requires immediate attention.
+        Critical = -3 => "critical",
+        Error = -2 => "error",
+        Warn = -1 => "warn",
+        Info = 0 => "info",
+        Debug = 1 => "debug",
+        Trace = 2 => "trace",
+    }
 }
 
 impl Level {
-    pub const ALL: [Self; 6] = [
-        Self::Critical,
-        Self::Error,
-        Self::Warn,
-        Self::Info,
-        Self::Debug,
-        Self::Trace,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Error => "error",
-            Self::Warn => "warn",
-            Self::Info => "info",
-            Self::Debug => "debug",
-            Self::Trace => "trace",
-        }
-    }
-
     /// The level's index in `ALL`.
     const fn index(self) -> usize {
         (self as i8 - Self::Critical as i8) as usize
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|level| level.name() == name)
     }
 }
 

@@ -7,39 +7,21 @@ use crate::limits::TRACE_EVENTS_MAX;
 use crate::time::Instant;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 
-/// The type of an event. Each variant documents the meaning of `first` and `second`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum TraceEventKind {
-    /// Boot step done: the time stamp counter.
-    Boot,
-    /// Switched to a thread: its slot, its priority.
-    Switch,
-    /// Woke a thread: its slot, its core.
-    Wake,
-    /// Fatal exception: vector, instruction address.
-    Exception,
-    /// Tick over budget: nanoseconds used, budget.
-    SlowTick,
-}
-
-impl TraceEventKind {
-    pub const ALL: [Self; 5] = [
-        Self::Boot,
-        Self::Switch,
-        Self::Wake,
-        Self::Exception,
-        Self::SlowTick,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Boot => "boot",
-            Self::Switch => "switch",
-            Self::Wake => "wake",
-            Self::Exception => "exception",
-            Self::SlowTick => "slow-tick",
-        }
+crate::named_enum! {
+    /// The type of an event. Each variant documents the meaning of `first` and `second`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    #[repr(u8)]
+    pub enum TraceEventKind {
+        /// Boot step done: the time stamp counter.
+        Boot => "boot",
+        /// Switched to a thread: its slot, its priority.
+        Switch => "switch",
+        /// Woke a thread: its slot, its core.
+        Wake => "wake",
+        /// Fatal exception: vector, instruction address.
+        Exception => "exception",
+        /// Tick over budget: nanoseconds used, budget.
+        SlowTick => "slow-tick",
     }
 }
 

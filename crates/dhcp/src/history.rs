@@ -6,56 +6,32 @@ use rayos_base::limits::DHCP_HISTORY_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DhcpEventKind {
-    Discovered,
-    Offered,
-    Requested,
-    Acknowledged,
-    Refused,
-    Declined,
-    Released,
-    Informed,
-    Probed,
-    Bound,
-    Renewed,
-    Expired,
-    /// Another host uses the address.
-    Conflict,
-    /// The address was announced again because another host claimed it.
-    Defended,
-    LinkLocal,
-    LinkUp,
-    LinkDown,
-    /// All retransmissions went unanswered.
-    Unanswered,
-    /// Too many failures in a row; the client waits.
-    Failed,
-}
-
-impl DhcpEventKind {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Discovered => "discover sent",
-            Self::Offered => "offer received",
-            Self::Requested => "request sent",
-            Self::Acknowledged => "acknowledged",
-            Self::Refused => "refused by the server",
-            Self::Declined => "decline sent",
-            Self::Released => "release sent",
-            Self::Informed => "inform sent",
-            Self::Probed => "address probed",
-            Self::Bound => "bound",
-            Self::Renewed => "lease extended",
-            Self::Expired => "lease expired",
-            Self::Conflict => "address conflict",
-            Self::Defended => "address defended",
-            Self::LinkLocal => "link-local address",
-            Self::LinkUp => "link up",
-            Self::LinkDown => "link down",
-            Self::Unanswered => "no answer",
-            Self::Failed => "too many failures",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DhcpEventKind {
+        Discovered => "discover sent",
+        Offered => "offer received",
+        Requested => "request sent",
+        Acknowledged => "acknowledged",
+        Refused => "refused by the server",
+        Declined => "decline sent",
+        Released => "release sent",
+        Informed => "inform sent",
+        Probed => "address probed",
+        Bound => "bound",
+        Renewed => "lease extended",
+        Expired => "lease expired",
+        /// Another host uses the address.
+        Conflict => "address conflict",
+        /// The address was announced again because another host claimed it.
+        Defended => "address defended",
+        LinkLocal => "link-local address",
+        LinkUp => "link up",
+        LinkDown => "link down",
+        /// All retransmissions went unanswered.
+        Unanswered => "no answer",
+        /// Too many failures in a row; the client waits.
+        Failed => "too many failures",
     }
 }
 

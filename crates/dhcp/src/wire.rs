@@ -26,45 +26,23 @@ impl ReadError for DhcpError {
     const TRUNCATED: Self = Self::TooShort;
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DhcpMessageType {
-    Discover = 1,
-    Offer = 2,
-    Request = 3,
-    Decline = 4,
-    Ack = 5,
-    Nak = 6,
-    Release = 7,
-    Inform = 8,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DhcpMessageType {
+        Discover = 1 => "discover",
+        Offer = 2 => "offer",
+        Request = 3 => "request",
+        Decline = 4 => "decline",
+        Ack = 5 => "ack",
+        Nak = 6 => "nak",
+        Release = 7 => "release",
+        Inform = 8 => "inform",
+    }
 }
 
 impl DhcpMessageType {
-    pub const ALL: [Self; 8] = [
-        Self::Discover,
-        Self::Offer,
-        Self::Request,
-        Self::Decline,
-        Self::Ack,
-        Self::Nak,
-        Self::Release,
-        Self::Inform,
-    ];
-
     pub(crate) fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Discover => "discover",
-            Self::Offer => "offer",
-            Self::Request => "request",
-            Self::Decline => "decline",
-            Self::Ack => "ack",
-            Self::Nak => "nak",
-            Self::Release => "release",
-            Self::Inform => "inform",
-        }
     }
 
     pub const fn is_from_server(self) -> bool {

@@ -7,20 +7,15 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::DNS_ADDRESSES_MAX;
 use rayos_base::time::Duration;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DnsRecordType {
-    A,
-    Aaaa,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DnsRecordType {
+        A => "a",
+        Aaaa => "aaaa",
+    }
 }
 
 impl DnsRecordType {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::A => "a",
-            Self::Aaaa => "aaaa",
-        }
-    }
-
     /// The number of the record type (RFC 1035, RFC 3596).
     pub const fn number(self) -> u16 {
         match self {

@@ -11,20 +11,12 @@ const ENTRY_BYTES: u64 = 32;
 /// Copies of the table; two are usual.
 const TABLES_MAX: u8 = 4;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FatType {
-    Fat12,
-    Fat16,
-    Fat32,
-}
-
-impl FatType {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Fat12 => "FAT12",
-            Self::Fat16 => "FAT16",
-            Self::Fat32 => "FAT32",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum FatType {
+        Fat12 => "FAT12",
+        Fat16 => "FAT16",
+        Fat32 => "FAT32",
     }
 }
 

@@ -22,43 +22,25 @@ pub struct FlowKey {
     pub remote: Endpoint,
 }
 
-/// The state of a flow, which determines its idle timeout.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FlowState {
-    /// An outbound TCP connection still in its handshake.
-    Opening,
-    Established,
-    /// A TCP connection that one end has closed.
-    HalfClosed,
-    /// A TCP connection that both ends have closed, or that was reset.
-    Closing,
-    /// A non-TCP flow with no reply yet, or only a brief exchange.
-    Query,
-    /// A non-TCP flow with sustained traffic in both directions.
-    Stream,
+named_enum! {
+    /// The state of a flow, which determines its idle timeout.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum FlowState {
+        /// An outbound TCP connection still in its handshake.
+        Opening => "opening",
+        Established => "established",
+        /// A TCP connection that one end has closed.
+        HalfClosed => "half closed",
+        /// A TCP connection that both ends have closed, or that was reset.
+        Closing => "closing",
+        /// A non-TCP flow with no reply yet, or only a brief exchange.
+        Query => "query",
+        /// A non-TCP flow with sustained traffic in both directions.
+        Stream => "stream",
+    }
 }
 
 impl FlowState {
-    pub const ALL: [Self; 6] = [
-        Self::Opening,
-        Self::Established,
-        Self::HalfClosed,
-        Self::Closing,
-        Self::Query,
-        Self::Stream,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Opening => "opening",
-            Self::Established => "established",
-            Self::HalfClosed => "half closed",
-            Self::Closing => "closing",
-            Self::Query => "query",
-            Self::Stream => "stream",
-        }
-    }
-
     /// How long a flow may be idle before it expires.
     pub const fn timeout(self) -> Duration {
         match self {

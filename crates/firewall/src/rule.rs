@@ -6,23 +6,15 @@ use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, protocol};
 
-/// The action taken on a packet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    Allow,
-    /// Dropped silently.
-    Deny,
-    /// Dropped, and the sender gets a reset for TCP or an ICMP error for others.
-    Reject,
-}
-
-impl Verdict {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Deny => "deny",
-            Self::Reject => "reject",
-        }
+named_enum! {
+    /// The action taken on a packet.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Verdict {
+        Allow => "allow",
+        /// Dropped silently.
+        Deny => "deny",
+        /// Dropped, and the sender gets a reset for TCP or an ICMP error for others.
+        Reject => "reject",
     }
 }
 

@@ -5,14 +5,16 @@ use crate::{ClusterTransport, TransportCounters};
 use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PeerState {
-    /// A session is established, and the peer responds.
-    Joined,
-    /// The peer has stopped responding.
-    Gone,
-    /// The peer is discovered, but has no session yet.
-    Handshaking,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PeerState {
+        /// A session is established, and the peer responds.
+        Joined => "joined",
+        /// The peer has stopped responding.
+        Gone => "gone",
+        /// The peer is discovered, but has no session yet.
+        Handshaking => "greeting",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,14 +32,6 @@ pub struct ClusterPeerStatus {
 }
 
 impl PeerState {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Joined => "joined",
-            Self::Gone => "gone",
-            Self::Handshaking => "greeting",
-        }
-    }
-
     const fn of(peer: &TransportPeer) -> Self {
         match peer.has_joined {
             true => Self::Joined,

@@ -5,26 +5,18 @@ use crate::label::{Label, Party};
 use crate::rule::Effect;
 use rayos_base::capability::Capability;
 
-/// In the order of evaluation; the first stage that denies decides.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PolicyStage {
-    Levels,
-    Rules,
-    /// The object's mode, and the capabilities that the context may hold.
-    Discretionary,
+named_enum! {
+    /// In the order of evaluation; the first stage that denies decides.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PolicyStage {
+        Levels => "levels",
+        Rules => "rules",
+        /// The object's mode, and the capabilities that the context may hold.
+        Discretionary => "discretionary",
+    }
 }
 
 impl PolicyStage {
-    pub const ALL: [Self; 3] = [Self::Levels, Self::Rules, Self::Discretionary];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Levels => "levels",
-            Self::Rules => "rules",
-            Self::Discretionary => "discretionary",
-        }
-    }
-
     pub const fn index(self) -> usize {
         self as usize
     }

@@ -43,21 +43,13 @@ impl Label {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PermissionMode(u16);
 
-/// The triple of the mode that applies to a subject.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Party {
-    Owner,
-    Group,
-    Others,
-}
-
-impl Party {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Owner => "owner",
-            Self::Group => "group",
-            Self::Others => "others",
-        }
+named_enum! {
+    /// The triple of the mode that applies to a subject.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Party {
+        Owner => "owner",
+        Group => "group",
+        Others => "others",
     }
 }
 

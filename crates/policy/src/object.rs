@@ -7,32 +7,24 @@ use rayos_base::limits::POLICY_NAME_MAX;
 /// The name of a context or an object.
 pub type Name = Text<POLICY_NAME_MAX>;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ObjectClass {
-    /// A shell command; see `command_name`.
-    Command,
-    File,
-    Volume,
-    /// A remote address.
-    Network,
-    /// `network`, `disk`, `gpu`, `input`, `console`.
-    Device,
-    Key,
-    /// The audit trail is `audit`.
-    Log,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub enum ObjectClass {
+        /// A shell command; see `command_name`.
+        Command => "command",
+        File => "file",
+        Volume => "volume",
+        /// A remote address.
+        Network => "network",
+        /// `network`, `disk`, `gpu`, `input`, `console`.
+        Device => "device",
+        Key => "key",
+        /// The audit trail is `audit`.
+        Log => "log",
+    }
 }
 
 impl ObjectClass {
-    pub const ALL: [Self; 7] = [
-        Self::Command,
-        Self::File,
-        Self::Volume,
-        Self::Network,
-        Self::Device,
-        Self::Key,
-        Self::Log,
-    ];
-
     /// Patterns that match a whole class, for completion.
     pub(crate) const WILDCARDS: [&'static str; Self::ALL.len()] = [
         "command:*",
@@ -44,30 +36,8 @@ impl ObjectClass {
         "log:*",
     ];
 
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Command => "command",
-            Self::File => "file",
-            Self::Volume => "volume",
-            Self::Network => "network",
-            Self::Device => "device",
-            Self::Key => "key",
-            Self::Log => "log",
-        }
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|class| class.name() == name)
-    }
-
     pub const fn index(self) -> usize {
         self as usize
-    }
-}
-
-impl fmt::Display for ObjectClass {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
     }
 }
 

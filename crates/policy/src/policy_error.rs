@@ -1,24 +1,13 @@
 //! Why a change of the policy was refused.
 
-/// The tables of the policy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PolicyTable {
-    Rules,
-    Contexts,
-    Labels,
-    Transitions,
-}
-
-impl PolicyTable {
-    pub const ALL: [Self; 4] = [Self::Rules, Self::Contexts, Self::Labels, Self::Transitions];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Rules => "rules",
-            Self::Contexts => "contexts",
-            Self::Labels => "labels",
-            Self::Transitions => "transitions",
-        }
+named_enum! {
+    /// The tables of the policy.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PolicyTable {
+        Rules => "rules",
+        Contexts => "contexts",
+        Labels => "labels",
+        Transitions => "transitions",
     }
 }
 

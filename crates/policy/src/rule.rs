@@ -6,37 +6,19 @@ use crate::object::{Name, Object, ObjectClass};
 use crate::verb::VerbSet;
 use core::fmt;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effect {
-    Allow,
-    Deny,
-    /// Allowed, and recorded in the audit trail.
-    Audit,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Effect {
+        Allow => "allow",
+        Deny => "deny",
+        /// Allowed, and recorded in the audit trail.
+        Audit => "audit",
+    }
 }
 
 impl Effect {
-    pub const ALL: [Self; 3] = [Self::Allow, Self::Deny, Self::Audit];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Deny => "deny",
-            Self::Audit => "audit",
-        }
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|effect| effect.name() == name)
-    }
-
     pub const fn allows(self) -> bool {
         !matches!(self, Self::Deny)
-    }
-}
-
-impl fmt::Display for Effect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
     }
 }
 

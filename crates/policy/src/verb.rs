@@ -2,51 +2,22 @@
 
 use core::fmt;
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Verb {
-    /// Sees that the object exists, and its public information.
-    Look,
-    Read,
-    Write,
-    Create,
-    Delete,
-    Execute,
-    Connect,
-    Administer,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub enum Verb {
+        /// Sees that the object exists, and its public information.
+        Look => "look",
+        Read => "read",
+        Write => "write",
+        Create => "create",
+        Delete => "delete",
+        Execute => "execute",
+        Connect => "connect",
+        Administer => "administer",
+    }
 }
 
 impl Verb {
-    pub const ALL: [Self; 8] = [
-        Self::Look,
-        Self::Read,
-        Self::Write,
-        Self::Create,
-        Self::Delete,
-        Self::Execute,
-        Self::Connect,
-        Self::Administer,
-    ];
-
-    /// The names, for the command catalog.
-    pub const NAMES: [&'static str; Self::ALL.len()] = [
-        "look",
-        "read",
-        "write",
-        "create",
-        "delete",
-        "execute",
-        "connect",
-        "administer",
-    ];
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|verb| verb.name() == name)
-    }
-
     pub const fn index(self) -> usize {
         self as usize
     }
@@ -57,12 +28,6 @@ impl Verb {
             self,
             Self::Look | Self::Read | Self::Execute | Self::Connect
         )
-    }
-}
-
-impl fmt::Display for Verb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
     }
 }
 

@@ -7,30 +7,13 @@ use crate::backend::Backend;
 use core::net::IpAddr;
 use rayos_base::prng::Prng;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BalanceAlgorithm {
-    RoundRobin,
-    LeastConnections,
-    Source,
-    Random,
-}
-
-impl BalanceAlgorithm {
-    pub const ALL: [Self; 4] = [
-        Self::RoundRobin,
-        Self::LeastConnections,
-        Self::Source,
-        Self::Random,
-    ];
-
-    /// The name that HAProxy uses.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::RoundRobin => "roundrobin",
-            Self::LeastConnections => "leastconn",
-            Self::Source => "source",
-            Self::Random => "random",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum BalanceAlgorithm {
+        RoundRobin => "roundrobin",
+        LeastConnections => "leastconn",
+        Source => "source",
+        Random => "random",
     }
 }
 

@@ -30,25 +30,15 @@ pub enum AdminState {
     Offline,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BackendState {
-    Healthy,
-    /// The last health check failed, but there are not yet enough consecutive failures to mark it unhealthy.
-    Degraded,
-    Unhealthy,
-    Draining,
-    Offline,
-}
-
-impl BackendState {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Unhealthy => "unhealthy",
-            Self::Draining => "draining",
-            Self::Offline => "offline",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum BackendState {
+        Healthy => "healthy",
+        /// The last health check failed, but there are not yet enough consecutive failures to mark it unhealthy.
+        Degraded => "degraded",
+        Unhealthy => "unhealthy",
+        Draining => "draining",
+        Offline => "offline",
     }
 }
 

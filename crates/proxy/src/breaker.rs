@@ -9,21 +9,13 @@ const FAILURES_MAX: u8 = 3;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BreakerState {
-    Closed,
-    Open,
-    /// The next attempt closes or reopens the breaker.
-    HalfOpen,
-}
-
-impl BreakerState {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Open => "open",
-            Self::HalfOpen => "half-open",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum BreakerState {
+        Closed => "closed",
+        Open => "open",
+        /// The next attempt closes or reopens the breaker.
+        HalfOpen => "half-open",
     }
 }
 

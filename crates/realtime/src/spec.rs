@@ -13,41 +13,21 @@ pub const PRIORITY_MAX: u8 = 99;
 /// The default weight, and that of all ordinary workers of a core together.
 pub(crate) const WEIGHT_DEFAULT: u64 = 100;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SchedulingAlgorithm {
-    FixedPriority,
-    RateMonotonic,
-    DeadlineMonotonic,
-    EarliestDeadline,
-    LeastLaxity,
-    ProportionalShare,
-    ConstantBandwidth,
-    SporadicServer,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum SchedulingAlgorithm {
+        FixedPriority => "fixed",
+        RateMonotonic => "rm",
+        DeadlineMonotonic => "dm",
+        EarliestDeadline => "edf",
+        LeastLaxity => "llf",
+        ProportionalShare => "share",
+        ConstantBandwidth => "cbs",
+        SporadicServer => "sporadic",
+    }
 }
 
 impl SchedulingAlgorithm {
-    pub const ALL: [Self; 8] = [
-        Self::FixedPriority,
-        Self::RateMonotonic,
-        Self::DeadlineMonotonic,
-        Self::EarliestDeadline,
-        Self::LeastLaxity,
-        Self::ProportionalShare,
-        Self::ConstantBandwidth,
-        Self::SporadicServer,
-    ];
-    pub const NAMES: [&str; 8] = [
-        "fixed", "rm", "dm", "edf", "llf", "share", "cbs", "sporadic",
-    ];
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
-    pub fn parse(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == word)
-    }
-
     /// Whether the algorithm bounds the demand of a thread that sleeps and wakes at any time.
     pub(crate) const fn is_server(self) -> bool {
         matches!(
@@ -98,19 +78,15 @@ impl Rank {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Strictness {
-    /// Admitted only with a guarantee. A late job continues.
-    Hard,
-    /// Admitted only with a guarantee. A late job is dropped.
-    Firm,
-    /// Needs no guarantee, and may use idle time beyond its budget.
-    Soft,
-}
-
-impl Strictness {
-    pub const fn name(self) -> &'static str {
-        ["hard", "firm", "soft"][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Strictness {
+        /// Admitted only with a guarantee. A late job continues.
+        Hard => "hard",
+        /// Admitted only with a guarantee. A late job is dropped.
+        Firm => "firm",
+        /// Needs no guarantee, and may use idle time beyond its budget.
+        Soft => "soft",
     }
 }
 

@@ -4,19 +4,12 @@ use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
-/// A packet's direction, relative to this machine.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Direction {
-    In,
-    Out,
-}
-
-impl Direction {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::In => "in",
-            Self::Out => "out",
-        }
+named_enum! {
+    /// A packet's direction, relative to this machine.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub enum Direction {
+        In => "in",
+        Out => "out",
     }
 }
 

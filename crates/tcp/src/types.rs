@@ -9,48 +9,20 @@ pub type ConnectionId = Handle;
 /// A generational handle to a listener.
 pub type ListenerId = Handle;
 
-/// The state of a connection (RFC 9293, section 3.3.2).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TcpState {
-    SynSent,
-    SynReceived,
-    Established,
-    FinWait1,
-    FinWait2,
-    CloseWait,
-    Closing,
-    LastAck,
-    TimeWait,
-    Closed,
-}
-
-impl TcpState {
-    pub const ALL: [Self; 10] = [
-        Self::SynSent,
-        Self::SynReceived,
-        Self::Established,
-        Self::FinWait1,
-        Self::FinWait2,
-        Self::CloseWait,
-        Self::Closing,
-        Self::LastAck,
-        Self::TimeWait,
-        Self::Closed,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::SynSent => "syn-sent",
-            Self::SynReceived => "syn-received",
-            Self::Established => "established",
-            Self::FinWait1 => "fin-wait-1",
-            Self::FinWait2 => "fin-wait-2",
-            Self::CloseWait => "close-wait",
-            Self::Closing => "closing",
-            Self::LastAck => "last-ack",
-            Self::TimeWait => "time-wait",
-            Self::Closed => "closed",
-        }
+named_enum! {
+    /// The state of a connection (RFC 9293, section 3.3.2).
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum TcpState {
+        SynSent => "syn-sent",
+        SynReceived => "syn-received",
+        Established => "established",
+        FinWait1 => "fin-wait-1",
+        FinWait2 => "fin-wait-2",
+        CloseWait => "close-wait",
+        Closing => "closing",
+        LastAck => "last-ack",
+        TimeWait => "time-wait",
+        Closed => "closed",
     }
 }
 

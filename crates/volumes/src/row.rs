@@ -19,11 +19,13 @@ const COUNT_AT: usize = 12;
 /// Maximum size of the rows of one change: a pool, a volume and a snapshot row.
 const CHANGE_BYTES_MAX: usize = 320;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum VolumeKind {
-    Block = 0,
-    Object = 1,
-    File = 2,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum VolumeKind {
+        Block = 0 => "block",
+        Object = 1 => "object",
+        File = 2 => "file",
+    }
 }
 
 /// The root and size of a tree of map pages.
@@ -119,14 +121,6 @@ pub enum RowError {
 pub struct JournalRecord(Vec<u8, VOLUME_RECORD_BYTES>);
 
 impl VolumeKind {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Block => "block",
-            Self::Object => "object",
-            Self::File => "file",
-        }
-    }
-
     /// Whether the volume is accessed by key rather than by block.
     pub(crate) const fn has_keys(self) -> bool {
         matches!(self, Self::Object | Self::File)

@@ -2,23 +2,25 @@
 
 use core::fmt;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum VolumeState {
-    /// Not yet durable.
-    Created,
-    /// The map is being scanned, as at every mount.
-    Initializing,
-    Available,
-    /// In exclusive use by a tenant.
-    Attached,
-    /// A snapshot is being committed.
-    Snapshotting,
-    /// Some data is unreadable on all disks, or a disk is missing.
-    Degraded,
-    /// New requests are rejected while the running ones drain.
-    Detaching,
-    /// No longer visible; its blocks are being freed.
-    Deleted,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum VolumeState {
+        /// Not yet durable.
+        Created => "created",
+        /// The map is being scanned, as at every mount.
+        Initializing => "initializing",
+        Available => "available",
+        /// In exclusive use by a tenant.
+        Attached => "attached",
+        /// A snapshot is being committed.
+        Snapshotting => "snapshotting",
+        /// Some data is unreadable on all disks, or a disk is missing.
+        Degraded => "degraded",
+        /// New requests are rejected while the running ones drain.
+        Detaching => "detaching",
+        /// No longer visible; its blocks are being freed.
+        Deleted => "deleted",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,17 +46,6 @@ use VolumeEvent as E;
 use VolumeState as S;
 
 impl VolumeState {
-    pub const ALL: [Self; 8] = [
-        S::Created,
-        S::Initializing,
-        S::Available,
-        S::Attached,
-        S::Snapshotting,
-        S::Degraded,
-        S::Detaching,
-        S::Deleted,
-    ];
-
     /// The state after `event`; `None` if the transition is not allowed.
     pub(crate) const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
         let steady = if has_tenant {
@@ -89,25 +80,6 @@ impl VolumeState {
             self,
             S::Available | S::Attached | S::Snapshotting | S::Degraded | S::Detaching
         )
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            S::Created => "created",
-            S::Initializing => "initializing",
-            S::Available => "available",
-            S::Attached => "attached",
-            S::Snapshotting => "snapshotting",
-            S::Degraded => "degraded",
-            S::Detaching => "detaching",
-            S::Deleted => "deleted",
-        }
-    }
-}
-
-impl fmt::Display for VolumeState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

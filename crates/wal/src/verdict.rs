@@ -18,15 +18,17 @@ pub(crate) struct ChainBreak {
     pub lsn: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DamagedPart {
-    /// There is no header, or it is that of another batch.
-    Header,
-    Records,
-    /// The batch is valid, but not the last one written at its position.
-    Link,
-    /// The superblock is older than the batches.
-    Superblock,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DamagedPart {
+        /// There is no header, or it is that of another batch.
+        Header => "header",
+        Records => "records",
+        /// The batch is valid, but not the last one written at its position.
+        Link => "link",
+        /// The superblock is older than the batches.
+        Superblock => "superblock",
+    }
 }
 
 /// Facts known about the end of the chain.
@@ -137,17 +139,6 @@ impl ChainBreak {
             bytes: self.bytes,
             later_batches,
             through: Lsn(own.max(later_lsn).max(self.lsn)),
-        }
-    }
-}
-
-impl DamagedPart {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Header => "header",
-            Self::Records => "records",
-            Self::Link => "link",
-            Self::Superblock => "superblock",
         }
     }
 }

@@ -17,35 +17,15 @@ const MERGE_WITHIN: Duration = Duration::from_secs(1);
 /// The number of check results: pass and fail.
 const RESULTS: usize = 2;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum CapabilityEventKind {
-    Grant,
-    Revoke,
-    Delegate,
-    Expire,
-    CheckPass,
-    CheckFail,
-}
-
-impl CapabilityEventKind {
-    pub const ALL: [Self; 6] = [
-        Self::Grant,
-        Self::Revoke,
-        Self::Delegate,
-        Self::Expire,
-        Self::CheckPass,
-        Self::CheckFail,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Grant => "GRANT",
-            Self::Revoke => "REVOKE",
-            Self::Delegate => "DELEGATE",
-            Self::Expire => "EXPIRE",
-            Self::CheckPass => "CHECK_PASS",
-            Self::CheckFail => "CHECK_FAIL",
-        }
+crate::named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum CapabilityEventKind {
+        Grant => "GRANT",
+        Revoke => "REVOKE",
+        Delegate => "DELEGATE",
+        Expire => "EXPIRE",
+        CheckPass => "CHECK_PASS",
+        CheckFail => "CHECK_FAIL",
     }
 }
 

@@ -40,46 +40,28 @@ limits! {
     SPAN_ERROR_BYTES = 64;
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SpanKind {
-    /// Handles an incoming request.
-    Server,
-    /// Waits for the response to an outgoing request.
-    Client,
-    /// An operation within this node.
-    Internal,
-}
-
-impl SpanKind {
-    pub const ALL: [Self; 3] = [Self::Server, Self::Client, Self::Internal];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Server => "server",
-            Self::Client => "client",
-            Self::Internal => "internal",
-        }
+crate::named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum SpanKind {
+        /// Handles an incoming request.
+        Server => "server",
+        /// Waits for the response to an outgoing request.
+        Client => "client",
+        /// An operation within this node.
+        Internal => "internal",
     }
 }
 
-/// The reason why a span is retained.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RetentionReason {
-    /// The whole trace was sampled when it began.
-    Sampled,
-    /// The span failed; the rest of its trace is not recorded.
-    Failed,
-    /// The span was slower than most with its name; the rest of its trace is not recorded.
-    Slow,
-}
-
-impl RetentionReason {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Sampled => "sampled",
-            Self::Failed => "failed",
-            Self::Slow => "slow",
-        }
+crate::named_enum! {
+    /// The reason why a span is retained.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RetentionReason {
+        /// The whole trace was sampled when it began.
+        Sampled => "sampled",
+        /// The span failed; the rest of its trace is not recorded.
+        Failed => "failed",
+        /// The span was slower than most with its name; the rest of its trace is not recorded.
+        Slow => "slow",
     }
 }
 

@@ -3,62 +3,25 @@
 use super::{Bfq, Cfq, Deadline, Elevator, FirstCome, IoScheduler, Kyber, MqDeadline, Sstf};
 use alloc::boxed::Box;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum IoPolicy {
-    Fcfs,
-    Sstf,
-    Scan,
-    CScan,
-    Look,
-    CLook,
-    Deadline,
-    Cfq,
-    Noop,
-    Bfq,
-    Kyber,
-    MqDeadline,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum IoPolicy {
+        Fcfs => "fcfs",
+        Sstf => "sstf",
+        Scan => "scan",
+        CScan => "c-scan",
+        Look => "look",
+        CLook => "c-look",
+        Deadline => "deadline",
+        Cfq => "cfq",
+        Noop => "noop",
+        Bfq => "bfq",
+        Kyber => "kyber",
+        MqDeadline => "mq-deadline",
+    }
 }
 
 impl IoPolicy {
-    pub const ALL: [Self; 12] = [
-        Self::Fcfs,
-        Self::Sstf,
-        Self::Scan,
-        Self::CScan,
-        Self::Look,
-        Self::CLook,
-        Self::Deadline,
-        Self::Cfq,
-        Self::Noop,
-        Self::Bfq,
-        Self::Kyber,
-        Self::MqDeadline,
-    ];
-
-    /// The valid command arguments, in the order of `ALL`.
-    pub const NAMES: [&'static str; Self::ALL.len()] = names!(Self::ALL);
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|policy| policy.name() == name)
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Fcfs => "fcfs",
-            Self::Sstf => "sstf",
-            Self::Scan => "scan",
-            Self::CScan => "c-scan",
-            Self::Look => "look",
-            Self::CLook => "c-look",
-            Self::Deadline => "deadline",
-            Self::Cfq => "cfq",
-            Self::Noop => "noop",
-            Self::Bfq => "bfq",
-            Self::Kyber => "kyber",
-            Self::MqDeadline => "mq-deadline",
-        }
-    }
-
     /// A one-line description.
     pub const fn description(self) -> &'static str {
         match self {

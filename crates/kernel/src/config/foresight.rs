@@ -28,60 +28,25 @@ impl ReservePolicy {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RecoveryStrategy {
-    Defragment,
-    FlushCaches,
-    Throttle,
-    Degrade,
-    ShedLoad,
-    ResetNetwork,
-    ResetDisplay,
-    RestartSubsystem,
-    CleanStorage,
-    RestartContainer,
-    Reboot,
-    Shutdown,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RecoveryStrategy {
+        Defragment => "defragment",
+        FlushCaches => "flush-caches",
+        Throttle => "throttle",
+        Degrade => "degrade",
+        ShedLoad => "shed-load",
+        ResetNetwork => "reset-network",
+        ResetDisplay => "reset-display",
+        RestartSubsystem => "restart-subsystem",
+        CleanStorage => "clean-storage",
+        RestartContainer => "restart-container",
+        Reboot => "reboot",
+        Shutdown => "shutdown",
+    }
 }
 
 impl RecoveryStrategy {
-    pub const ALL: [Self; 12] = [
-        Self::Defragment,
-        Self::FlushCaches,
-        Self::Throttle,
-        Self::Degrade,
-        Self::ShedLoad,
-        Self::ResetNetwork,
-        Self::ResetDisplay,
-        Self::RestartSubsystem,
-        Self::CleanStorage,
-        Self::RestartContainer,
-        Self::Reboot,
-        Self::Shutdown,
-    ];
-    pub const NAMES: [&str; 12] = [
-        "defragment",
-        "flush-caches",
-        "throttle",
-        "degrade",
-        "shed-load",
-        "reset-network",
-        "reset-display",
-        "restart-subsystem",
-        "clean-storage",
-        "restart-container",
-        "reboot",
-        "shutdown",
-    ];
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
-    }
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
     /// Whether the strategy preserves all running programs, open connections and data.
     pub const fn is_safe(self) -> bool {
         self as u8 <= Self::Degrade as u8

@@ -1,27 +1,15 @@
 //! The test services echo, discard and chargen, and sets of them.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TestService {
-    Echo,
-    Discard,
-    Chargen,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum TestService {
+        Echo => "echo",
+        Discard => "discard",
+        Chargen => "chargen",
+    }
 }
 
 impl TestService {
-    pub const ALL: [Self; 3] = [Self::Echo, Self::Discard, Self::Chargen];
-
-    pub fn of(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|service| service.name() == name)
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Echo => "echo",
-            Self::Discard => "discard",
-            Self::Chargen => "chargen",
-        }
-    }
-
     pub const fn port(self) -> u16 {
         match self {
             Self::Echo => 7,
@@ -54,7 +42,7 @@ impl TestServiceSet {
             return Ok(set);
         }
         for name in text.split(',') {
-            let service = TestService::of(name);
+            let service = TestService::parse(name);
             let service = service
                 .ok_or("must be off, or a comma-separated list of echo, discard and chargen")?;
             set = set.with(service, true);

@@ -36,22 +36,12 @@ pub enum Operation {
     },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum InputKind {
-    Key,
-    Mouse,
-    Touch,
-}
-
-impl InputKind {
-    pub const ALL: [Self; 3] = [Self::Key, Self::Mouse, Self::Touch];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::Mouse => "mouse",
-            Self::Touch => "touch",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum InputKind {
+        Key => "key",
+        Mouse => "mouse",
+        Touch => "touch",
     }
 }
 

@@ -5,61 +5,47 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::token_bucket::TokenBucket;
 
-/// A class of devices with separate counters.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeviceClass {
-    Gpu,
-    Network,
-    Block,
-    Input,
-    Console,
+named_enum! {
+    /// A class of devices with separate counters.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DeviceClass {
+        Gpu => "gpu",
+        Network => "network",
+        Block => "block",
+        Input => "input",
+        Console => "console",
+    }
 }
 
 impl DeviceClass {
-    pub const ALL: [Self; 5] = [
-        Self::Gpu,
-        Self::Network,
-        Self::Block,
-        Self::Input,
-        Self::Console,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Gpu => "gpu",
-            Self::Network => "network",
-            Self::Block => "block",
-            Self::Input => "input",
-            Self::Console => "console",
-        }
-    }
-
     pub(super) const fn index(self) -> usize {
         self as usize
     }
 }
 
-/// A resource that is limited by a quota.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resource {
-    /// Bytes of display memory.
-    GpuMemory,
-    /// Pending GPU commands.
-    GpuQueue,
-    /// Received bytes per second.
-    NetworkIn,
-    /// Sent bytes per second.
-    NetworkOut,
-    /// Addressable bytes of a disk.
-    BlockSpace,
-    /// Reads per second.
-    BlockReads,
-    /// Writes per second.
-    BlockWrites,
-    /// Pending disk requests.
-    BlockRequests,
-    /// Pending input events.
-    InputQueue,
+named_enum! {
+    /// A resource that is limited by a quota.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Resource {
+        /// Bytes of display memory.
+        GpuMemory => "gpu-memory",
+        /// Pending GPU commands.
+        GpuQueue => "gpu-queue",
+        /// Received bytes per second.
+        NetworkIn => "network-in",
+        /// Sent bytes per second.
+        NetworkOut => "network-out",
+        /// Addressable bytes of a disk.
+        BlockSpace => "block-space",
+        /// Reads per second.
+        BlockReads => "block-reads",
+        /// Writes per second.
+        BlockWrites => "block-writes",
+        /// Pending disk requests.
+        BlockRequests => "block-requests",
+        /// Pending input events.
+        InputQueue => "input-queue",
+    }
 }
 
 /// How a quota is enforced.
@@ -74,41 +60,6 @@ pub enum QuotaKind {
 }
 
 impl Resource {
-    pub const ALL: [Self; 9] = [
-        Self::GpuMemory,
-        Self::GpuQueue,
-        Self::NetworkIn,
-        Self::NetworkOut,
-        Self::BlockSpace,
-        Self::BlockReads,
-        Self::BlockWrites,
-        Self::BlockRequests,
-        Self::InputQueue,
-    ];
-
-    /// The names, for the command catalog.
-    pub const NAMES: [&'static str; Self::ALL.len()] = names!(Self::ALL);
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::GpuMemory => "gpu-memory",
-            Self::GpuQueue => "gpu-queue",
-            Self::NetworkIn => "network-in",
-            Self::NetworkOut => "network-out",
-            Self::BlockSpace => "block-space",
-            Self::BlockReads => "block-reads",
-            Self::BlockWrites => "block-writes",
-            Self::BlockRequests => "block-requests",
-            Self::InputQueue => "input-queue",
-        }
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|resource| resource.name() == name)
-    }
-
     pub const fn device(self) -> DeviceClass {
         match self {
             Self::GpuMemory | Self::GpuQueue => DeviceClass::Gpu,

@@ -6,26 +6,17 @@ use rayos_base::limits::ROUTES_MAX;
 use rayos_base::metric::Usage;
 use rayos_socket::address::Prefix;
 
-/// The origin of a route.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RouteSource {
-    /// The prefix of a local address.
-    Address,
-    Dhcp,
-    /// A router advertisement.
-    Router,
-    /// The configuration of this machine.
-    Static,
-}
-
-impl RouteSource {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Address => "address",
-            Self::Dhcp => "dhcp",
-            Self::Router => "router",
-            Self::Static => "static",
-        }
+named_enum! {
+    /// The origin of a route.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RouteSource {
+        /// The prefix of a local address.
+        Address => "address",
+        Dhcp => "dhcp",
+        /// A router advertisement.
+        Router => "router",
+        /// The configuration of this machine.
+        Static => "static",
     }
 }
 

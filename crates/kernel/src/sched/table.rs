@@ -29,43 +29,21 @@ impl ThreadId {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub(super) enum ThreadState {
-    Free,
-    /// Reserved for a new thread that cannot be woken yet.
-    Claimed,
-    Ready,
-    Running,
-    /// Waiting for a deadline or a wake-up.
-    Sleeping,
-    /// Waiting for a wake-up.
-    Parked,
-    /// Has returned; its slot and stack can be reused.
-    Ended,
-}
-
-impl ThreadState {
-    const ALL: [Self; 7] = [
-        Self::Free,
-        Self::Claimed,
-        Self::Ready,
-        Self::Running,
-        Self::Sleeping,
-        Self::Parked,
-        Self::Ended,
-    ];
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Free => "free",
-            Self::Claimed => "starting",
-            Self::Ready => "ready",
-            Self::Running => "running",
-            Self::Sleeping => "sleeping",
-            Self::Parked => "parked",
-            Self::Ended => "ended",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    #[repr(u8)]
+    pub(super) enum ThreadState {
+        Free => "free",
+        /// Reserved for a new thread that cannot be woken yet.
+        Claimed => "starting",
+        Ready => "ready",
+        Running => "running",
+        /// Waiting for a deadline or a wake-up.
+        Sleeping => "sleeping",
+        /// Waiting for a wake-up.
+        Parked => "parked",
+        /// Has returned; its slot and stack can be reused.
+        Ended => "ended",
     }
 }
 

@@ -175,43 +175,19 @@ pub struct Action {
     pub run: ActionHandler,
 }
 
-impl Group {
-    pub const ALL: [Self; 8] = [
-        Self::Shell,
-        Self::Observe,
-        Self::Machine,
-        Self::Storage,
-        Self::Network,
-        Self::Security,
-        Self::Cluster,
-        Self::Workloads,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Shell => "shell",
-            Self::Observe => "observe",
-            Self::Machine => "machine",
-            Self::Storage => "storage",
-            Self::Network => "network",
-            Self::Security => "security",
-            Self::Cluster => "cluster",
-            Self::Workloads => "workloads",
-        }
+named_enum! {
+    /// The section in which `help` lists a command.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Group {
+        Shell => "shell",
+        Observe => "observe",
+        Machine => "machine",
+        Storage => "storage",
+        Network => "network",
+        Security => "security",
+        Cluster => "cluster",
+        Workloads => "workloads",
     }
-}
-
-/// The section in which `help` lists a command.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Group {
-    Shell,
-    Observe,
-    Machine,
-    Storage,
-    Network,
-    Security,
-    Cluster,
-    Workloads,
 }
 
 /// The commands defined in one source file.

@@ -6,54 +6,23 @@ use super::baseline::BaselineAllowance;
 use super::tally::Tolerance;
 use rayos_base::time::Duration;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ThreatResponse {
-    Log,
-    Alert,
-    Monitor,
-    Throttle,
-    Disconnect,
-    Block,
-    Quarantine,
-    Kill,
-    LockDown,
-    Shutdown,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ThreatResponse {
+        Log => "log",
+        Alert => "alert",
+        Monitor => "monitor",
+        Throttle => "throttle",
+        Disconnect => "disconnect",
+        Block => "block",
+        Quarantine => "quarantine",
+        Kill => "kill",
+        LockDown => "lock-down",
+        Shutdown => "shutdown",
+    }
 }
 
 impl ThreatResponse {
-    const ALL: [Self; 10] = [
-        Self::Log,
-        Self::Alert,
-        Self::Monitor,
-        Self::Throttle,
-        Self::Disconnect,
-        Self::Block,
-        Self::Quarantine,
-        Self::Kill,
-        Self::LockDown,
-        Self::Shutdown,
-    ];
-    pub const NAMES: [&str; 10] = [
-        "log",
-        "alert",
-        "monitor",
-        "throttle",
-        "disconnect",
-        "block",
-        "quarantine",
-        "kill",
-        "lock-down",
-        "shutdown",
-    ];
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
-    pub fn parse(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == word)
-    }
-
     /// Whether the response affects the suspect.
     pub const fn is_action(self) -> bool {
         !matches!(self, Self::Log | Self::Alert | Self::Monitor)

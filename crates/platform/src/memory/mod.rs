@@ -73,26 +73,16 @@ pub use shared::SharedMemory;
 
 use core::fmt;
 
-/// The type of a memory range, from the boot loader's map.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RangeKind {
-    Usable,
-    /// Used by the boot loader; free after the kernel has taken over.
-    Loader,
-    Reserved,
-    Acpi,
-    Defective,
-}
-
-impl RangeKind {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Usable => "usable",
-            Self::Loader => "loader",
-            Self::Reserved => "reserved",
-            Self::Acpi => "acpi",
-            Self::Defective => "defective",
-        }
+named_enum! {
+    /// The type of a memory range, from the boot loader's map.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RangeKind {
+        Usable => "usable",
+        /// Used by the boot loader; free after the kernel has taken over.
+        Loader => "loader",
+        Reserved => "reserved",
+        Acpi => "acpi",
+        Defective => "defective",
     }
 }
 

@@ -9,21 +9,23 @@ const QUIET_SECONDS: u64 = 60;
 /// Time that a benign run continues after its curve.
 const AFTER_SECONDS: u64 = 300;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
-    Linear,
-    Accelerating,
-    /// Rises for a while, pauses, and rises again.
-    Stairs,
-    Steady,
-    /// Short jumps up and back.
-    Bursts,
-    /// Rises and is cleaned up, again and again.
-    Sawtooth,
-    /// Approaches a level below the limit, like a cache warming up.
-    Saturating,
-    /// Rises like `Linear`, and stops without notice.
-    Stopping,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Form {
+        Linear => "linear",
+        Accelerating => "accelerating",
+        /// Rises for a while, pauses, and rises again.
+        Stairs => "stairs",
+        Steady => "steady",
+        /// Short jumps up and back.
+        Bursts => "bursts",
+        /// Rises and is cleaned up, again and again.
+        Sawtooth => "sawtooth",
+        /// Approaches a level below the limit, like a cache warming up.
+        Saturating => "ramp that levels off",
+        /// Rises like `Linear`, and stops without notice.
+        Stopping => "ramp that stops",
+    }
 }
 
 impl Form {
@@ -35,19 +37,6 @@ impl Form {
         Self::Saturating,
         Self::Stopping,
     ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Linear => "linear",
-            Self::Accelerating => "accelerating",
-            Self::Stairs => "stairs",
-            Self::Steady => "steady",
-            Self::Bursts => "bursts",
-            Self::Sawtooth => "sawtooth",
-            Self::Saturating => "ramp that levels off",
-            Self::Stopping => "ramp that stops",
-        }
-    }
 
     pub fn is_failing(self) -> bool {
         Self::FAILING.contains(&self)

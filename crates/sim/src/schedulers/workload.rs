@@ -5,16 +5,18 @@ use rayos_base::time::Duration;
 use rayos_block::IoPriority;
 use rayos_block::schedulers::ADAPTED_AFTER;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Workload {
-    Random,
-    Sequential,
-    SequentialMixed,
-    Mixed,
-    Flood,
-    RealTime,
-    Background,
-    Shares,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Workload {
+        Random => "random",
+        Sequential => "sequential",
+        SequentialMixed => "sequential-mixed",
+        Mixed => "mixed",
+        Flood => "flood",
+        RealTime => "real-time",
+        Background => "background",
+        Shares => "shares",
+    }
 }
 
 /// A source of similar requests.
@@ -137,34 +139,6 @@ const SHARERS: &[Stream] = &[
 ];
 
 impl Workload {
-    pub const ALL: [Self; 8] = [
-        Self::Random,
-        Self::Sequential,
-        Self::SequentialMixed,
-        Self::Mixed,
-        Self::Flood,
-        Self::RealTime,
-        Self::Background,
-        Self::Shares,
-    ];
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Random => "random",
-            Self::Sequential => "sequential",
-            Self::SequentialMixed => "sequential-mixed",
-            Self::Mixed => "mixed",
-            Self::Flood => "flood",
-            Self::RealTime => "real-time",
-            Self::Background => "background",
-            Self::Shares => "shares",
-        }
-    }
-
     pub const fn title(self) -> &'static str {
         match self {
             Self::Random => "random: reads of 4 KiB, 128 at once (simulated disks)",

@@ -62,18 +62,14 @@ pub enum SignalReading {
     },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Severity {
-    Low,
-    Medium,
-    High,
-    Critical,
-    Emergency,
-}
-
-impl Severity {
-    pub const fn name(self) -> &'static str {
-        ["low", "medium", "high", "critical", "emergency"][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Severity {
+        Low => "low",
+        Medium => "medium",
+        High => "high",
+        Critical => "critical",
+        Emergency => "emergency",
     }
 }
 

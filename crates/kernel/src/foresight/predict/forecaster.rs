@@ -27,41 +27,21 @@ const ANOMALY_SCORE: u64 = 10;
 const WIDTH_INITIAL: i64 = 640;
 const WIDTH_MAX: i64 = 16 * 256;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Model {
-    /// The last sample.
-    Now,
-    /// An exponentially weighted mean.
-    Smoothed,
-    /// The least-squares line through the last samples.
-    Linear,
-    /// Exponential smoothing of level, trend and season.
-    HoltWinters,
-    /// The sample one season earlier.
-    Seasonal,
-    /// The last sample plus the change one season earlier.
-    SeasonalChange,
-}
-
-impl Model {
-    pub const ALL: [Self; 6] = [
-        Self::Now,
-        Self::Smoothed,
-        Self::Linear,
-        Self::HoltWinters,
-        Self::Seasonal,
-        Self::SeasonalChange,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Now => "now",
-            Self::Smoothed => "smoothed",
-            Self::Linear => "linear",
-            Self::HoltWinters => "holt-winters",
-            Self::Seasonal => "seasonal",
-            Self::SeasonalChange => "seasonal-change",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Model {
+        /// The last sample.
+        Now => "now",
+        /// An exponentially weighted mean.
+        Smoothed => "smoothed",
+        /// The least-squares line through the last samples.
+        Linear => "linear",
+        /// Exponential smoothing of level, trend and season.
+        HoltWinters => "holt-winters",
+        /// The sample one season earlier.
+        Seasonal => "seasonal",
+        /// The last sample plus the change one season earlier.
+        SeasonalChange => "seasonal-change",
     }
 }
 

@@ -29,7 +29,7 @@ fn serve(
     report: &mut Report,
 ) -> Result<CommandOutcome, Failure> {
     let name = call.arguments.first().copied().unwrap_or_default();
-    let wanted = match TestService::of(name) {
+    let wanted = match TestService::parse(name) {
         Some(service) => {
             let offered = cx.get::<Network>().services.offered();
             offered.with(service, true)

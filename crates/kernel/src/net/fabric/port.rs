@@ -38,17 +38,13 @@ impl PortPeer {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PortKind {
-    Nic,
-    Workload,
-    Gateway,
-    Tunnel,
-}
-
-impl PortKind {
-    pub const fn name(self) -> &'static str {
-        ["uplink", "workload", "gateway", "tunnel"][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PortKind {
+        Nic => "uplink",
+        Workload => "workload",
+        Gateway => "gateway",
+        Tunnel => "tunnel",
     }
 }
 

@@ -14,23 +14,17 @@ const FRAME_BYTES: usize = 1514;
 /// Bytes that a class of weight 1 may send per DRR round.
 const QUANTUM_BYTES: i64 = 256;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum QueueDiscipline {
-    #[default]
-    Priority,
-    /// Weighted fair queueing, self-clocked (Golestani 1994).
-    Wfq,
-    /// Deficit round-robin (Shreedhar and Varghese 1995).
-    Drr,
-    /// RFC 8290; schedules flows and ignores classes.
-    FqCodel,
-}
-
-impl QueueDiscipline {
-    pub const ALL: [Self; 4] = [Self::Priority, Self::Wfq, Self::Drr, Self::FqCodel];
-
-    pub const fn name(self) -> &'static str {
-        ["priority", "wfq", "drr", "fq-codel"][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    pub enum QueueDiscipline {
+        #[default]
+        Priority => "priority",
+        /// Weighted fair queueing, self-clocked (Golestani 1994).
+        Wfq => "wfq",
+        /// Deficit round-robin (Shreedhar and Varghese 1995).
+        Drr => "drr",
+        /// RFC 8290; schedules flows and ignores classes.
+        FqCodel => "fq-codel",
     }
 }
 

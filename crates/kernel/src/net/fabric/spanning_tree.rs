@@ -21,31 +21,23 @@ const OWN_TIMES: StpTimes = StpTimes {
 const EDGE_DELAY: Duration = Duration::from_secs(3);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The discriminants are the role values in BPDUs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PortRole {
-    Disabled,
-    Alternate,
-    Root,
-    Designated,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PortState {
-    Discarding,
-    Learning,
-    Forwarding,
-}
-
-impl PortRole {
-    pub const fn name(self) -> &'static str {
-        ["disabled", "alternate", "root", "designated"][self as usize]
+named_enum! {
+    /// The discriminants are the role values in BPDUs.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PortRole {
+        Disabled => "disabled",
+        Alternate => "alternate",
+        Root => "root",
+        Designated => "designated",
     }
 }
 
-impl PortState {
-    pub const fn name(self) -> &'static str {
-        ["discarding", "learning", "forwarding"][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PortState {
+        Discarding => "discarding",
+        Learning => "learning",
+        Forwarding => "forwarding",
     }
 }
 

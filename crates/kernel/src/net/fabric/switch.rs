@@ -24,32 +24,20 @@ pub fn uplink_of(port: usize) -> usize {
     port.min(NICS)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NetworkState {
-    /// Nothing is connected.
-    Created,
-    /// The spanning tree has not converged, or the overlay has no peer.
-    Configuring,
-    Active,
-    Suspended,
-    /// It has uplinks, and all of them are down.
-    Failed,
-    /// Deleted, but workloads are still attached.
-    Deactivating,
-    Destroyed,
-}
-
-impl NetworkState {
-    pub const fn name(self) -> &'static str {
-        [
-            "created",
-            "configuring",
-            "active",
-            "suspended",
-            "failed",
-            "deactivating",
-            "destroyed",
-        ][self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum NetworkState {
+        /// Nothing is connected.
+        Created => "created",
+        /// The spanning tree has not converged, or the overlay has no peer.
+        Configuring => "configuring",
+        Active => "active",
+        Suspended => "suspended",
+        /// It has uplinks, and all of them are down.
+        Failed => "failed",
+        /// Deleted, but workloads are still attached.
+        Deactivating => "deactivating",
+        Destroyed => "destroyed",
     }
 }
 

@@ -11,29 +11,22 @@ use rayos_base::measurement::{Measurement, Value};
 /// Maximum length of the label that distinguishes series of one name, such as an interface name.
 pub const LABEL_BYTES: usize = 24;
 
-/// The meaning of a series' value in a row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SeriesKind {
-    /// The increase during the row.
-    Counter,
-    /// The value at the end of the row.
-    Gauge,
-    /// Nanoseconds that were spent.
-    Spent,
-    /// The 99th percentile, in nanoseconds.
-    Latency,
+named_enum! {
+    /// The meaning of a series' value in a row.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum SeriesKind {
+        /// The increase during the row.
+        Counter => "count",
+        /// The value at the end of the row.
+        Gauge => "level",
+        /// Nanoseconds that were spent.
+        Spent => "spent",
+        /// The 99th percentile, in nanoseconds.
+        Latency => "times",
+    }
 }
 
 impl SeriesKind {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "count",
-            Self::Gauge => "level",
-            Self::Spent => "spent",
-            Self::Latency => "times",
-        }
-    }
-
     const fn of(value: &Value<'_>) -> Self {
         match value {
             Value::Counter(_) => Self::Counter,

@@ -43,20 +43,12 @@ pub struct Firing {
     recovered_at: Option<Instant>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AlertTransition {
-    Fired,
-    Escalated,
-    Resolved,
-}
-
-impl AlertTransition {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Fired => "firing",
-            Self::Escalated => "escalated",
-            Self::Resolved => "resolved",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum AlertTransition {
+        Fired => "firing",
+        Escalated => "escalated",
+        Resolved => "resolved",
     }
 }
 

@@ -28,53 +28,25 @@ use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::workload as mesh;
 use rayos_socket::packet::PacketFacts;
 
-/// The measured operations, in order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Series {
-    Clock,
-    FirewallCheck,
-    FirewallLastRule,
-    CapabilityCheck,
-    PolicyCheck,
-    MeshLookup,
-    MetricWrite,
-    Span,
-    AuditAppend,
-    Signature,
-    SignatureCheck,
+named_enum! {
+    /// The measured operations, in order.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    enum Series {
+        Clock => "two clock reads",
+        FirewallCheck => "firewall check, packets of a busy node",
+        FirewallLastRule => "firewall check, last of 256 rules",
+        CapabilityCheck => "capability check",
+        PolicyCheck => "policy check, last of 256 rules",
+        MeshLookup => "mesh look-up, last of 256 routes",
+        MetricWrite => "metric write",
+        Span => "span, from its begin to its end",
+        AuditAppend => "audit append",
+        Signature => "Ed25519 signature",
+        SignatureCheck => "check of an Ed25519 signature",
+    }
 }
 
 impl Series {
-    const ALL: [Self; 11] = [
-        Self::Clock,
-        Self::FirewallCheck,
-        Self::FirewallLastRule,
-        Self::CapabilityCheck,
-        Self::PolicyCheck,
-        Self::MeshLookup,
-        Self::MetricWrite,
-        Self::Span,
-        Self::AuditAppend,
-        Self::Signature,
-        Self::SignatureCheck,
-    ];
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Clock => "two clock reads",
-            Self::FirewallCheck => "firewall check, packets of a busy node",
-            Self::FirewallLastRule => "firewall check, last of 256 rules",
-            Self::CapabilityCheck => "capability check",
-            Self::PolicyCheck => "policy check, last of 256 rules",
-            Self::MeshLookup => "mesh look-up, last of 256 routes",
-            Self::MetricWrite => "metric write",
-            Self::Span => "span, from its begin to its end",
-            Self::AuditAppend => "audit append",
-            Self::Signature => "Ed25519 signature",
-            Self::SignatureCheck => "check of an Ed25519 signature",
-        }
-    }
-
     const fn batch_size(self) -> u32 {
         match self {
             Self::Clock | Self::Signature | Self::SignatureCheck => 1,

@@ -28,11 +28,13 @@ pub struct Anchor {
     pub entries: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AnchoredIn {
-    Tpm,
-    /// The PCR bank that the kernel emulates without a TPM.
-    Software,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum AnchoredIn {
+        Tpm => "tpm",
+        /// The PCR bank that the kernel emulates without a TPM.
+        Software => "software",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,15 +45,6 @@ pub enum AnchorError {
     Refused,
     /// The TPM did not respond in time.
     TimedOut,
-}
-
-impl AnchoredIn {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Tpm => "tpm",
-            Self::Software => "software",
-        }
-    }
 }
 
 impl AnchorError {

@@ -2,38 +2,18 @@
 
 use rayos_base::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum MeasuredPhase {
-    /// The firmware's log is adopted, or its absence is logged.
-    Firmware,
-    /// The command line, and a fingerprint of the access token.
-    Configuration,
-    Kernel,
-    Ramdisk,
-    Policy,
-    /// Commands are accepted, and workloads can be launched.
-    Running,
-}
-
-impl MeasuredPhase {
-    pub const ALL: [Self; 6] = [
-        Self::Firmware,
-        Self::Configuration,
-        Self::Kernel,
-        Self::Ramdisk,
-        Self::Policy,
-        Self::Running,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Firmware => "firmware",
-            Self::Configuration => "configuration",
-            Self::Kernel => "kernel",
-            Self::Ramdisk => "ramdisk",
-            Self::Policy => "policy",
-            Self::Running => "running",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum MeasuredPhase {
+        /// The firmware's log is adopted, or its absence is logged.
+        Firmware => "firmware",
+        /// The command line, and a fingerprint of the access token.
+        Configuration => "configuration",
+        Kernel => "kernel",
+        Ramdisk => "ramdisk",
+        Policy => "policy",
+        /// Commands are accepted, and workloads can be launched.
+        Running => "running",
     }
 }
 

@@ -31,42 +31,30 @@ const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum State {
-    /// Never started.
-    #[default]
-    Created,
-    /// Waiting for the program to be read from disk.
-    Starting,
-    Running,
-    Paused,
-    /// Waiting for a worker core to return the instance.
-    Stopping,
-    Stopped,
-    /// The program exited by itself.
-    Exited,
-    Failed,
-    /// Waiting for the restart delay.
-    Restarting,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum State {
+        /// Never started.
+        #[default]
+        Created => "created",
+        /// Waiting for the program to be read from disk.
+        Starting => "starting",
+        Running => "running",
+        Paused => "paused",
+        /// Waiting for a worker core to return the instance.
+        Stopping => "stopping",
+        Stopped => "stopped",
+        /// The program exited by itself.
+        Exited => "exited",
+        Failed => "failed",
+        /// Waiting for the restart delay.
+        Restarting => "restarting",
+    }
 }
 
 impl State {
     /// The states for which `is_alive` is false.
     pub const ENDED: [Self; 4] = [Self::Created, Self::Stopped, Self::Exited, Self::Failed];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Exited => "exited",
-            Self::Failed => "failed",
-            Self::Restarting => "restarting",
-        }
-    }
 
     /// Whether the program is running or is going to run.
     pub const fn is_alive(self) -> bool {

@@ -67,7 +67,7 @@ const CHANGEABLE: &[Choice<ContainerSettings>] = choices! { it, word;
     "--restart" "never, on-failure or always" => it.restart = match word {
         "no" | "false" => RestartPolicy::Never,
         "unless-stopped" => RestartPolicy::Always,
-        _ => RestartPolicy::ALL.into_iter().find(|it| it.name() == word)?,
+        _ => RestartPolicy::parse(word)?,
     };
 };
 

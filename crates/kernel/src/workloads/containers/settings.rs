@@ -16,23 +16,13 @@ use rayos_base::tenant::Tenant;
 /// Default allowance for memory growth beyond the initial size.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 
-/// Whether a program is restarted after it has ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RestartPolicy {
-    Never,
-    OnFailure,
-    Always,
-}
-
-impl RestartPolicy {
-    pub const ALL: [Self; 3] = [Self::Never, Self::OnFailure, Self::Always];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Never => "never",
-            Self::OnFailure => "on-failure",
-            Self::Always => "always",
-        }
+named_enum! {
+    /// Whether a program is restarted after it has ended.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RestartPolicy {
+        Never => "never",
+        OnFailure => "on-failure",
+        Always => "always",
     }
 }
 

@@ -14,7 +14,7 @@ const OPTIONS: &[Choice<ServiceSpec>] = choices! { it, word;
     "--replicas" "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
     "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
     "--placement" "spread, cluster, partition or anti-affinity" =>
-        it.needs.placement = Placement::ALL.into_iter().find(|it| it.name() == word)?;
+        it.needs.placement = Placement::parse(word)?;
     "--node" "the number of a node" => it.needs.node = Some(parse_node(word).ok()?);
     "--priority" "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
     "--gpus" "a number" => it.needs.resources.gpus = word.parse().ok()?;

@@ -58,62 +58,34 @@ impl Resources {
     }
 }
 
-/// How the replicas of a group relate to each other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Placement {
-    /// On as many nodes as possible.
-    #[default]
-    Spread,
-    /// On as few nodes as possible.
-    Cluster,
-    /// Different services of the group never share a node.
-    Partition,
-    /// No two replicas of the group share a node.
-    AntiAffinity,
-}
-
-impl Placement {
-    pub const ALL: [Self; 4] = [
-        Self::Spread,
-        Self::Cluster,
-        Self::Partition,
-        Self::AntiAffinity,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Spread => "spread",
-            Self::Cluster => "cluster",
-            Self::Partition => "partition",
-            Self::AntiAffinity => "anti-affinity",
-        }
+named_enum! {
+    /// How the replicas of a group relate to each other.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    pub enum Placement {
+        /// On as many nodes as possible.
+        #[default]
+        Spread => "spread",
+        /// On as few nodes as possible.
+        Cluster => "cluster",
+        /// Different services of the group never share a node.
+        Partition => "partition",
+        /// No two replicas of the group share a node.
+        AntiAffinity => "anti-affinity",
     }
 }
 
-/// Chooses among nodes that are equally good for a group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum PlacementStrategy {
-    /// The emptiest node.
-    Balanced,
-    /// The node with the lowest number.
-    FirstFit,
-    /// The fullest node.
-    BestFit,
-    /// Among the nodes in use, the one whose free CPU and memory remain most balanced, so that neither is stranded.
-    BinPack,
-}
-
-impl PlacementStrategy {
-    pub const ALL: [Self; 4] = [Self::Balanced, Self::FirstFit, Self::BestFit, Self::BinPack];
-    pub const NAMES: [&'static str; 4] = names!(Self::ALL);
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Balanced => "balanced",
-            Self::FirstFit => "firstfit",
-            Self::BestFit => "bestfit",
-            Self::BinPack => "binpack",
-        }
+named_enum! {
+    /// Chooses among nodes that are equally good for a group.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum PlacementStrategy {
+        /// The emptiest node.
+        Balanced => "balanced",
+        /// The node with the lowest number.
+        FirstFit => "firstfit",
+        /// The fullest node.
+        BestFit => "bestfit",
+        /// Among the nodes in use, the one whose free CPU and memory remain most balanced, so that neither is stranded.
+        BinPack => "binpack",
     }
 }
 

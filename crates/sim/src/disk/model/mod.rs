@@ -21,10 +21,12 @@ pub struct Access {
     pub sectors: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ModelKind {
-    Hdd,
-    Ssd,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ModelKind {
+        Hdd => "hdd",
+        Ssd => "ssd",
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -34,19 +36,6 @@ pub enum Model {
 }
 
 impl ModelKind {
-    pub const ALL: [Self; 2] = [Self::Hdd, Self::Ssd];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Hdd => "hdd",
-            Self::Ssd => "ssd",
-        }
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
-    }
-
     /// An idle model of this kind.
     pub const fn model(self) -> Model {
         match self {

@@ -10,47 +10,25 @@ use rayos_redis::sharding::{ShardId, TransactionId};
 /// Long enough for a human user; an open transaction holds no locks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Isolation {
-    ReadUncommitted,
-    ReadCommitted,
-    Serializable,
-}
-
-impl Isolation {
-    pub const ALL: [Self; 3] = [
-        Self::ReadUncommitted,
-        Self::ReadCommitted,
-        Self::Serializable,
-    ];
-    pub const NAMES: &[&str] = &["read-uncommitted", "read-committed", "serializable"];
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Isolation {
+        ReadUncommitted => "read-uncommitted",
+        ReadCommitted => "read-committed",
+        Serializable => "serializable",
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TransactionStage {
-    Pending,
-    Preparing,
-    RollingBack,
-    Committed,
-    Aborted,
-    /// The shards know the outcome, but this node got no response.
-    Unknown,
-}
-
-impl TransactionStage {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Preparing => "preparing",
-            Self::RollingBack => "rolling back",
-            Self::Committed => "committed",
-            Self::Aborted => "aborted",
-            Self::Unknown => "unknown",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum TransactionStage {
+        Pending => "pending",
+        Preparing => "preparing",
+        RollingBack => "rolling back",
+        Committed => "committed",
+        Aborted => "aborted",
+        /// The shards know the outcome, but this node got no response.
+        Unknown => "unknown",
     }
 }
 

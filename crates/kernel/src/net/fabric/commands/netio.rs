@@ -60,7 +60,7 @@ pub const ROWS: CommandTable = &[command(
 
 const SHAPE_OPTIONS: &[Choice<(RateShaper, QueueDiscipline)>] = choices! { shape, word;
     "--rate" RATE => shape.0 = parse_rate(word)?;
-    "--scheduler" "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::ALL.into_iter().find(|it| it.name() == word)?;
+    "--scheduler" "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::parse(word)?;
 };
 
 const SHARE_OPTIONS: &[Choice<ClassShare>] = choices! { share, word;

@@ -14,7 +14,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::wall_time::WallTime;
 
-const LEVELS: &[&str] = &names!(Level::ALL);
+const LEVELS: &[&str] = &Level::NAMES;
 const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
     max: LOG_RECORDS_MAX as u64,

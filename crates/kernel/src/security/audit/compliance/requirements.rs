@@ -13,16 +13,18 @@ const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
 /// Shorter secrets can be brute-forced.
 pub const SECRET_BYTES_MIN: usize = 16;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Requirement {
-    DenialsRecorded,
-    BootAttested,
-    TrailVerified,
-    TrailAnchored,
-    PolicyMeasured,
-    TenantsUnprivileged,
-    TenantsDeniedByDefault,
-    SecretsStrong,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Requirement {
+        DenialsRecorded => "denials-recorded",
+        BootAttested => "boot-attested",
+        TrailVerified => "trail-verified",
+        TrailAnchored => "trail-anchored",
+        PolicyMeasured => "policy-measured",
+        TenantsUnprivileged => "tenants-unprivileged",
+        TenantsDeniedByDefault => "tenants-denied-by-default",
+        SecretsStrong => "secrets-strong",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,30 +53,6 @@ impl ComplianceStatus {
 }
 
 impl Requirement {
-    pub const ALL: [Self; 8] = [
-        Self::DenialsRecorded,
-        Self::BootAttested,
-        Self::TrailVerified,
-        Self::TrailAnchored,
-        Self::PolicyMeasured,
-        Self::TenantsUnprivileged,
-        Self::TenantsDeniedByDefault,
-        Self::SecretsStrong,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::DenialsRecorded => "denials-recorded",
-            Self::BootAttested => "boot-attested",
-            Self::TrailVerified => "trail-verified",
-            Self::TrailAnchored => "trail-anchored",
-            Self::PolicyMeasured => "policy-measured",
-            Self::TenantsUnprivileged => "tenants-unprivileged",
-            Self::TenantsDeniedByDefault => "tenants-denied-by-default",
-            Self::SecretsStrong => "secrets-strong",
-        }
-    }
-
     pub const fn description(self) -> &'static str {
         match self {
             Self::DenialsRecorded => "every denied operation is in the audit trail",
