@@ -36,7 +36,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let tls = &cx.get::<Network>().tls;
     let ports: Vec<_> = tls.ports().map(|port| port.to_string()).collect();
     let failure = tls.last_failure.map(|(peer, why)| format!("{peer}: {why}"));
@@ -49,11 +49,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn certificates(
-    _: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(with_bundle(false, |bundle, report| {
         let mut table = report.table("certificates", columns![source key expires names]);
         let mut row = |source: &str, certificate: &Certificate, names: &[String]| {
@@ -79,11 +75,7 @@ fn certificates(
     }))
 }
 
-fn authority(
-    _: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn authority(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(with_bundle(false, |bundle, report| {
         for line in bundle.authority.pem().lines() {
             report.continue_text("").line(line);
@@ -92,7 +84,7 @@ fn authority(
     }))
 }
 
-fn reload(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn reload(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(with_bundle(true, |bundle, report| {
         if let Some(problem) = bundle.problems.first() {
             return Err(problem.into());

@@ -49,7 +49,7 @@ pub const OUTPUT_OPTION: &[&str] = &["-o"];
 
 pub const KINDS: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
 
-fn dns(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     if word.parse::<IpAddr>().is_ok() {
         return Err(invalid_argument(word, "this is an address; give a name"));
@@ -94,11 +94,7 @@ pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAd
     found.map_err(|failure| report::Unresolved(&shown, failure).into())
 }
 
-fn fetch(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let url = Url::parse(word).map_err(|reason| invalid_argument(word, reason))?;
     let file = match call.text(1) {
@@ -188,7 +184,7 @@ pub fn may_use(capability: Capability, by: Subject, cx: &mut KernelContext) -> O
     Some(())
 }
 
-fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let servers = cx
         .get::<Network>()
@@ -216,7 +212,7 @@ fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 /// Maximum requests per ping: 15 minutes' worth.
 pub const PING_COUNT_MAX: u64 = 900;
 
-fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let address = word.parse::<IpAddr>().ok();
     let mut request = PingRequest::new(address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));

@@ -27,7 +27,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let cluster = cx.get::<Cluster>();
     let mut fields = report.fields("cluster");
     let Some(transport) = cluster.transport() else {
@@ -64,7 +64,7 @@ const COLUMNS: &[&str] = columns![
     node address state round_trip_ns sent sent_bytes received received_bytes resent expired refused
 ];
 
-fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn peers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("peers", COLUMNS);
     for peer in cx.get::<Cluster>().peers() {
         let counters = &peer.counters;
@@ -85,7 +85,7 @@ fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = call.number(0).unwrap_or_default() as u8;
     let bytes = call.number(1).unwrap_or(64) as usize;
     let limit = ECHO_TIMEOUT.plus(Duration::from_secs(1));

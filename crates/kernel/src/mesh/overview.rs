@@ -23,7 +23,7 @@ fn rows<G: BackendGroups>(
 }
 
 pub fn backends<G: BackendGroups>(
-    _: &Call<'_>,
+    _: &Call,
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {
@@ -36,7 +36,7 @@ pub fn backends<G: BackendGroups>(
 }
 
 pub fn health<G: BackendGroups>(
-    _: &Call<'_>,
+    _: &Call,
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {
@@ -54,7 +54,7 @@ pub fn health<G: BackendGroups>(
 }
 
 pub fn breakers<G: BackendGroups>(
-    _: &Call<'_>,
+    _: &Call,
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {
@@ -67,7 +67,7 @@ pub fn breakers<G: BackendGroups>(
 }
 
 pub fn metrics<G: BackendGroups>(
-    _: &Call<'_>,
+    _: &Call,
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {

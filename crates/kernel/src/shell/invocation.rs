@@ -48,7 +48,7 @@ fn help_call<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
     })
 }
 
-fn check(call: &Call<'_>) -> Result<(), Failure> {
+fn check(call: &Call) -> Result<(), Failure> {
     let (command, action) = (call.command, call.action);
     for (index, word) in call.arguments.iter().enumerate() {
         let Some(argument) = argument_at(action, index) else {

@@ -10,11 +10,12 @@ use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 
 /// A handler that only reads state.
-pub type ReadOnlyFn = fn(&Call<'_>, &KernelContext, &mut Report) -> Result<(), Failure>;
+pub type ReadOnlyFn = fn(&Call, &KernelContext, &mut Report) -> Result<(), Failure>;
+
+pub type CommandResult = Result<CommandOutcome, Failure>;
 
 /// A handler that performs or starts an operation.
-pub type HandlerFn =
-    fn(&Call<'_>, &mut KernelContext, &mut Report) -> Result<CommandOutcome, Failure>;
+pub type HandlerFn = fn(&Call, &mut KernelContext, &mut Report) -> CommandResult;
 
 /// The handler of an action.
 #[derive(Clone, Copy, Debug)]
@@ -65,10 +66,10 @@ impl GuardedHandler {
     pub fn invoke(
         self,
         _permit: &Permit,
-        call: &Call<'_>,
+        call: &Call,
         cx: &mut KernelContext,
         report: &mut Report,
-    ) -> Result<CommandOutcome, Failure> {
+    ) -> CommandResult {
         (self.0)(call, cx, report)
     }
 }

@@ -14,7 +14,7 @@ pub const ROWS: CommandTable = &[command(
     &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (now, keeper) = (cx.now(), &cx.get::<NetClients>().time);
     let time = keeper.clock().at(now);
     let text = time.map(WallTime::text);

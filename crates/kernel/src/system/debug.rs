@@ -37,7 +37,7 @@ fn inject_failure(
     action: DebugAction,
     cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     if !cx.boot().config.is_debug {
         return Err(OFF.into());
     }
@@ -47,11 +47,7 @@ fn inject_failure(
     })))
 }
 
-fn job(
-    _: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn job(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     if !kernel.boot().config.is_debug {
         return Err(OFF.into());
     }

@@ -22,7 +22,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 /// Every PCI function, with its driver and state.
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.devices();
     let mut table = report.table(
         "devices",
@@ -57,7 +57,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 }
 
 /// Counters of every device with a driver, and of its queues.
-fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.devices();
     let mut table = report.table(
         "devices",
@@ -87,11 +87,7 @@ fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 /// Resets a device and starts it again.
-fn reset(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn reset(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let address = PciAddress::parse(word).ok_or_else(|| {
         Failure::new(format_args!(

@@ -32,7 +32,7 @@ pub const ROWS: CommandTable = &[extend_command(
 /// The keyword for no limit.
 const NONE: &str = "none";
 
-fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let wanted = call.tenant(0);
     let handlers = &cx.handlers;
     let tenants = || selected_tenants(handlers, wanted);
@@ -79,11 +79,7 @@ fn report_inputs(handlers: &DeviceHandlers, wanted: Option<Tenant>, report: &mut
     }
 }
 
-fn set(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(2).unwrap_or_default();
     let tenant = call.tenant(0).ok_or_else(|| call.missing_argument(0))?;
     let resource = call.text(1).and_then(Resource::parse);
@@ -122,7 +118,7 @@ fn read_limit(word: &str, resource: Resource) -> Option<u64> {
     (numerator % denominator == 0).then(|| u64::try_from(numerator / denominator).ok())?
 }
 
-fn audit(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn audit(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let handlers = &cx.handlers;
     report
         .fields("audit")

@@ -19,7 +19,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut text = report.text("");
     for line in lines(cx) {
         text.line(line.as_str());
@@ -27,11 +27,7 @@ fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn save(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     let text = lines(kernel).join("\n") + "\n";
     Ok(CommandOutcome::wait(files::TIMEOUT, async move |mut cx| {

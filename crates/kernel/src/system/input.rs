@@ -17,7 +17,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let queue = &cx.get::<Observer>().pointers;
     report
         .fields("input")
@@ -30,7 +30,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
 }
 
 /// Oldest first.
-fn events(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("events", &["device", "kind", "code", "value"]);
     for input in cx.get::<Observer>().pointers.iter() {
         let kind = match input.kind {

@@ -40,7 +40,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 /// Shows memory use; every byte is counted in one of the categories.
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let memory = cx.memory();
     report
         .fields("memory")
@@ -72,7 +72,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
 }
 
 /// Shows the physical memory ranges and the kernel's mappings.
-fn map(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn map(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let memory = cx.memory();
     let mut table = report.table("ranges", &["start_address", "size_bytes", "kind"]);
     for range in &memory.ranges {
@@ -91,7 +91,7 @@ fn map(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn pools(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn pools(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let visit_pools = control()?.visit_pools;
     let mut table = report.table(
         "pools",
@@ -108,7 +108,7 @@ fn pools(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn numa(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn numa(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = (control()?.numa)().filter(|it| !it.topology.ranges.is_empty());
     let view = view.ok_or("this machine has no NUMA nodes")?;
     let of_ranges = view.topology.ranges.iter().map(|it| it.1);
@@ -142,7 +142,7 @@ fn numa(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn strategies(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn strategies(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("strategies", columns![strategy time used_for]);
     for strategy in &STRATEGIES {
         table.row(cells! { strategy.name, strategy.time, strategy.used_for });
@@ -151,11 +151,7 @@ fn strategies(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<()
 }
 
 /// Replays the same random calls with each strategy.
-fn bench(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     control()?;
     let (bytes, clock) = (
         (call.number(0).unwrap_or(2) as usize) << 20,

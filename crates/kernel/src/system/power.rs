@@ -31,29 +31,21 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn reboot(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn reboot(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     switch(PowerAction::Reboot, "rebooting", call, cx, report)
 }
 
-fn power_off(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn power_off(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     switch(PowerAction::PowerOff, "powering off", call, cx, report)
 }
 
 fn switch(
     action: PowerAction,
     message: &'static str,
-    call: &Call<'_>,
+    call: &Call,
     kernel: &KernelContext,
     report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let check_majority =
         |kernel: &KernelContext| kernel.get::<Database>().check_safe_to_stop(kernel.now());
     if call.text(0) != Some(overwrite::FORCE) {

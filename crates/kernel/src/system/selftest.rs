@@ -54,7 +54,7 @@ const TIMEOUT_SECONDS: u64 = 60;
 const JOB_ROUNDS: usize = 50_000;
 
 /// Shows the progress of the latest test.
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.machine.self_test();
     let name = match view.name {
         "" => Value::Text("none"),
@@ -72,37 +72,21 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn exceptions(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn exceptions(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     start(SelfTest::Exceptions, cx, report)
 }
 
-fn wake_ups(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn wake_ups(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let count = call.number(0).unwrap_or(WAKE_UPS_DEFAULT);
     start(SelfTest::WakeUps { count }, cx, report)
 }
 
-fn preemption(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn preemption(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let seconds = call.number(0).unwrap_or(PREEMPTION_SECONDS_DEFAULT);
     start(SelfTest::Preemption { seconds }, cx, report)
 }
 
-fn start(
-    test: SelfTest,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(test: SelfTest, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let started = cx.machine.start_self_test(test);
     started.map_err(SelfTestError::reason)?;
     report.text("").line("started; see selftest status");
@@ -110,11 +94,7 @@ fn start(
 }
 
 /// Keeps one more job in flight than there are worker cores, so that none goes idle.
-fn jobs(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn jobs(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let seconds = call.number(0).unwrap_or(JOB_SECONDS_DEFAULT);
     let end = kernel.now() + Duration::from_secs(seconds);
     let limit = Duration::from_secs(seconds + TIMEOUT_SECONDS);

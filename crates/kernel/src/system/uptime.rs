@@ -13,7 +13,7 @@ pub const ROWS: CommandTable = &[command(
     &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let tick = &cx.tick;
     let started = cx.clock.at(Instant::ZERO);
     let started = started.map(WallTime::text);

@@ -42,7 +42,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let threats = cx.get::<Threats>();
     report
         .fields("threats")
@@ -82,7 +82,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn events(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number at_ns sign target evidence response took_ns withheld];
     let mut table = report.table("events", columns);
     for event in cx.get::<Threats>().events() {
@@ -106,7 +106,7 @@ fn events(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn baselines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "baselines",
         columns![target sign now usual limit unit state],
@@ -128,7 +128,7 @@ fn baselines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn target(call: &Call<'_>, index: usize) -> Result<Suspect, Failure> {
+fn target(call: &Call, index: usize) -> Result<Suspect, Failure> {
     let word = call.text(index).unwrap_or_default();
     let suspect = match word.split_once(':') {
         Some(("container", name)) => name::parse(name).map(Suspect::Container),
@@ -148,11 +148,7 @@ fn target(call: &Call<'_>, index: usize) -> Result<Suspect, Failure> {
     })
 }
 
-fn respond(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let request = ThreatRequest {
         at: cx.now(),
         by: call.subject,
@@ -177,11 +173,7 @@ fn respond(
     })
 }
 
-fn undo(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn undo(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = call.number(0).unwrap_or_default();
     let error = cx.with(|threats: &mut Threats, cx| threats.undo(cx, call.subject, number))?;
     let mut text = report.text("");
@@ -194,22 +186,14 @@ fn undo(
     Ok(CommandOutcome::Done)
 }
 
-fn accept(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn accept(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let suspect = target(call, 0)?;
     cx.get_mut::<Threats>().accept(&suspect);
     report.text("").line(format_args!("accepted {suspect}"));
     Ok(CommandOutcome::Done)
 }
 
-fn mode(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn mode(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     cx.get_mut::<Threats>().mode = ThreatMode::parse(word)?;
     report.text("").line(format_args!("mode {word}"));

@@ -37,7 +37,7 @@ async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
     cx.with(|kernel, _| UpdateArea::find(kernel))
 }
 
-fn status(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async |mut cx| {
         let Some(area) = area(&mut cx).await else {
             cx.print_line(format_args!("{NO_AREA}"));
@@ -65,11 +65,7 @@ fn status(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     }))
 }
 
-fn install(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let key = kernel.boot().config.update_key;
     let key = key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
     let path = String::from(call.text(0).unwrap_or_default());

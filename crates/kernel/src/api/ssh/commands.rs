@@ -27,7 +27,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ssh = cx.get::<Ssh>();
     let mut fields = report.fields("server");
     let state = match &ssh.state {
@@ -55,7 +55,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn sessions(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn sessions(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![connection from at_ns kind received_bytes sent_bytes client key];
     let mut table = report.table("sessions", columns);
     for client in cx.get::<Ssh>().server().iter().flat_map(|it| &it.clients) {
@@ -78,7 +78,7 @@ fn sessions(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn keys(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn keys(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("keys", columns![fingerprint source comment]);
     for key in &cx.get::<Ssh>().keys {
         let source = if key.is_setting { "setting" } else { "command" };
@@ -87,11 +87,7 @@ fn keys(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn add(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (key, comment) = parse(call)?;
     match cx.get_mut::<Ssh>().add(key, comment)? {
         true => report.text("").line(format_args!("added {key}")),
@@ -103,11 +99,7 @@ fn add(
     Ok(CommandOutcome::Done)
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (key, _) = parse(call)?;
     let keys = &mut cx.get_mut::<Ssh>().keys;
     let is_setting = keys.iter().any(|it| it.fingerprint == key && it.is_setting);
@@ -130,7 +122,7 @@ fn remove(
 }
 
 /// `[TYPE] KEY [COMMENT...]`, quoted as one word or not.
-fn parse(call: &Call<'_>) -> Result<(Fingerprint, String), Failure> {
+fn parse(call: &Call) -> Result<(Fingerprint, String), Failure> {
     let line = call.arguments.join(" ");
     let mut words = line.split_whitespace().peekable();
     words.next_if(|word| {

@@ -134,11 +134,7 @@ impl Database {
     }
 }
 
-fn back_up(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn back_up(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let request = files::request(&path, FileAction::Receive)?;
     let is_forced = call.text(1).is_some();
@@ -180,31 +176,19 @@ fn back_up(
     }))
 }
 
-fn restore_keys(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn restore_keys(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     restore(call, cx, false)
 }
 
 /// A separate command, so that the policy and the audit trail can distinguish it from `kv restore`.
-fn restore_all(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn restore_all(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if call.text(1).is_none() {
         return Err("this replaces the data and the services on all nodes; add force".into());
     }
     restore(call, cx, true)
 }
 
-fn restore(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    includes_system: bool,
-) -> Result<CommandOutcome, Failure> {
+fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let file_request = files::request(&path, FileAction::Send)?;
     let is_forced = call.text(1).is_some();

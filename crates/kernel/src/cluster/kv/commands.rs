@@ -41,7 +41,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let running = match cx.get::<Database>().running() {
         Ok(running) => running,
         Err(reason) => {
@@ -109,7 +109,7 @@ const fn role(role: RaftRole) -> &'static str {
 
 const COLUMNS: &[&str] = columns![node part state has next in_flight_bytes round_trip_ns heard_ns];
 
-fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("members", COLUMNS);
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
@@ -163,7 +163,7 @@ const fn part(part: MemberRole) -> &'static str {
     }
 }
 
-fn elections(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn elections(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "elections",
         &["term", "leader", "ago_ns", "took_ns", "reason"],
@@ -194,7 +194,7 @@ const fn reason(reason: ElectionReason) -> &'static str {
     }
 }
 
-fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("latest");
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
@@ -224,7 +224,7 @@ fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn clocks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("clocks", &["node", "skew_ns", "direction"]);
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
@@ -242,11 +242,7 @@ fn clocks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn bootstrap(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let raft = &mut cx.get_mut::<Database>().running_mut()?.replica.raft;
     raft.bootstrap(&[raft.me()])?;
     report
@@ -259,11 +255,7 @@ fn bootstrap(
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
 const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.plus(Duration::from_secs(1));
 
-fn transfer(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let to = call.number(0).map(|node| NodeId(node as u8));
     let term = kernel.get::<Database>().running()?.replica.raft.term();
     let successor = move |kernel: &KernelContext| {
@@ -285,11 +277,7 @@ fn transfer(
     ))
 }
 
-fn remove(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = NodeId(call.number(0).unwrap_or_default() as u8);
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -301,11 +289,7 @@ fn remove(
     ))
 }
 
-fn skip(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn skip(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let index = call.number(0).unwrap_or_default();
     let running = cx.get_mut::<Database>().running_mut()?;
     let replica = match call.number(1).map_or(FIRST_SHARD, |shard| shard as ShardId) {

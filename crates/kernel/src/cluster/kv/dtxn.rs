@@ -41,7 +41,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let hub = shards(cx).map(Shards::view);
     let counters = hub
         .as_ref()
@@ -92,7 +92,7 @@ fn list(cx: &KernelContext, report: &mut Report, are_open: bool) -> Result<(), F
     Ok(())
 }
 
-fn step(call: &Call<'_>, action: &str, done: &'static str) -> Result<CommandOutcome, Failure> {
+fn step(call: &Call, action: &str, done: &'static str) -> CommandResult {
     let id = call.number(0).unwrap_or_default().to_string();
     let args = [action, &id]
         .into_iter()
@@ -101,7 +101,7 @@ fn step(call: &Call<'_>, action: &str, done: &'static str) -> Result<CommandOutc
     execute(&args.collect::<Vec<_>>(), done)
 }
 
-fn execute(args: &[&str], done: &'static str) -> Result<CommandOutcome, Failure> {
+fn execute(args: &[&str], done: &'static str) -> CommandResult {
     let args: Vec<_> = ["dtxn"]
         .iter()
         .chain(args)

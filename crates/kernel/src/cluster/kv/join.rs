@@ -104,11 +104,7 @@ impl Database {
     }
 }
 
-fn token(
-    _: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = kernel.seed();
     let transport = kernel.get::<Cluster>().transport();
     let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
@@ -124,7 +120,7 @@ fn token(
     }))
 }
 
-fn tokens(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn tokens(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
         update(&mut cx, TableUpdate::default()).await?;
         cx.with(|kernel, report| {
@@ -148,11 +144,7 @@ fn tokens(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
 }
 
 /// Takes a whole token, or its ID: the part before the dot.
-fn revoke(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn revoke(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = call.text(0).and_then(|token| token.split('.').next());
     let id = String::from(id.unwrap_or_default());
     Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
@@ -164,7 +156,7 @@ fn revoke(
     }))
 }
 
-fn join(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let address: IpAddr = call
         .text(0)
         .and_then(|text| text.parse().ok())

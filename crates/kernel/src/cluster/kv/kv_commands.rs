@@ -26,19 +26,19 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn get(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn get(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(&[b"GET", arg(call, 0)])
 }
 
-fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(&[b"SET", arg(call, 0), arg(call, 1)])
 }
 
-fn del(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn del(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(&[b"DEL", arg(call, 0)])
 }
 
-fn scan(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn scan(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let pattern = call.text(0).unwrap_or("*");
     run(&[
         b"SCAN",
@@ -55,7 +55,7 @@ fn arg<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 }
 
 /// Executes a Redis command and prints the reply.
-fn run(args: &[&[u8]]) -> Result<CommandOutcome, Failure> {
+fn run(args: &[&[u8]]) -> CommandResult {
     let request = encode_request(args);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let reply = execute(&mut cx, request).await?;

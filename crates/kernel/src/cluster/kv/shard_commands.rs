@@ -54,7 +54,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn at(call: &Call<'_>, index: usize) -> u32 {
+fn at(call: &Call, index: usize) -> u32 {
     call.number(index).unwrap_or_default() as u32
 }
 
@@ -74,7 +74,7 @@ fn report_unsplit(report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Some(hub) = shards(cx).map(Shards::view) else {
         return report_unsplit(report);
     };
@@ -110,7 +110,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Some(hub) = shards(cx).map(Shards::view) else {
         return report_unsplit(report);
     };
@@ -136,7 +136,7 @@ fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Some(hub) = shards(cx).map(Shards::view) else {
         return report_unsplit(report);
     };
@@ -163,7 +163,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn find(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn find(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let key = call.text(0).unwrap_or_default().as_bytes();
     let shard = shards(cx).map_or(FIRST_SHARD, |it| it.view().directory.owner(key));
     report
@@ -173,7 +173,7 @@ fn find(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn submit_admin(request: ShardAdminRequest) -> Result<CommandOutcome, Failure> {
+fn submit_admin(request: ShardAdminRequest) -> CommandResult {
     Ok(CommandOutcome::wait(
         TIMEOUT.plus(Duration::from_secs(1)),
         async move |mut cx| {

@@ -83,11 +83,7 @@ impl KeyWatches {
     }
 }
 
-fn watch(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn watch(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let pattern = call.text(0).unwrap_or_default().into();
     let count = call.number(1).unwrap_or(1) as usize;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {

@@ -79,7 +79,7 @@ const TEXT_BYTES_SHOWN: usize = 128;
 type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure>;
 
 /// Runs `render` once start-up has read the disk and obtained the key from the TPM.
-pub fn show(call: &Call<'_>, render: Render) -> Result<CommandOutcome, Failure> {
+pub fn show(call: &Call, render: Render) -> CommandResult {
     let number = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.until(is_loaded).await;
@@ -146,18 +146,14 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn append(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn append(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let text = call.text(0).unwrap_or_default().as_bytes().to_vec();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         certify(&mut cx, &text).await
     }))
 }
 
-fn file(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn file(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let content = read_whole(&mut cx, &path, FILE_BYTES_MAX).await?;
@@ -190,7 +186,7 @@ pub async fn submit(
     Ok(receiver.await??)
 }
 
-fn read(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let count = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.until(is_loaded).await;
@@ -297,7 +293,7 @@ fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Resul
     Ok(())
 }
 
-fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.until(is_loaded).await;
         let receiver = cx.with(|kernel, _| {
@@ -312,11 +308,7 @@ fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     }))
 }
 
-fn inject(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     if !cx.boot().config.is_debug {
         return Err("lies are disabled; boot with debug=1 to enable them".into());
     }

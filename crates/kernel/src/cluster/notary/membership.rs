@@ -50,7 +50,7 @@ fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {
     parse_hex(text?, &mut [0; BYTES])?.try_into().ok()
 }
 
-fn join(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = hex_array(call.text(0));
     let name = name.ok_or("a ledger's name has 32 digits; bft status on a member shows it")?;
     let seek = |kernel: &mut KernelContext, name| {
@@ -85,11 +85,7 @@ fn join(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
     }))
 }
 
-fn admit(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn admit(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_usable = |key: &_| VerifyingKey::from_bytes(key).is_ok_and(|key| !key.is_weak());
     let key = hex_array(call.text(1)).filter(is_usable);
     consent(Some(LedgerMemberChange::Admit(LedgerMember {
@@ -98,18 +94,14 @@ fn admit(
     })))
 }
 
-fn remove(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     consent(
         call.number(0)
             .map(|node| LedgerMemberChange::Remove(node as u8)),
     )
 }
 
-fn consent(change: Option<LedgerMemberChange>) -> Result<CommandOutcome, Failure> {
+fn consent(change: Option<LedgerMemberChange>) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let document = submit(&mut cx, |bft, now| bft.consent(now, change)).await?;
         let state = &document.certificate.checkpoint.state;

@@ -64,7 +64,7 @@ fn node(cx: &KernelContext) -> Result<&ObjectNode, &'static str> {
     cx.get::<ObjectStore>().node().ok_or(OFF)
 }
 
-fn argument(call: &Call<'_>, index: usize) -> String {
+fn argument(call: &Call, index: usize) -> String {
     call.text(index).unwrap_or_default().into()
 }
 
@@ -72,7 +72,7 @@ fn argument(call: &Call<'_>, index: usize) -> String {
 fn run(
     cx: &KernelContext,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<String> + 'static,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     Ok(show(node(cx)?.spawn(work)))
 }
 
@@ -86,7 +86,7 @@ fn show(receiver: Receiver<ObjectStoreResult<String>>) -> CommandOutcome {
     })
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (node, map) = node(cx).map(|it| (it, it.map()))?;
     report
         .fields("diststore")
@@ -108,7 +108,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (node, map) = node(cx).map(|it| (it, it.map()))?;
     let mut table = report.table(
         "nodes",
@@ -136,7 +136,7 @@ fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn shards(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (node, mut table) = (
         node(cx)?,
         report.table("replicas", columns![shard node state]),
@@ -149,7 +149,7 @@ fn shards(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (map, mut table) = (
         node(cx)?.map(),
         report.table("volumes", columns![name size_bytes consistency attached_to]),
@@ -162,11 +162,7 @@ fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn start(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let map = PlacementMap::new(
         u32::from_le_bytes(kernel.seed()),
         call.number(0).unwrap_or(3) as usize,
@@ -200,11 +196,7 @@ fn start(
     }))
 }
 
-fn attach(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn attach(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, number) = (argument(call, 0), node(cx)?.number);
     run(cx, async move |node| {
         node.volumes().attach(name.clone()).await?;
@@ -212,17 +204,13 @@ fn attach(
     })
 }
 
-fn level(call: &Call<'_>) -> Consistency {
+fn level(call: &Call) -> Consistency {
     call.text(1)
         .and_then(Consistency::parse)
         .unwrap_or(Consistency::Strong)
 }
 
-fn consistency(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn consistency(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, level) = (argument(call, 0), level(call));
     run(cx, async move |node| {
         node.volumes().set_consistency(name.clone(), level).await?;
@@ -230,13 +218,13 @@ fn consistency(
     })
 }
 
-fn object(call: &Call<'_>) -> Result<ObjectName, &'static str> {
+fn object(call: &Call) -> Result<ObjectName, &'static str> {
     Some(ObjectName::parse(&argument(call, 0)))
         .filter(|it| !it.key.is_empty())
         .ok_or("invalid name; expected BUCKET/KEY")
 }
 
-fn put(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, text) = (object(call)?, argument(call, 1));
     run(cx, async move |node| {
         Ok(format!(
@@ -246,7 +234,7 @@ fn put(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<Comman
     })
 }
 
-fn get(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn get(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, level) = (object(call)?, level(call));
     run(cx, async move |node| {
         if level == Consistency::Strong {
@@ -275,11 +263,7 @@ fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
         .ok_or(OFF)
 }
 
-fn list(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let page = ListingPage {
         prefix: call.text(0).unwrap_or_default(),
         limit: 500,
@@ -296,11 +280,7 @@ fn list(
     Ok(CommandOutcome::Done)
 }
 
-fn keys(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let page = ListingPage {
         limit: 500,
         ..ListingPage::default()
@@ -315,11 +295,7 @@ fn keys(
     Ok(CommandOutcome::Done)
 }
 
-fn remove(
-    cx: &KernelContext,
-    field: String,
-    missing: ObjectStoreError,
-) -> Result<CommandOutcome, Failure> {
+fn remove(cx: &KernelContext, field: String, missing: ObjectStoreError) -> CommandResult {
     run(cx, async move |node| {
         node.catalog.refresh().await?;
         node.catalog
@@ -329,19 +305,11 @@ fn remove(
     })
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     remove(cx, object(call)?.field(), ObjectStoreError::NoObject)
 }
 
-fn revoke(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     remove(
         cx,
         format!("k/{}", argument(call, 0)),
@@ -349,11 +317,7 @@ fn revoke(
     )
 }
 
-fn grant(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, secret) = (argument(call, 0), Hex(&cx.seed::<20>()).to_string());
     check_name(&name)?;
     let (field, text) = (
@@ -398,19 +362,11 @@ fn describe_moves(node: &ObjectNode) -> String {
     )
 }
 
-fn rebalance(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn rebalance(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, replan)
 }
 
-fn drain(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (number, is_drained) = (
         call.number(0).unwrap_or_default() as u8,
         call.action.name == "drain",
@@ -423,7 +379,7 @@ fn drain(
     })
 }
 
-fn scrub(_: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
         let (map, mut count) = (node.map(), 0);
         for number in map.nodes.keys() {

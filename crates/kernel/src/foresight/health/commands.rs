@@ -35,7 +35,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
     let mut table = report.table("categories", columns![category state signals]);
     for category in CATEGORIES {
@@ -60,7 +60,7 @@ const fn share(parts: i64) -> Value<'static> {
     }
 }
 
-fn signals(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn signals(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
     let mut table = report.table("signals", columns![signal subject state level_ratio]);
     for &signal in Signal::ALL {
@@ -79,7 +79,7 @@ fn signals(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn predict(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn predict(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
     let columns = columns![signal subject failure severity confidence_ratio left_ns because];
     let mut table = report.table("predictions", columns);
@@ -97,7 +97,7 @@ fn predict(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn history(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
     let mut table = report.table(
         "warnings",
@@ -112,11 +112,7 @@ fn history(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn inject(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     Foresight::of(cx)?;
     if !cx.boot().config.is_debug {
         return Err("injecting is disabled; boot with debug=1 to enable it".into());
@@ -130,11 +126,7 @@ fn inject(
     Ok(CommandOutcome::Done)
 }
 
-fn stop(
-    _: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let injection = core::mem::take(&mut kernel.get_mut::<Foresight>().injection);
     Ok(CommandOutcome::wait(FILE_TIMEOUT, async move |mut cx| {
         injection.undo(&mut cx).await?;

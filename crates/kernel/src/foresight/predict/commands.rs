@@ -27,7 +27,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let foresight = Foresight::of(cx)?;
     let [bytes, connections, cpu_percent] = foresight.reserves();
     report
@@ -46,7 +46,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table("resources", columns![resource samples now trend volatility]);
     for (index, name) in NAMES.into_iter().enumerate() {
@@ -72,7 +72,7 @@ fn selected_series<'a>(
     })
 }
 
-fn forecast(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let columns =
         columns![resource ahead now forecast low high model error error_as_now covered_ratio];
@@ -90,7 +90,7 @@ fn forecast(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<
     Ok(())
 }
 
-fn accuracy(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn accuracy(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let columns =
         columns![resource ahead used now smoothed linear holt_winters seasonal seasonal_change];
@@ -105,7 +105,7 @@ fn accuracy(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<
     Ok(())
 }
 
-fn anomalies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn anomalies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table(
         "anomalies",
@@ -120,11 +120,7 @@ fn anomalies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn reserve(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn reserve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     Foresight::of(cx)?;
     let name = call.text(0).unwrap_or_default();
     let reserve = ReservePolicy::parse(name)?;

@@ -41,7 +41,7 @@ fn listed(strategies: impl Iterator<Item = RecoveryStrategy>) -> String {
     }
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (foresight, containers) = (cx.get::<Foresight>(), cx.get::<Containers>());
     let (recovery, health) = (&foresight.recovery, &foresight.health);
     let automatic = listed(recovery.automatic.iter());
@@ -71,7 +71,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn strategies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn strategies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let automatic = cx.get::<Foresight>().recovery.automatic;
     let mut table = report.table(
         "strategies",
@@ -86,7 +86,7 @@ fn strategies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn history(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "attempts",
         columns![at_ns strategy target cause took_ns outcome],
@@ -108,11 +108,7 @@ fn history(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn run(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let strategy = call
         .text(0)
         .and_then(RecoveryStrategy::parse)
@@ -174,11 +170,7 @@ fn run(
     ))
 }
 
-fn auto(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn auto(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     Foresight::of(cx)?;
     let set = StrategySet::parse(call.text(0).unwrap_or_default())
         .map_err(|reason| Failure::malformed(format_args!("STRATEGIES {reason}")))?;
@@ -190,11 +182,7 @@ fn auto(
     Ok(CommandOutcome::Done)
 }
 
-fn undo(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn undo(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let now = cx.now();
     if !cx.get_mut::<Containers>().lift_throttle(now) {
         return Err("nothing is throttled, degraded or shed".into());

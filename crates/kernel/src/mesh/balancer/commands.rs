@@ -52,7 +52,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let columns = columns![name port protocol algorithm servers healthy open connections refused];
     let mut table = report.table("load balancers", columns);
@@ -74,7 +74,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
     let mut all = cx.get::<Balancers>().list();
     let Balancer {
@@ -92,11 +92,7 @@ fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let name = name(word).ok_or_else(|| invalid_name(word))?;
     let (port, mut settings) = port(call.text(1).unwrap_or_default())?;
@@ -134,11 +130,7 @@ fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
     }
 }
 
-fn policy(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
     let balancer = cx.get_mut::<Balancers>().find(name)?;
     read(
@@ -153,22 +145,14 @@ fn policy(
     Ok(CommandOutcome::Done)
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default();
     cx.with(|balancers: &mut Balancers, cx| balancers.delete(name, cx))?;
     report.text("").line(format_args!("deleted {name}"));
     Ok(CommandOutcome::Done)
 }
 
-fn add(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (name, address) = server(call)?;
     let mut weight = 1;
     let options = call.arguments.get(2..).unwrap_or_default();
@@ -183,11 +167,7 @@ fn add(
     Ok(CommandOutcome::Done)
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (name, address) = server(call)?;
     let balancer = cx.get_mut::<Balancers>().find(name)?;
     balancer.group.remove(address)?;
@@ -196,11 +176,11 @@ fn remove(
 }
 
 fn set_admin_state(
-    call: &Call<'_>,
+    call: &Call,
     cx: &mut KernelContext,
     report: &mut Report,
     admin_state: AdminState,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let (name, address) = server(call)?;
     let now = cx.now();
     let balancers = cx.get_mut::<Balancers>();

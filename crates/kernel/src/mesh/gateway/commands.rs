@@ -70,7 +70,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let columns = columns![service algorithm instances healthy requests retries errors limited];
     let mut table = report.table("services", columns);
@@ -90,7 +90,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn services(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn services(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "services",
         columns![service canary mirror copies_answered copies_dropped],
@@ -111,7 +111,7 @@ fn services(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn instances(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn instances(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "instances",
         columns![service instance state weight region open],
@@ -131,7 +131,7 @@ fn instances(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
     let service = cx.get::<Mesh>().gateway.registry.named(name);
     let service = service.ok_or("there is no such service; see mesh status")?;
@@ -139,7 +139,7 @@ fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("routes", columns![route host path headers to]);
     for route in &cx.get::<Mesh>().gateway.registry.routes {
         let join = |pairs: &mut dyn Iterator<Item = String>| {
@@ -157,7 +157,7 @@ fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn http2(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn http2(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let http2 = &cx.get::<Mesh>().gateway.http2;
     report
         .fields("http2")
@@ -166,18 +166,14 @@ fn http2(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn explain_url(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn explain_url(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let word = call.text(0).unwrap_or_default();
     let url = Url::parse(word).map_err(|why| Failure::malformed(format_args!("{why}")))?;
     let headers = call.arguments.get(1..).unwrap_or_default();
     explain(&cx.get::<Mesh>().gateway, cx.now(), &url, headers, report)
 }
 
-fn register(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let field = instance(call)?;
     read(
         options(call, 2),
@@ -200,15 +196,11 @@ fn register(
     Ok(write(&field, Some(&options(call, 2).join(" ")), done))
 }
 
-fn deregister(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn deregister(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(write(&instance(call)?, None, "deregistered".into()))
 }
 
-fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, options) = (name(call)?, options(call, 1));
     let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
     read(options, choices, &mut ProxySettings::of_service())?;
@@ -220,11 +212,7 @@ fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     ))
 }
 
-fn route(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, options) = (name(call)?, options(call, 1));
     let mut route = MeshRoute::default();
     read(options, &[ROUTE_OPTIONS], &mut route)?;
@@ -245,11 +233,7 @@ fn route(
     ))
 }
 
-fn unroute(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn unroute(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name(call)?;
     Ok(write(
         &format!("route {name}"),
@@ -258,12 +242,7 @@ fn unroute(
     ))
 }
 
-fn divert(
-    call: &Call<'_>,
-    cx: &KernelContext,
-    kind: &str,
-    verb: &str,
-) -> Result<CommandOutcome, Failure> {
+fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandResult {
     let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
     let field = format!("{kind} {name}");
     let Some(percent @ 1..) = call.number(2) else {
@@ -292,13 +271,13 @@ fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
     call.arguments.get(from..).unwrap_or_default()
 }
 
-fn name(call: &Call<'_>) -> Result<settings::Name, Failure> {
+fn name(call: &Call) -> Result<settings::Name, Failure> {
     let word = call.text(0).unwrap_or_default();
     settings::name(word).ok_or_else(|| settings::invalid_name(word))
 }
 
 /// The name of the store field for the instance in the arguments.
-fn instance(call: &Call<'_>) -> Result<String, Failure> {
+fn instance(call: &Call) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
     let address = endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
     Ok(format!("instance {name} {address}"))

@@ -30,7 +30,7 @@ pub const ROWS: CommandTable = &[command(
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 const SENT: &str = "request sent; see dhcp history";
 
-fn status(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     visit(call, cx, &mut |view| show(view, now, report))?;
     let columns = columns![
@@ -53,7 +53,7 @@ fn status(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn leases(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn leases(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let columns = columns![
         interface tenant address server gateway name_servers renews_in_ns rebinds_in_ns
@@ -75,7 +75,7 @@ fn leases(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns interface event times transaction address server];
     let mut table = report.table("transactions", columns);
     visit(call, cx, &mut |view| {
@@ -91,27 +91,15 @@ fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn renew(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn renew(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     run_command(DhcpCommand::Renew, call, cx, report)
 }
 
-fn release(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn release(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     run_command(DhcpCommand::Release, call, cx, report)
 }
 
-fn inform(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn inform(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> CommandResult {
     let interface = selected_interface(call, kernel)?;
     report.text("").line(SENT);
     Ok(CommandOutcome::wait(SEND_TIMEOUT, async move |mut cx| {
@@ -137,10 +125,10 @@ fn send_command(
 
 fn run_command(
     wanted: DhcpCommand,
-    call: &Call<'_>,
+    call: &Call,
     cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let interface = selected_interface(call, cx)?;
     send_command(cx, interface, wanted)?;
     report.text("").line(match wanted {
@@ -151,7 +139,7 @@ fn run_command(
 }
 
 /// The interface that was named; `None` for all that have a client.
-fn selected_interface(call: &Call<'_>, cx: &KernelContext) -> Result<Option<usize>, Failure> {
+fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, Failure> {
     let mut interface = None;
     visit(call, cx, &mut |view| interface = Some(view.interface))?;
     Ok(interface.filter(|_| call.text(0).is_some()))
@@ -159,7 +147,7 @@ fn selected_interface(call: &Call<'_>, cx: &KernelContext) -> Result<Option<usiz
 
 /// Visits the selected clients; fails if there are none.
 fn visit(
-    call: &Call<'_>,
+    call: &Call,
     cx: &KernelContext,
     each: &mut dyn FnMut(&DhcpInterfaceView<'_>),
 ) -> Result<(), Failure> {

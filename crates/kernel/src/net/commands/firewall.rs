@@ -45,7 +45,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
     let (counts, paths) = (firewall.counts(), firewall.paths());
     let (of, to) = firewall.fast_path();
@@ -97,7 +97,7 @@ const FLOWS_SHOWN: usize = 100;
 /// Maximum remote addresses listed with their flow counts.
 const REMOTES_SHOWN: usize = 10;
 
-fn flows(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn flows(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let wanted = call.text(0).map(parse_remote).transpose()?;
     let now = cx.now();
     let firewall = cx.get::<Network>().firewall();
@@ -123,11 +123,7 @@ fn flows(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn forget(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn forget(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let remote = parse_remote(call.text(0).unwrap_or_default())?;
     let flows = cx.get::<Network>().firewall().flows().iter();
     let count = flows.filter(|(_, flow)| remote.contains(&flow.key.remote));
@@ -139,7 +135,7 @@ fn parse_remote(word: &str) -> Result<RemoteFilter, Failure> {
     RemoteFilter::parse(word).map_err(|error| Failure::malformed(format_args!("{error}")))
 }
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number action direction protocol from to tenant interface packets];
     let mut table = report.table("rules", columns);
     for (index, entry) in cx.get::<Network>().firewall().rules().iter().enumerate() {
@@ -156,7 +152,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn hits(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn hits(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
     let columns = &["number", "rule", "packets", "bytes", "last_at_ns"];
     let mut table = report.table("rules", columns);
@@ -179,11 +175,7 @@ fn hits(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn add(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let arguments = call.arguments;
     let new = parse_rule(arguments).map_err(|error| explain(error, RuleSyntax::Rule, arguments))?;
     let end = cx.get::<Network>().firewall().rules().len() + 1;
@@ -195,11 +187,7 @@ fn add(
     apply(cx, FirewallChange::Add(new))
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = call.number(0).unwrap_or_default() as usize;
     let rules = cx.get::<Network>().firewall().rules();
     let index = number.checked_sub(1);
@@ -213,7 +201,7 @@ fn remove(
     apply(cx, FirewallChange::Remove { number })
 }
 
-fn apply(cx: &mut KernelContext, change: FirewallChange) -> Result<CommandOutcome, Failure> {
+fn apply(cx: &mut KernelContext, change: FirewallChange) -> CommandResult {
     cx.get_mut::<Network>().firewall_mut().apply(change)?;
     cx.is_unsaved = true;
     Ok(CommandOutcome::Done)
@@ -228,7 +216,7 @@ fn no_such_rule(number: usize, count: usize) -> Failure {
     }
 }
 
-fn test(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn test(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let arguments = call.arguments;
     let mut facts =
         parse_packet(arguments).map_err(|error| explain(error, RuleSyntax::Packet, arguments))?;

@@ -23,7 +23,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().view();
     let outside = network.external_totals();
     let is_up = |interface: &Interface| interface.is_up && interface.port().is_some();
@@ -53,7 +53,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn interfaces(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().view();
     let columns = columns![
         name state tenant hardware mtu_bytes received_frames received_bytes sent_frames
@@ -95,7 +95,7 @@ fn addresses(network: &Stack, report: &mut Report) {
     }
 }
 
-fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().view();
     let mut table = report.table("routes", &["prefix", "gateway", "interface", "source"]);
     for route in network.routes() {
@@ -108,7 +108,7 @@ fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn neighbours(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn neighbours(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let network = cx.get::<Network>().view();
     let columns = &["address", "hardware", "interface", "state", "heard_ns"];

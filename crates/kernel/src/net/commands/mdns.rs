@@ -12,7 +12,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("mdns");
     let Some(responder) = cx.get::<Network>().mdns.responder() else {
         fields.text("state", "off");

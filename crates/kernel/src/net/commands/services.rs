@@ -23,11 +23,7 @@ const COLUMNS: &[&str] = columns![
 ];
 
 /// Starts one more service, or stops all.
-fn serve(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::parse(name) {
         Some(service) => {
@@ -48,7 +44,7 @@ fn serve(
     Ok(CommandOutcome::Done)
 }
 
-fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("services", COLUMNS);
     cx.get::<Network>().services.visit(&mut |view| {
         let last = view.last.unwrap_or_default();

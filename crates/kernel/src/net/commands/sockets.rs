@@ -23,7 +23,7 @@ pub const ROWS: CommandTable = &[extend_command(
 const CONNECTIONS_SHOWN: usize = 100;
 const PEERS_SHOWN: usize = 10;
 
-fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let filter = call.text(0).map(parse_filter).transpose()?;
     let network = cx.get::<Network>();
     let tcp = network.tcp();
@@ -138,11 +138,7 @@ fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut 
     }
 }
 
-fn close(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn close(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let filter = parse_filter(word)?;
     let all = cx.get::<Network>().tcp().connections();

@@ -19,11 +19,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn capture(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn capture(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> CommandResult {
     let pcap = kernel
         .get::<Network>()
         .capture(call.text(0).unwrap_or_default(), &kernel.clock)?;

@@ -37,7 +37,7 @@ pub const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
     ..OPENMETRICS_ROUTE
 };
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     cx.visit_measurements(&mut |_| {});
     let collecting = cx.collection_stats();
     let uptime = cx.now().since(Instant::ZERO);
@@ -58,7 +58,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn metrics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let samples = MetricsSnapshot::collect(cx, call.text(0).unwrap_or_default());
     for sample in &samples.all {
         if let SampleValue::Counter(value) | SampleValue::Gauge(value) = sample.value {
@@ -84,7 +84,7 @@ fn metrics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn export(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     report.lazy_text(Box::new(Exposition {
         samples: MetricsSnapshot::collect(cx, ""),
         format: match call.text(0) {

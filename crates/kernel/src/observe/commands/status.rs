@@ -32,7 +32,7 @@ pub const ROWS: CommandTable = &[command(
 /// Usage at which a table counts as near its limit.
 const NEAR_PERCENT: u64 = 80;
 
-fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     add_system(cx, report);
     if let Some(panic) = &cx.boot().last_panic {
         panic.show(report);

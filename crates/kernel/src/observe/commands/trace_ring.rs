@@ -23,7 +23,7 @@ pub const ROWS: CommandTable = &[command(
 
 const COUNT_DEFAULT: u64 = 32;
 
-fn run(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(COUNT_DEFAULT);
     let mut table = report.table(
         "events",

@@ -26,11 +26,7 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn syslog(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn syslog(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let target = match word {
         "off" => None,
@@ -46,11 +42,7 @@ fn syslog(
     Ok(CommandOutcome::Done)
 }
 
-fn export(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn export(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let Some(word) = call.text(0) else {
         cx.get::<Exporter>().spans.show(report);
         return Ok(CommandOutcome::Done);

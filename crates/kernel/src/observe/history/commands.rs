@@ -64,7 +64,7 @@ fn is_bytes(series: &HistorySeries) -> bool {
     series.name.ends_with("_bytes")
 }
 
-fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let history = cx.get::<History>();
     let wanted = call.text(0);
     for form in &FORMS {

@@ -62,7 +62,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     offered.iter().for_each(|word| offer(word));
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let monitor = cx.get::<Monitor>();
     let firing = monitor
         .watcher
@@ -89,7 +89,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn alerts(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn alerts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![alert about state severity value rule for_ns acknowledged];
     let mut table = report.table("alerts", columns);
     for (watch, series) in cx.get::<Monitor>().watcher.alerts() {
@@ -112,7 +112,7 @@ fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
     reading.map(|reading| Text::format(format_args!("{reading}")))
 }
 
-fn rules(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn rules(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("rules", &["name", "rule", "from", "silent_for_ns"]);
     for watch in cx.get::<Monitor>().watcher.watches() {
         let now = cx.now();
@@ -130,7 +130,7 @@ fn rules(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(EVENTS_SHOWN) as usize;
     let mut table = report.table(
         "history",
@@ -149,11 +149,7 @@ fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn add(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let mut line = Text::<LINE_MAX>::new();
     for word in call.arguments {
         line.push_truncated(word);
@@ -190,11 +186,7 @@ fn rule_name<'c>(call: &Call<'c>, cx: &KernelContext) -> Result<&'c str, Failure
         .ok_or_else(|| Failure::new(unknown))
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = rule_name(call, cx)?;
     cx.with(|monitor: &mut Monitor, cx| {
         monitor.persistence.is_changed = true;
@@ -204,11 +196,7 @@ fn remove(
     Ok(CommandOutcome::Done)
 }
 
-fn acknowledge(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn acknowledge(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = rule_name(call, cx)?;
     match cx.get_mut::<Monitor>().watcher.acknowledge(name) {
         0 => Err(Failure::new(format_args!("{name} does not fire"))),
@@ -221,11 +209,7 @@ fn acknowledge(
     }
 }
 
-fn silence(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn silence(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (name, word) = (rule_name(call, cx)?, call.text(1).unwrap_or_default());
     let usage = "use a number with a unit, such as 30m or 1h";
     let time = parse_duration(word).ok_or_else(|| {
@@ -241,11 +225,7 @@ fn silence(
     Ok(CommandOutcome::Done)
 }
 
-fn webhook(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn webhook(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let refuse = |reason| Failure::malformed(format_args!("\"{}\": {reason}", shown(word)));
     let url = match word {

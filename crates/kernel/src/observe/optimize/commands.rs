@@ -31,7 +31,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let current = cx.get::<Optimizer>().level;
     let mut levels = report.table("levels", columns![level in_force effect]);
     for level in OptimizeLevel::ALL {
@@ -40,17 +40,13 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn level(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let level = OptimizeLevel::of(call.number(0).unwrap_or_default());
     cx.with(|optimizer: &mut Optimizer, cx| optimizer.set_level(cx, level));
     Ok(CommandOutcome::Done)
 }
 
-fn bench(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn bench(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(bench::TIMEOUT, async |mut cx| {
         let results = cx.request(|kernel, reply| kernel.get_mut::<Optimizer>().bench.start(reply));
         let results = results.await?;
@@ -59,7 +55,7 @@ fn bench(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandO
     }))
 }
 
-fn profile(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn profile(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![operation times p50_ns p90_ns p99_ns longest_ns];
     let mut table = report.table("latest", columns);
     let mut add = |name, recent: &mut dyn Iterator<Item = &u32>| {
@@ -76,7 +72,7 @@ fn profile(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
     let (without_search, checks) = firewall.fast_path();
     let grants = cx.handlers.grants();

@@ -88,7 +88,7 @@ impl Profile {
     }
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiles = cx.get::<Profiles>();
     let mut fields = report.fields("sampling");
     let Some(profiler) = cx.machine.profiler() else {
@@ -141,11 +141,7 @@ fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     options::complete_unused(arguments, &[OPTIONS], offer);
 }
 
-fn start(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     profiler(cx)?;
     let mut settings = (RATE_DEFAULT, None);
     options::read(call.arguments, &[OPTIONS], &mut settings)?;
@@ -155,11 +151,7 @@ fn start(
     Ok(CommandOutcome::Done)
 }
 
-fn stop(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     profiler(cx)?;
     cx.with(|profiles: &mut Profiles, cx| {
         let is_started = |running: &super::Recording| running.rule.is_none();
@@ -181,11 +173,7 @@ fn offer_rules(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-fn auto(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn auto(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     profiler(cx)?;
     let rule = match call.arguments {
         ["off"] => None,
@@ -214,7 +202,7 @@ fn auto(
 
 /// The requested profile, and the symbols for its functions.
 fn chosen(
-    call: &Call<'_>,
+    call: &Call,
     cx: &KernelContext,
     index: usize,
 ) -> Result<(Rc<Profile>, Symbolizer), Failure> {
@@ -233,7 +221,7 @@ fn chosen(
     }
 }
 
-fn hotspots(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn hotspots(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = chosen(call, cx, 0)?;
     show_profile(&profile, report);
     let samples = profile.tree.samples;
@@ -270,7 +258,7 @@ pub(super) const fn ratio(of: u32, to: u32) -> Value<'static> {
 }
 
 /// Shows the call tree. A callee is not indented if neither it nor its caller has siblings.
-fn tree(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = chosen(call, cx, 0)?;
     show_profile(&profile, report);
     let tree = &profile.tree;
@@ -304,20 +292,20 @@ fn tree(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn flame(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn flame(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = chosen(call, cx, 0)?;
     report.lazy_text(Box::new(FoldedStacks::new(profile, names)));
     Ok(())
 }
 
-fn pprof(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn pprof(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = chosen(call, cx, 0)?;
     let started = cx.clock.at(profile.start);
     report.lazy_text(Box::new(HexLines(encode(&profile, names, started))));
     Ok(())
 }
 
-fn differences(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn differences(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (before, names) = chosen(call, cx, 0)?;
     let (after, _) = chosen(call, cx, 1)?;
     let differences = compare(&before.tree, &after.tree);

@@ -62,7 +62,7 @@ fn sums(
         .collect())
 }
 
-fn check(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn check(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let sums = sums(cx, |site| site.errors.map(u64::from))?;
     let mut table = report.table("errors", columns![error count allocated_by]);
     for (counts, site) in sums {
@@ -77,7 +77,7 @@ fn check(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn leaks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn leaks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sums = sums(cx, |site| [site.bytes, site.blocks, 0, 0])?;
     sums.sort_unstable_by_key(|(sum, _)| !sum[0]);
     let mut table = report.table("in use", columns![size_bytes blocks allocated_by]);
@@ -87,11 +87,7 @@ fn leaks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn forget(
-    _: &Call<'_>,
-    _: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn forget(_: &Call, _: &mut KernelContext, report: &mut Report) -> CommandResult {
     (control()?.mark)().ok_or(UNCHECKED)?;
     report
         .text("")
@@ -99,7 +95,7 @@ fn forget(
     Ok(CommandOutcome::Done)
 }
 
-fn trace(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn trace(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (address, calls) =
         (control()?.recording)().ok_or("the heap is not traced; boot with heap-debug=trace")?;
     report
@@ -110,11 +106,7 @@ fn trace(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn provoke(
-    _: &Call<'_>,
-    _: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn provoke(_: &Call, _: &mut KernelContext, report: &mut Report) -> CommandResult {
     (control()?.inject_errors)().ok_or(UNCHECKED)?;
     report
         .text("")

@@ -32,7 +32,7 @@ pub fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
         .any(|start| name.starts_with(start))
 }
 
-pub fn locks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn locks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sites = Vec::new();
     profiler(cx)?.visit_locks(&mut |site| sites.push(*site));
     sites.sort_by_key(|site| Reverse(site.waited));
@@ -54,11 +54,7 @@ fn file_and_line(location: &'static Location<'static>) -> (&'static str, u32) {
     (short.unwrap_or(file), location.line())
 }
 
-pub fn threads_and_jobs(
-    _: &Call<'_>,
-    cx: &KernelContext,
-    report: &mut Report,
-) -> Result<(), Failure> {
+pub fn threads_and_jobs(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     profiler(cx)?;
     let mut threads = cx.threads();
     threads
@@ -87,7 +83,7 @@ pub fn threads_and_jobs(
 }
 
 /// Shows heap use by allocation site: the innermost function outside the allocator.
-pub fn memory(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());
     let mut tree = CallTree::default();

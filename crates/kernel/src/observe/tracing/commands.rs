@@ -34,7 +34,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let spans = &cx.spans;
     report
         .fields("tracing")
@@ -47,7 +47,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn requests(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn requests(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(REQUESTS_DEFAULT) as usize;
     let ended = || cx.spans.ended().1.filter(|span| span.is_request);
     let skipped = ended().count().saturating_sub(count);
@@ -70,7 +70,7 @@ fn requests(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<
     Ok(())
 }
 
-fn latency(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn latency(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![span count p50_ns p90_ns p99_ns p999_ns longest_ns slowest_kept];
     let mut table = report.table("latency", columns);
     for latency in cx.spans.latencies() {
@@ -87,11 +87,7 @@ fn latency(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn sampling(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn sampling(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let percent = call.number(0).unwrap_or_default() as u8;
     cx.spans.sampler.set_percent(percent);
     let max = cx.spans.sampler.traces_per_second();
@@ -106,11 +102,7 @@ fn sampling(
 /// Timeout of the command; includes the half second that other nodes have to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn show(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn show(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let trace = match call.text(0) {
         Some(digits) => find(digits, &kernel.spans)?,
         None => latest(&kernel.spans)?,

@@ -44,7 +44,7 @@ pub const ROWS: CommandTable = &[
 
 const COUNT_DEFAULT: u64 = 16;
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trail = &cx.get::<Security>().audit;
     let (head, retained) = (trail.head(), trail.chain().len() as u64);
     report
@@ -103,11 +103,7 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
         .count("records_unreadable", writer.past().malformed);
 }
 
-fn earlier(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn earlier(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let count = call.number(0).unwrap_or(COUNT_DEFAULT);
     Ok(read(LogQueryRequest::Trail { count }))
 }
@@ -178,7 +174,7 @@ fn report_counts<'n>(
     }
 }
 
-fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(VERIFY_LIMIT, async |mut cx| {
         cx.until(is_ready).await;
         let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
@@ -206,11 +202,7 @@ fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
 }
 
 /// Shows the previous boot's log from the system disk, and its panic if there was one.
-fn previous(
-    _: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn previous(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let Some(panic) = kernel.boot().last_panic.clone() else {
         return Ok(read(LogQueryRequest::Messages));
     };

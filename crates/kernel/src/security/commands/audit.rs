@@ -41,7 +41,7 @@ const SHOWN_DEFAULT: u64 = 16;
 /// Leaves space in the report's text buffer for a separator byte per line.
 const EXPORT_BYTES: usize = REPORT_TEXT_BYTES - 1024;
 
-fn tail(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn tail(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(SHOWN_DEFAULT) as usize;
     let chain = cx.get::<Security>().audit.chain();
     let skipped = chain.len().saturating_sub(count);
@@ -50,7 +50,7 @@ fn tail(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn filter(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn filter(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let filter = AuditFilter::parse(call.arguments)?;
     let now = cx.now();
     let chain = cx.get::<Security>().audit.chain();
@@ -87,7 +87,7 @@ fn report_entries<'e>(entries: impl Iterator<Item = &'e AuditEntry>, report: &mu
     }
 }
 
-fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn export(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let chain = cx.get::<Security>().audit.chain();
     let mut lines = report.text("");
     let from = call.number(0).unwrap_or_default();
@@ -97,11 +97,7 @@ fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn anchor(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn anchor(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     cx.get_mut::<Security>().audit.request_anchor();
     report
         .text("")
@@ -109,7 +105,7 @@ fn anchor(
     Ok(CommandOutcome::Done)
 }
 
-fn anchors(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn anchors(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trail = &cx.get::<Security>().audit;
     let columns = &["number", "at_ns", "entries", "in", "still_kept", "head"];
     let mut table = report.table("anchors in PCR 12", columns);

@@ -73,7 +73,7 @@ type Name = Text<16>;
 pub const EVENTS_SHOWN_MAX: usize = 512;
 const EVENTS_SHOWN: usize = 32;
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let grants = cx.handlers.grants();
     let rights = || grants.rights();
@@ -149,21 +149,13 @@ fn running_value(grants: &Grants, right: &Right) -> Value<'static> {
     }
 }
 
-fn grant(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn grant(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let request = parse_grant(call.arguments)?;
     report_request(&request, cx, report);
     apply(call, cx, &GrantChange::Grant(request))
 }
 
-fn delegate(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delegate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let source = call.number(0).unwrap_or_default();
     let request = parse_grant(call.arguments.get(1..).unwrap_or_default())?;
     report_request(&request, cx, report);
@@ -181,11 +173,7 @@ fn report_request(request: &GrantRequest, cx: &KernelContext, report: &mut Repor
         .value("constraints", format_args!("{}", request.constraints));
 }
 
-fn revoke(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn revoke(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = call.number(0).unwrap_or_default();
     let grants = cx.handlers.grants();
     report
@@ -195,11 +183,7 @@ fn revoke(
     apply(call, cx, &GrantChange::Revoke { number })
 }
 
-fn set_standing(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_standing(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let capabilities = parse_capabilities(call.text(1).unwrap_or_default())?;
     report
@@ -216,11 +200,7 @@ fn set_standing(
     apply(call, cx, &change)
 }
 
-fn apply(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    change: &GrantChange,
-) -> Result<CommandOutcome, Failure> {
+fn apply(call: &Call, cx: &mut KernelContext, change: &GrantChange) -> CommandResult {
     let now = cx.now();
     let changed = cx.handlers.grants_mut().apply(now, call.subject, change);
     changed.map_err(GrantError::reason)?;
@@ -229,7 +209,7 @@ fn apply(
     Ok(CommandOutcome::Done)
 }
 
-fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let capability = call.text(1).and_then(Capability::parse);
     let capability = capability.expect("the catalog has checked it");
@@ -260,7 +240,7 @@ fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn audit(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let wanted = call.number(0).unwrap_or(EVENTS_SHOWN as u64) as usize;
     let grants = cx.handlers.grants();
     let retained = grants.events().len();

@@ -67,11 +67,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn add_rule(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add_rule(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let request = parse_rule(call.arguments).map_err(malformed)?;
     let end = cx.get::<Security>().policy.rules().len() + 1;
     let number = request.number.map_or(end, |number| number.min(end));
@@ -88,28 +84,20 @@ fn add_rule(
     )
 }
 
-fn remove_rule(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove_rule(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = rule_number(call, cx)?;
     report_rule("removed", number, number, cx, report);
     apply(cx, PolicyChange::RemoveRule { number })
 }
 
-fn move_rule(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn move_rule(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = rule_number(call, cx)?;
     let to = call.number(1).unwrap_or_default() as usize;
     report_rule("moved_to", to, number, cx, report);
     apply(cx, PolicyChange::MoveRule { number, to })
 }
 
-fn apply(cx: &mut KernelContext, change: PolicyChange) -> Result<CommandOutcome, Failure> {
+fn apply(cx: &mut KernelContext, change: PolicyChange) -> CommandResult {
     let policy = &mut cx.get_mut::<Security>().policy;
     policy.apply(change)?;
     // Apply the changed policy to device operations at once.
@@ -117,7 +105,7 @@ fn apply(cx: &mut KernelContext, change: PolicyChange) -> Result<CommandOutcome,
     Ok(CommandOutcome::Done)
 }
 
-fn rule_number(call: &Call<'_>, cx: &KernelContext) -> Result<usize, Failure> {
+fn rule_number(call: &Call, cx: &KernelContext) -> Result<usize, Failure> {
     let number = call.number(0).unwrap_or_default() as usize;
     let count = cx.get::<Security>().policy.rules().len();
     match (1..=count).contains(&number) {
@@ -145,11 +133,7 @@ fn report_rule(
     }
 }
 
-fn set_label(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_label(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let object = read_object(call.text(0).unwrap_or_default())?;
     let before = cx.get::<Security>().policy.label_of(&object.as_object());
     let label = Label {
@@ -169,11 +153,7 @@ fn set_label(
     apply(cx, PolicyChange::SetLabel { object, label })
 }
 
-fn remove_label(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove_label(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let object = read_object(call.text(0).unwrap_or_default())?;
     let label = Label::of_class(object.as_object().class);
     report_label(&object, &label, report);
@@ -189,11 +169,7 @@ fn report_label(object: &ObjectName, label: &Label, report: &mut Report) {
         .value("mode", format_args!("{}", label.mode));
 }
 
-fn create_context(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create_context(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let id = |index| call.number(index).unwrap_or_default() as u32;
     let names = call.arguments.iter().skip(4);
     let capabilities = names
@@ -217,21 +193,13 @@ fn create_context(
     apply(cx, PolicyChange::CreateContext(request))
 }
 
-fn remove_context(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove_context(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = read_context(call, 0)?;
     report.fields("").text("removed", &name);
     apply(cx, PolicyChange::RemoveContext { name })
 }
 
-fn add_transition(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add_transition(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (from, to) = (read_context(call, 0)?, read_context(call, 2)?);
     let object = read_object(call.text(1).unwrap_or_default())?;
     report
@@ -242,11 +210,7 @@ fn add_transition(
     apply(cx, PolicyChange::AddTransition { from, object, to })
 }
 
-fn remove_transition(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove_transition(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let from = read_context(call, 0)?;
     let object = read_object(call.text(1).unwrap_or_default())?;
     report
@@ -257,12 +221,12 @@ fn remove_transition(
 }
 
 /// The catalog has checked the name.
-fn read_level(call: &Call<'_>, index: usize) -> SensitivityLevel {
+fn read_level(call: &Call, index: usize) -> SensitivityLevel {
     let level = call.text(index).and_then(SensitivityLevel::parse);
     level.unwrap_or(SensitivityLevel::Isolated)
 }
 
-fn read_context(call: &Call<'_>, index: usize) -> Result<Name, Failure> {
+fn read_context(call: &Call, index: usize) -> Result<Name, Failure> {
     let word = call.text(index).unwrap_or_default();
     match is_context_name(word) {
         true => Ok(Name::truncated(word)),

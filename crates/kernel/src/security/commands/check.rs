@@ -29,7 +29,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
     let id = read_subject(policy, call.text(0).unwrap_or_default())?;
     let object = read_object(call.text(2).unwrap_or_default())?;

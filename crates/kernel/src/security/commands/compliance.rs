@@ -13,7 +13,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let compliance = &cx.get::<Security>().compliance;
     let rows = compliance.rows();
     let count = |wanted: fn(&ComplianceStatus) -> bool| {

@@ -25,7 +25,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
     let counts = policy.counts();
     let decided = |effect: Effect| counts.by_effect[effect as usize];
@@ -51,7 +51,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn policies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn policies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("rules", &["number", "rule", "hits"]);
     for (index, entry) in cx.get::<Security>().policy.rules().iter().enumerate() {
         table.row(cells! { index + 1, format_args!("{}", entry.rule), entry.hits });
@@ -59,7 +59,7 @@ fn policies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn contexts(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn contexts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
     let columns = columns![name level uid gid trusted subjects capabilities];
     let mut table = report.table("contexts", columns);
@@ -89,7 +89,7 @@ fn subjects_in(policy: &Policy, id: ContextId) -> Names {
     names
 }
 
-fn labels(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn labels(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &["object", "level", "owner", "mode"];
     let mut table = report.table("labels", columns);
     for (object, label) in cx.get::<Security>().policy.labels() {
@@ -115,7 +115,7 @@ fn label_cells(label: &Label) -> [Text<24>; 3] {
     ]
 }
 
-fn transitions(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn transitions(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
     let mut table = report.table("transitions", &["from", "object", "to"]);
     for transition in policy.transitions() {

@@ -32,10 +32,10 @@ const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them
 /// Corrupts an audit entry; requires `debug=1`.
 fn tamper_with_trail(
     how: Tamper,
-    call: &Call<'_>,
+    call: &Call,
     cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     if !cx.boot().config.is_debug {
         return Err(Failure::new(format_args!("{OFF}")));
     }

@@ -48,7 +48,7 @@ const EXPORT_BYTES: usize = 8 * 1024;
 /// Events that fit into one report.
 const EVENTS_SHOWN: usize = 256;
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let measured = &cx.get::<Security>().measured;
     let tpm = measured.tpm();
     let log = measured.log();
@@ -93,7 +93,7 @@ fn known(text: Option<&str>) -> Value<'_> {
     }
 }
 
-fn log(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn log(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let log = cx.get::<Security>().measured.log();
     let mut table = report.table("events", &["event", "pcr", "type", "sha256", "what"]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
@@ -112,7 +112,7 @@ fn log(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn export(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let bytes = cx.get::<Security>().measured.log().bytes();
     let offset = call.number(0).unwrap_or_default() as usize;
     let offset = offset.min(bytes.len());
@@ -127,11 +127,7 @@ fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn quote(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn quote(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let mut nonce = Nonce::new();
     let mut bytes = [0; NONCE_BYTES_MAX];
@@ -147,7 +143,7 @@ fn quote(
     }
 }
 
-fn request(wanted: TpmRequest) -> Result<CommandOutcome, Failure> {
+fn request(wanted: TpmRequest) -> CommandResult {
     Ok(CommandOutcome::wait(request::LIMIT, async move |mut cx| {
         let response = cx.request(|kernel, reply| request_tpm(kernel, wanted, reply));
         let response = response.await?;
@@ -159,7 +155,7 @@ fn request(wanted: TpmRequest) -> Result<CommandOutcome, Failure> {
     }))
 }
 
-fn nv_record(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn nv_record(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let security = cx.get::<Security>();
     let measured = &security.measured;
     let mut fields = report.fields("nv");

@@ -15,7 +15,7 @@ pub const ROWS: CommandTable = &[command(
     )],
 )];
 
-fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     report.text("").line(call.arguments.join(" ").as_str());
     Ok(())
 }

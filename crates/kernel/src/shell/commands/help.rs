@@ -31,7 +31,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Some((word, rest)) = call.arguments.split_first() else {
         list(report);
         return Ok(());

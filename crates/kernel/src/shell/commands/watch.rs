@@ -19,7 +19,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 /// Reached only by a misplaced `watch`.
-fn run(_: &Call<'_>, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
     let text = format_args!("watch must be the first word of a command");
     Err(Failure::malformed(text))
 }

@@ -3,6 +3,7 @@
 use super::Progress;
 use crate::shell::commands::session;
 use crate::shell::invocation;
+use crate::subsystem::CommandResult;
 use crate::subsystem::{
     ActionHandler, Call, CommandOutcome, CommandRequest, DeferredAction, FullName, KernelContext,
     Permit, SessionAction, Task, TaskPurpose, Terminal,
@@ -193,7 +194,7 @@ impl CommandInvocation<'_> {
     }
 
     /// Checks that this session supports the outcome.
-    fn check(&self, outcome: CommandOutcome) -> Result<CommandOutcome, Failure> {
+    fn check(&self, outcome: CommandOutcome) -> CommandResult {
         let task = match &outcome {
             CommandOutcome::Wait(task) => task,
             CommandOutcome::Attach(_) if !self.is_terminal && self.script_depth.is_none() => {
@@ -219,7 +220,7 @@ impl CommandInvocation<'_> {
     fn run_builtin(
         &self,
         builtin: SessionAction,
-        call: &Call<'_>,
+        call: &Call,
         report: &mut Report,
     ) -> CommandExecution {
         let mut execution = CommandExecution::default();

@@ -29,7 +29,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn read(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let offset = offset(call)?;
     let left = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
     let count = call.number(2).unwrap_or(256) as usize;
@@ -40,11 +40,7 @@ fn read(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Comman
     })
 }
 
-fn write(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn write(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let offset = offset(call)?;
     let text = call.text(2).unwrap_or_default();
     let max = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
@@ -59,7 +55,7 @@ fn write(
     })
 }
 
-fn put(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn put(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::Put {
         volume: name(call, 0)?,
         key: key(call)?,
@@ -67,32 +63,28 @@ fn put(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     })
 }
 
-fn get(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn get(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::Get {
         volume: name(call, 0)?,
         key: key(call)?,
     })
 }
 
-fn list(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn list(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::List {
         volume: name(call, 0)?,
         prefix: key(call)?,
     })
 }
 
-fn remove(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::Remove {
         volume: name(call, 0)?,
         key: key(call)?,
     })
 }
 
-fn key(call: &Call<'_>) -> Result<VolumeKey, Failure> {
+fn key(call: &Call) -> Result<VolumeKey, Failure> {
     let word = call.text(1).unwrap_or_default();
     match word.len() <= VOLUME_KEY_MAX {
         true => Ok(VolumeKey::truncated(word)),
@@ -100,7 +92,7 @@ fn key(call: &Call<'_>) -> Result<VolumeKey, Failure> {
     }
 }
 
-fn offset(call: &Call<'_>) -> Result<u64, Failure> {
+fn offset(call: &Call) -> Result<u64, Failure> {
     let word = call.text(1).unwrap_or_default();
     bytes(word).ok_or_else(|| not_a_size(word))
 }

@@ -81,7 +81,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name size_bytes sectors read_only write_cache discard write_zeroes requests_max
     ];
@@ -96,7 +96,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name reads read_bytes writes written_bytes flushes others failed refused in_flight
         in_flight_high_water
@@ -112,19 +112,11 @@ fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn bench(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     measure(call, 1, None, cx)
 }
 
-fn bench_writes(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     // Reject disks that are in use or read-only before asking for `force`, which cannot override that.
     let disk = disk_of(call, cx)?;
     let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
@@ -146,11 +138,11 @@ fn bench_writes(
 
 /// `first` is the index of the seconds argument; load and depth follow it.
 fn measure(
-    call: &Call<'_>,
+    call: &Call,
     first: usize,
     permission: Option<OverwritePermit>,
     cx: &mut KernelContext,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let word = call.text(first + 1);
     let load = benchmark::NAMES.iter().find(|name| Some(**name) == word);
     let request = benchmark::DiskBenchConfig {
@@ -185,11 +177,7 @@ pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
 }
 
 /// Authorises a raw write to a disk. `index` is the position of the `force` argument.
-fn permission(
-    call: &Call<'_>,
-    index: usize,
-    cx: &KernelContext,
-) -> Result<OverwritePermit, Failure> {
+fn permission(call: &Call, index: usize, cx: &KernelContext) -> Result<OverwritePermit, Failure> {
     let disk = disk_of(call, cx)?;
     let state = cx.get::<Storage>().layouts.state(disk);
     OverwritePermit::authorize(disk, call.text(index), state.contents())
@@ -197,11 +185,7 @@ fn permission(
 }
 
 /// Runs one request. The arguments are the disk, the sector, the count or text, and `force`.
-fn submit(
-    call: &Call<'_>,
-    kernel: &KernelContext,
-    operation: DiskOperation,
-) -> Result<CommandOutcome, Failure> {
+fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> CommandResult {
     let first = call.number(1).unwrap_or_default();
     let (count, text) = match operation {
         Write => (1, call.text(2).unwrap_or_default()),
@@ -265,7 +249,7 @@ fn facts_of(disk: usize, cx: &KernelContext) -> Option<DiskInfo> {
 }
 
 /// The index of the disk that the first argument names.
-pub fn disk_of(call: &Call<'_>, cx: &KernelContext) -> Result<usize, Failure> {
+pub fn disk_of(call: &Call, cx: &KernelContext) -> Result<usize, Failure> {
     let mut disks = cx.snapshot.disks.iter();
     let disk = disks.find(|disk| Some(disk.info.name) == call.text(0));
     disk.map(|disk| disk.index).ok_or_else(|| {

@@ -37,7 +37,7 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &["disk", "size_bytes", "state", "note"];
     let mut table = report.table("disks", columns);
     for DiskSummary { index, info, .. } in &cx.snapshot.disks {
@@ -79,27 +79,19 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
     }
 }
 
-fn format(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn format(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let code = call.text(1).map(code).transpose()?;
     run_layout(FormatRequest::Format { disk, code })
 }
 
-fn install(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn install(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let code = call.text(1).map(code).transpose()?;
     run_layout(FormatRequest::Install { disk, code })
 }
 
-fn run_layout(request: FormatRequest) -> Result<CommandOutcome, Failure> {
+fn run_layout(request: FormatRequest) -> CommandResult {
     Ok(CommandOutcome::wait(
         FormatRequest::TIMEOUT,
         async move |mut cx| {

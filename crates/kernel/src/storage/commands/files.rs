@@ -111,73 +111,53 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn list(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn list(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::List)
 }
 
-fn show(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn show(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Show)
 }
 
-fn sum(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn sum(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Sum)
 }
 
-fn put(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn put(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Put { text: line(call) })
 }
 
-fn append(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn append(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Append { text: line(call) })
 }
 
-fn copy(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn copy(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let to = call.text(1).unwrap_or_default().into();
     submit(call, FileAction::Copy { to })
 }
 
-fn rename(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn rename(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let to = call.text(1).unwrap_or_default().into();
     submit(call, FileAction::Move { to })
 }
 
-fn remove(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Remove)
 }
 
-fn make_directory(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn make_directory(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::MakeDirectory)
 }
 
-fn free_space(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn free_space(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::CountFree)
 }
 
-fn edit(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn edit(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Edit)
 }
 
-fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Script)
 }
 
@@ -187,7 +167,7 @@ pub fn request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
         .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", shown(path))))
 }
 
-fn submit(call: &Call<'_>, action: FileAction) -> Result<CommandOutcome, Failure> {
+fn submit(call: &Call, action: FileAction) -> CommandResult {
     let path = call.text(0).unwrap_or_default();
     let purpose = match action {
         FileAction::Script => TaskPurpose::Run,
@@ -303,7 +283,7 @@ fn files(cx: &mut KernelContext) -> &mut Files {
 }
 
 /// Joins the arguments after the file name into one space-separated line.
-fn line(call: &Call<'_>) -> Box<str> {
+fn line(call: &Call) -> Box<str> {
     let arguments = call.arguments.get(1..).unwrap_or_default();
     if arguments.is_empty() {
         return Box::default();

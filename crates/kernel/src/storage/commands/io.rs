@@ -52,7 +52,7 @@ const DEFAULT_LOAD: &str = "randread-4k";
 /// Removes a limit.
 const NONE: &str = "none";
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         disk scheduler waiting held_back in_flight depth requests merged_ratio failed
     ];
@@ -75,7 +75,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn policy(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn policy(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("disks", &["disk", "scheduler"]);
     visit(cx, &mut |name, policy, _| {
         table.row(&[name.into(), policy.name().into()]);
@@ -87,7 +87,7 @@ fn policy(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn queues(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         disk waiting held_back to_flush in_flight depth in_flight_high_water high_water
         capacity refused
@@ -118,7 +118,7 @@ fn queues(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         disk submitted done failed transfers merged retried overdue refused answers_ignored
     ];
@@ -173,11 +173,7 @@ fn visit(cx: &KernelContext, visit: &mut dyn FnMut(&'static str, IoPolicy, &Bloc
     }
 }
 
-fn set_policy(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let Some(policy) = call.text(1).and_then(IoPolicy::parse) else {
         // The catalog accepts only scheduler names.
@@ -190,11 +186,7 @@ fn set_policy(
     apply(cx, IoSetting::Policy { disk, policy })
 }
 
-fn set_depth(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let depth = call.number(1).unwrap_or(1) as usize;
     report
@@ -204,11 +196,7 @@ fn set_depth(
     apply(cx, IoSetting::Depth { disk, depth })
 }
 
-fn set_limit(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let Some(tenant) = call.tenant(0) else {
         // The catalog accepts only valid tenants.
         return Ok(CommandOutcome::Done);
@@ -229,7 +217,7 @@ fn set_limit(
     apply(cx, change)
 }
 
-fn apply(cx: &mut KernelContext, change: IoSetting) -> Result<CommandOutcome, Failure> {
+fn apply(cx: &mut KernelContext, change: IoSetting) -> CommandResult {
     let now = cx.now();
     cx.get_mut::<Storage>().queues.apply(now, change)?;
     Ok(CommandOutcome::Done)
@@ -250,11 +238,7 @@ fn parse_limit(word: &str) -> Option<u64> {
     is_whole.then(|| u64::try_from(numerator / denominator).ok())?
 }
 
-fn bench(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let load = call.text(1).unwrap_or(DEFAULT_LOAD);
     let request = benchmark::DiskBenchConfig {

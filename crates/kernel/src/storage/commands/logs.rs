@@ -25,7 +25,7 @@ pub const ROWS: CommandTable = &[extend_command(
 
 const VOLUMES: &str = LogArea::VOLUMES.name;
 
-fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         log disk state first next safe used_bytes size_bytes batches flushes dropped
         repaired made_room reopened note
@@ -98,11 +98,7 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
 }
 
 /// Shows the lost records and a confirmation code; given that code, deletes them.
-fn accept_loss(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let given = call.text(1).map(super::disks::code).transpose()?;
     let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();

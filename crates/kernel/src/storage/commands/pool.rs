@@ -71,11 +71,7 @@ pub fn view(storage: &Storage, report: &mut Report) {
     }
 }
 
-fn join(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn join(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let name = call.text(0).unwrap_or_default();
     let storage = cx.get_mut::<Storage>();
@@ -86,11 +82,7 @@ fn join(
     Ok(CommandOutcome::Done)
 }
 
-fn degraded(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn degraded(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let storage = cx.get_mut::<Storage>();
     storage.pool.allow_degraded(&storage.volumes)?;
     report

@@ -128,7 +128,7 @@ fn walk(progress: &ScrubProgress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
     ]);
 }
 
-fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let storage = cx.get::<Storage>();
     if let Some(problem) = PoolProblem::of(storage) {
         report.fail(format_args!("{problem}"));
@@ -176,7 +176,7 @@ fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name volume before size_bytes referenced_bytes own_bytes];
     let mut table = report.table("snapshots", columns);
     cx.get::<Storage>()
@@ -191,11 +191,7 @@ fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let kind = match call.text(1) {
         Some("object") => VolumeKind::Object,
         Some("file") => VolumeKind::File,
@@ -214,11 +210,7 @@ fn create(
     })
 }
 
-fn attach(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Attach {
         volume: name(call, 0)?,
         // The catalog accepts only valid tenants.
@@ -226,54 +218,34 @@ fn attach(
     })
 }
 
-fn detach(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn detach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Detach {
         volume: name(call, 0)?,
     })
 }
 
-fn snapshot(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn snapshot(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Snapshot {
         volume: name(call, 0)?,
         name: name(call, 1)?,
     })
 }
 
-fn restore(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Restore {
         volume: name(call, 0)?,
         snapshot: name(call, 1)?,
     })
 }
 
-fn clone(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn clone(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Clone {
         snapshot: name(call, 0)?,
         name: name(call, 1)?,
     })
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if cx
         .get::<Storage>()
         .volumes
@@ -287,7 +259,7 @@ fn delete(
     })
 }
 
-fn qos(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let requests_per_s = limit(call, 1, Unit::Plain, "requests/s")?;
     let bytes_per_s = limit(call, 2, Unit::Bytes, "bytes/s")?;
     submit_change(VolumeChange::Limit {
@@ -299,7 +271,7 @@ fn qos(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     })
 }
 
-fn scrub(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn scrub(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::Scrub)
 }
 
@@ -307,7 +279,7 @@ fn change_distributed(
     kernel: &mut KernelContext,
     name: VolumeName,
     bytes: Option<u64>,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let (distributed, (reply, receiver)) = (
         &mut kernel.get_mut::<Storage>().volumes.distributed,
         channel(),
@@ -332,11 +304,11 @@ fn change_distributed(
     ))
 }
 
-fn submit_change(change: VolumeChange) -> Result<CommandOutcome, Failure> {
+fn submit_change(change: VolumeChange) -> CommandResult {
     submit(VolumeCommand::Change(change))
 }
 
-pub(super) fn submit(request: VolumeCommand) -> Result<CommandOutcome, Failure> {
+pub(super) fn submit(request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
@@ -360,7 +332,7 @@ pub(super) fn not_a_size(word: &str) -> Failure {
     ))
 }
 
-pub(super) fn name(call: &Call<'_>, index: usize) -> Result<VolumeName, Failure> {
+pub(super) fn name(call: &Call, index: usize) -> Result<VolumeName, Failure> {
     let word = call.text(index).unwrap_or_default();
     match is_name(word) {
         true => Ok(VolumeName::truncated(word)),
@@ -379,7 +351,7 @@ fn to_integer(quantity: Quantity) -> Option<u64> {
 }
 
 fn limit(
-    call: &Call<'_>,
+    call: &Call,
     index: usize,
     unit: Unit,
     name: &'static str,

@@ -28,11 +28,7 @@ struct Update {
     added: Vec<ContainerSettings>,
 }
 
-pub fn apply(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let subject = call.subject;
     Ok(CommandOutcome::wait(

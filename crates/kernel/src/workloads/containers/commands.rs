@@ -62,7 +62,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-pub fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &[
         "name",
         "image",
@@ -103,7 +103,7 @@ pub fn is_file(argument: &str) -> bool {
         .any(|end| argument.ends_with(end))
 }
 
-fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Failure> {
+fn new_container(call: &Call, is_started: bool) -> CommandResult {
     let subject = call.subject;
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
@@ -181,7 +181,7 @@ pub async fn create(cx: &mut TaskContext, settings: ContainerSettings) -> Result
     Ok(())
 }
 
-fn inspect(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let container = cx.get::<Containers>().table.named_by(call)?;
     let settings = &container.settings;
     let digest = Hex(&settings.digest);
@@ -217,11 +217,7 @@ fn inspect(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn start(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name: Box<str> = call.text(0).unwrap_or_default().into();
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -247,11 +243,7 @@ pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Fai
     Ok(())
 }
 
-fn stop(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let now = kernel.now();
     let container = container(call, kernel)?;
     container.stop(now)?;
@@ -289,11 +281,7 @@ pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
     wait_until_persisted(cx).await;
 }
 
-fn restart(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn restart(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = container(call, kernel)?.settings.name.clone();
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -305,11 +293,7 @@ fn restart(
     ))
 }
 
-fn limit(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let arguments = call.arguments.get(1..).unwrap_or_default();
     if arguments.is_empty() {
         return Err(call.missing_argument(1));
@@ -333,30 +317,18 @@ fn limit(
     done("changed", call, report)
 }
 
-fn pause(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     container(call, cx)?.pause()?;
     done("paused", call, report)
 }
 
-fn resume(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let now = cx.now();
     container(call, cx)?.resume(now)?;
     done("resumed", call, report)
 }
 
-fn remove(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = container(call, kernel)?.settings.name.clone();
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -381,14 +353,14 @@ pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
 }
 
 fn container<'a>(
-    call: &Call<'_>,
+    call: &Call,
     cx: &'a mut KernelContext,
 ) -> Result<&'a mut super::container::Container, Failure> {
     let name = call.text(0).unwrap_or_default();
     Ok(cx.get_mut::<Containers>().table.find(name)?)
 }
 
-fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<CommandOutcome, Failure> {
+fn done(what: &str, call: &Call, report: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default();
     report.text("").line(format_args!("{what} {name}"));
     Ok(CommandOutcome::Done)

@@ -23,11 +23,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn remove(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let names = call.arguments.iter().filter(|it| !FORCE.contains(it));
     let names: Vec<String> = names.map(|it| it.to_string()).collect();
     let is_forced = names.len() < call.arguments.len();

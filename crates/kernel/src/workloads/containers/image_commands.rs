@@ -37,7 +37,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     let mut table = report.table("images", &["image", "digest", "size_bytes", "used_by"]);
     for image in containers.images.iter() {
@@ -61,11 +61,7 @@ pub fn name_of(text: &str) -> Result<ImageName, Failure> {
     })
 }
 
-pub fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call.text(0).unwrap_or_default())?;
     let containers = cx.get_mut::<Containers>();
     let image = containers.images.find(&name);
@@ -81,7 +77,7 @@ pub fn remove(
     Ok(removing(Vec::from([name])))
 }
 
-fn prune(_: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn prune(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let containers = cx.get::<Containers>();
     let is_unused = |image: &&Image| containers.table.users(image.digest).next().is_none();
     let unused = containers.images.iter().filter(is_unused);
@@ -148,11 +144,7 @@ impl Containers {
     }
 }
 
-fn receive(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call.text(0).unwrap_or_default())?;
     let bytes = take_upload(call, kernel)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
@@ -167,7 +159,7 @@ fn receive(
 }
 
 /// Takes the upload whose request number is the command's second argument.
-pub fn take_upload(call: &Call<'_>, cx: &mut KernelContext) -> Option<Vec<u8>> {
+pub fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>> {
     let uploads = &mut cx.get_mut::<Containers>().uploads;
     let request = call.number(1)? as usize;
     let index = uploads.iter().position(|it| it.0 == request)?;

@@ -18,11 +18,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn logs(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (mut name, mut lines, mut follows) = (None, None, false);
     let count = |argument: Option<&str>| {
         let count = argument.and_then(|it| it.parse::<usize>().ok());

@@ -291,7 +291,7 @@ impl ContainerTable {
     }
 
     /// The container named by the command's first argument.
-    fn named_by(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
+    fn named_by(&self, call: &Call) -> Result<&Container, &'static str> {
         let name = call.text(0).unwrap_or_default();
         self.get(name).ok_or(Self::UNKNOWN)
     }

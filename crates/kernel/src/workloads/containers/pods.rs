@@ -125,7 +125,7 @@ impl ContainerTable {
     }
 }
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     let mut table = report.table(
         "pods",
@@ -147,7 +147,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 
 /// Names of the containers in the command's pod whose state matches `is_wanted`.
 fn select_members(
-    call: &Call<'_>,
+    call: &Call,
     cx: &KernelContext,
     is_wanted: fn(State) -> bool,
 ) -> Result<Vec<Name>, Failure> {
@@ -163,11 +163,7 @@ fn select_members(
     Ok(wanted.map(|it| it.settings.name.clone()).collect())
 }
 
-fn start(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let names = select_members(call, kernel, |state| !state.is_alive())?;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -181,11 +177,7 @@ fn start(
     ))
 }
 
-fn stop(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let names = select_members(call, kernel, State::is_alive)?;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -199,11 +191,7 @@ fn stop(
     ))
 }
 
-fn remove(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let names = select_members(call, kernel, |_| true)?;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,

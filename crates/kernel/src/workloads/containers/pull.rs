@@ -45,11 +45,7 @@ pub struct ImageDownload {
     pub login: Option<String>,
 }
 
-fn pull(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let secrets = &kernel.get::<Containers>().secrets;
     let (arguments, headers, login) = match call.arguments {
         [arguments @ .., "--token", name] => {
@@ -187,11 +183,7 @@ impl ImageDownload {
 }
 
 /// `PATH` is what follows `/v2/` in the OCI distribution protocol.
-fn serve(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,

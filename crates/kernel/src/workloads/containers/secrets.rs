@@ -146,7 +146,7 @@ impl Containers {
     }
 }
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     let mut table = report.table("secrets", &["secret", "encrypted", "used_by"]);
     for (name, secret) in &containers.secrets.all {
@@ -157,7 +157,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn name_of(call: &Call<'_>) -> Result<Name, Failure> {
+fn name_of(call: &Call) -> Result<Name, Failure> {
     let name = call.text(0).and_then(name::parse);
     name.ok_or_else(|| {
         Failure::malformed(format_args!(
@@ -166,11 +166,7 @@ fn name_of(call: &Call<'_>) -> Result<Name, Failure> {
     })
 }
 
-fn create(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let path: Box<str> = call.text(1).unwrap_or_default().into();
     Ok(CommandOutcome::wait(
@@ -182,11 +178,7 @@ fn create(
     ))
 }
 
-fn receive(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let value = take_upload(call, kernel);
     let value = value
@@ -217,11 +209,7 @@ async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-fn remove(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let containers = kernel.get_mut::<Containers>();
     containers.secrets.find(&name)?;

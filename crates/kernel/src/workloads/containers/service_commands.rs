@@ -22,7 +22,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (now, containers) = (cx.now(), cx.get::<Containers>());
     let mut table = report.table(
         "health",
@@ -44,11 +44,7 @@ fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn exec(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let containers = kernel.get::<Containers>();
     let settings = &containers.table.named_by(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();

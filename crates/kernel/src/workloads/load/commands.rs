@@ -43,11 +43,7 @@ pub const ROWS: CommandTable = &[extend_command(
 )];
 
 /// A tenant needs an interface of its own to send from.
-fn add_interface(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add_interface(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = call.tenant(0).expect("the catalog has checked it");
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
@@ -62,7 +58,7 @@ fn add_interface(
     Ok(CommandOutcome::Done)
 }
 
-fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         tenant device state asked_per_s elapsed_ns done bytes denied failed
         operations_per_s throughput_bytes_per_s
@@ -86,11 +82,7 @@ fn per_second(view: &LoadView, amount: u64) -> Option<u64> {
     u64::try_from(per_s).ok()
 }
 
-fn start(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = call.tenant(0).expect("the catalog has checked it");
     let work = match call.text(1).unwrap_or_default() {
         "network" => LoadKind::Network {
@@ -112,11 +104,7 @@ fn start(
     Ok(CommandOutcome::Done)
 }
 
-fn stop(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = call.tenant(0).expect("the catalog has checked it");
     cx.get_mut::<Loads>().stop(tenant)?;
     report.text("").line("stopped");

@@ -62,16 +62,12 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn say(report: &mut Report, line: core::fmt::Arguments<'_>) -> Result<CommandOutcome, Failure> {
+fn say(report: &mut Report, line: core::fmt::Arguments<'_>) -> CommandResult {
     report.text("").line(line);
     Ok(CommandOutcome::Done)
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call
         .text(0)
         .filter(|it| !it.starts_with('-'))
@@ -94,11 +90,7 @@ fn create(
     )
 }
 
-fn policy(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default();
     cx.with(|real_time: &mut RealTime, cx| {
         let task = real_time.named(name)?;
@@ -118,11 +110,7 @@ fn policy(
     })
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default();
     cx.with(|real_time: &mut RealTime, cx| {
         let id = real_time.named(name)?.id;
@@ -140,11 +128,7 @@ fn delete(
     })
 }
 
-fn isolate(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn isolate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let core = online(cx)
         .into_iter()
         .find(|it| call.number(0) == Some(*it as u64));
@@ -160,11 +144,7 @@ fn isolate(
     say(report, format_args!("core {core} is {state}"))
 }
 
-fn reserve(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn reserve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let percent = call.number(0).ok_or_else(|| call.missing_argument(0))?;
     let real_time = cx.get_mut::<RealTime>();
     let before = core::mem::replace(&mut real_time.reserve_percent, percent);
@@ -177,11 +157,7 @@ fn reserve(
 }
 
 /// Like cyclictest: runs a task at the highest fixed priority that only records its wake-up latency.
-fn latency(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let mut probe_options = ProbeOptions {
         span: 1_000_000_000,
         interval: 1_000_000,
@@ -227,11 +203,7 @@ fn latency(
     ))
 }
 
-fn bench(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let cores = cores(kernel)?;
     let span = Duration::from_millis(call.number(0).unwrap_or(200));
     let only = THREAD_METRIC.iter().position(|it| call.text(1) == Some(it));

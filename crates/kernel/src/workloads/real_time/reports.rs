@@ -17,7 +17,7 @@ use rayos_realtime::task::RealTimeStatistics;
 /// The middle of a longer computation is elided.
 const STEPS_SHOWN: usize = 6;
 
-pub fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let reserve = Value::Ratio {
         of: real_time.reserve_percent,
@@ -40,7 +40,7 @@ pub fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-pub fn tasks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let mut table = report.table(
         "tasks",
@@ -110,7 +110,7 @@ fn work(real_time: &RealTime, task: &NamedTask) -> String {
     }
 }
 
-pub fn misses(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn misses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("misses", columns![due_at_ns task cause by took_ns]);
     for it in cx.get::<RealTime>().misses.iter().rev() {
         table.row(cells! { it.miss.deadline, it.task.as_str(), it.cause, it.culprit.as_str(), it.miss.culprit_time });
@@ -118,7 +118,7 @@ pub fn misses(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-pub fn analyze(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let new = match call.arguments {
         [] => None,

@@ -56,7 +56,7 @@ pub const ROWS: CommandTable = &[
     ),
 ];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let reclaim = cx.get::<Reclaim>();
     let held = compression::statistics().unwrap_or_default().held;
     let pages: u64 = held.iter().map(|it| it.0).sum();
@@ -79,7 +79,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn stats(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let statistics = compression::statistics().unwrap_or_default();
     report.fields("counters").counters(&statistics.counters);
     let mut table = report.table("pages", columns![encoding pages size_bytes]);
@@ -89,10 +89,7 @@ fn stats(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn set(
-    cx: &mut KernelContext,
-    change: impl FnOnce(&mut Reclaim),
-) -> Result<CommandOutcome, Failure> {
+fn set(cx: &mut KernelContext, change: impl FnOnce(&mut Reclaim)) -> CommandResult {
     cx.with(|reclaim: &mut Reclaim, cx| {
         change(reclaim);
         reclaim.on_settings(cx);
@@ -100,32 +97,20 @@ fn set(
     Ok(CommandOutcome::Done)
 }
 
-fn level(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn level(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default();
     let level = CompressionLevel::parse(name)?;
     report.text("").line(format_args!("level set to {name}"));
     set(cx, |it| it.level = level)
 }
 
-fn policy(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let policy = ReclaimPolicy::parse(call.text(0).unwrap_or_default(), call.number(1))?;
     report.text("").line(format_args!("policy set to {policy}"));
     set(cx, |it| it.policy = policy)
 }
 
-fn overcommit(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn overcommit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let percent = call.number(0).unwrap_or(100);
     report
         .text("")
@@ -133,11 +118,7 @@ fn overcommit(
     set(cx, |it| it.overcommit_percent = percent)
 }
 
-fn run(
-    _: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn run(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let level = kernel.get::<Reclaim>().level;
     if level == CompressionLevel::None {
         return Err("compression is off; turn it on with compress level fast".into());
@@ -182,7 +163,7 @@ fn show(report: &mut Report, title: &'static str, frames: Fragmentation) {
         .value("fragmentation_ratio", Value::Ratio { of, to });
 }
 
-fn frag(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn frag(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     show(report, "frames", (control()?.fragmentation)());
     let memory = cx.memory();
     let (of, to) = (
@@ -204,7 +185,7 @@ pub async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
     pass(cx, &[SweepMode::Compact; DEFRAG_PASSES], "moved").await
 }
 
-fn defrag(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn defrag(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let control = control()?;
     let before = (control.fragmentation)();
     Ok(CommandOutcome::wait(PASS_TIMEOUT, async move |mut cx| {

@@ -68,7 +68,7 @@ pub async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Fai
     Ok(())
 }
 
-pub fn store_and_report(request: TableUpdate, done: String) -> Result<CommandOutcome, Failure> {
+pub fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
@@ -79,7 +79,7 @@ pub fn store_and_report(request: TableUpdate, done: String) -> Result<CommandOut
     ))
 }
 
-fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = call.arguments.get(1..).unwrap_or_default();
     let parse = if call.action.name == "vm" {
         ServiceSpec::of_machine
@@ -94,11 +94,7 @@ fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<Command
     ))
 }
 
-fn apply(
-    call: &Call<'_>,
-    _: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -255,11 +251,7 @@ fn set_service(
     Ok(DesiredEntry::Service(name.into(), service).set())
 }
 
-fn scale(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (state, replicas) = (state(cx), call.number(1).unwrap_or_default() as usize);
     let (name, service) = service(call, state)?;
     let request = set_service(
@@ -273,11 +265,7 @@ fn scale(
     store_and_report(request, format!("scaling {name} to {replicas}"))
 }
 
-fn rollback(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let state = state(cx);
     let (name, service) = service(call, state)?;
     let rollout = state.plan.rollouts.get(name);
@@ -302,11 +290,7 @@ fn rollback(
     )
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, service) = service(call, state(cx))?;
     store_and_report(
         DesiredEntry::Service(name.clone(), service.clone()).delete(),
@@ -314,11 +298,7 @@ fn remove(
     )
 }
 
-fn policy(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let before = state(cx).desired.policy;
     let strategy = PlacementStrategy::ALL
         .into_iter()

@@ -34,7 +34,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 pub fn service<'a>(
-    call: &Call<'_>,
+    call: &Call,
     state: &'a ScheduleState,
 ) -> Result<(&'a String, &'a Service), Failure> {
     let found = state
@@ -100,7 +100,7 @@ fn warn(cx: &KernelContext, report: &mut Report) {
     }
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     let mut table = report.table(
         "services",
@@ -126,7 +126,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn containers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn containers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     list(state, state.plan.replicas.iter().collect(), report);
     warn(cx, report);
@@ -152,7 +152,7 @@ fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report)
     }
 }
 
-fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Scheduler { state, leases, .. } = cx.get();
     explain_no_reports(state, report);
     let mut table = report.table(
@@ -218,7 +218,7 @@ fn reserved(state: &ScheduleState, node: NodeNumber) -> Resources {
     on_node.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
 }
 
-fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     explain_no_reports(state, report);
     let mut table = report.table(
@@ -244,7 +244,7 @@ fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn place(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     let ServiceSpec {
         settings, needs, ..
@@ -266,7 +266,7 @@ fn place(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn groups(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn groups(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for Replica { needs, node, .. } in &cx.get::<Scheduler>().state.plan.replicas {
         groups
@@ -285,7 +285,7 @@ fn groups(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn why(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     let (name, service) = service(call, state)?;
     let rollout = state.plan.rollouts.get(name);
@@ -325,7 +325,7 @@ fn why(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn crashes(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     let (name, _) = service(call, state)?;
     let rejected = state

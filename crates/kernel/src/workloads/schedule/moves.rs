@@ -56,11 +56,7 @@ fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Fail
     }
 }
 
-fn migrate(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (request_id, state) = (u32::from_le_bytes(kernel.seed()), state(kernel));
     let (chosen, node) = (
         replica(state, call.text(0).unwrap_or_default())?,
@@ -117,7 +113,7 @@ fn counted(connections: usize) -> Option<usize> {
     (connections != UNCOUNTED).then_some(connections)
 }
 
-fn migrations(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let plan = &cx.get::<Scheduler>().state.plan;
     let mut table = report.table(
         "migrations",
@@ -147,7 +143,7 @@ fn migrations(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn node(call: &Call<'_>, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {
+fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {
     let node = call.number(index).unwrap_or_default() as NodeNumber;
     match state.reports.contains_key(&node) {
         true => Ok(node),
@@ -155,11 +151,7 @@ fn node(call: &Call<'_>, index: usize, state: &ScheduleState) -> Result<NodeNumb
     }
 }
 
-fn move_replica(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (state, name) = (state(cx), call.text(0).unwrap_or_default());
     let replica = replica(state, name)?;
     let node = node(call, 1, state)?;
@@ -179,11 +171,7 @@ fn move_replica(
     Err(format!("cannot move {name} to node {node}: {why}").into())
 }
 
-fn drain(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = node(call, 0, state(kernel))?;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -264,11 +252,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     Ok(())
 }
 
-fn enable(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = node(call, 0, state(cx))?;
     store_and_report(
         DesiredEntry::Drain(node).delete(),

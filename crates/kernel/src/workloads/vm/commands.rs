@@ -72,7 +72,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     options::complete_unused(arguments, &[OPTIONS], offer);
 }
 
-fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name state for_ns busy_ns memory_bytes exits ending];
     let now = cx.now();
     let mut table = report.table("virtual machines", columns);
@@ -86,7 +86,7 @@ fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn statistics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guest @ Guest {
         settings,
         statistics,
@@ -130,11 +130,7 @@ fn statistics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Resul
     Ok(())
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (now, mut settings) = (
         cx.now(),
         VmSettings::parse(name_argument(call), &call.arguments[1..])?,
@@ -146,11 +142,7 @@ fn create(
     report_done("created", call, report)
 }
 
-fn start(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = guest(call, kernel)?;
     guest.check_off()?;
     let (name, (reply, started)) = (guest.settings.name.clone(), channel());
@@ -162,11 +154,7 @@ fn start(
     }))
 }
 
-fn console(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn console(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = guest(call, cx)?;
     if guest.check_off().is_ok() {
         return Err("the machine is off; see vm start and vm logs".into());
@@ -204,7 +192,7 @@ impl Terminal for SerialLine {
     }
 }
 
-fn logs(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn logs(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let lines = call.number(1).map_or(LINES_DEFAULT, |lines| lines as usize);
     let guest = cx.get::<Guests>().get(name_argument(call))?;
     let mut text = report.text("");
@@ -221,11 +209,7 @@ fn type_keys(cx: &mut KernelContext, name: &str, keys: &[u8]) -> Result<usize, F
     })
 }
 
-fn type_line(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn type_line(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let keys = call.arguments[1..].join(" ") + "\r";
     if type_keys(cx, name_argument(call), keys.as_bytes())? < keys.len() {
         return Err("the machine has not read all that was typed before; try again".into());
@@ -233,35 +217,23 @@ fn type_line(
     Ok(CommandOutcome::Done)
 }
 
-fn pause(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     set_paused(call, cx, true)?;
     report_done("paused", call, report)
 }
 
-fn resume(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     set_paused(call, cx, false)?;
     report_done("resumed", call, report)
 }
 
-fn set_paused(call: &Call<'_>, cx: &mut KernelContext, is_paused: bool) -> Result<(), Failure> {
+fn set_paused(call: &Call, cx: &mut KernelContext, is_paused: bool) -> Result<(), Failure> {
     guest(call, cx)?;
     let guests = cx.get_mut::<Guests>();
     Ok(guests.set_paused(name_argument(call), is_paused)?)
 }
 
-fn display(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     cx.with(|guests: &mut Guests, cx| {
         if let Some(name) = call.text(0) {
             let guest = guests.find(name)?;
@@ -286,11 +258,7 @@ fn display(
     })
 }
 
-fn balloon(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let surplus = call
         .text(1)
@@ -318,11 +286,7 @@ fn balloon(
     }))
 }
 
-fn stop(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let pressed = claim.with(&mut cx, |running, board, _| {
@@ -337,11 +301,7 @@ fn stop(
     }))
 }
 
-fn kill(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn kill(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = guest(call, kernel)?;
     match &mut guest.phase {
         GuestPhase::Starting(_) => guest.phase = GuestPhase::Off,
@@ -369,11 +329,7 @@ async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<
     Ok(())
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     guest(call, cx)?.check_off()?;
     let guests = cx.get_mut::<Guests>();
     guests.check_childless(name_argument(call))?;
@@ -385,15 +341,11 @@ pub fn name_argument<'a>(call: &Call<'a>) -> &'a str {
     call.text(0).unwrap_or_default()
 }
 
-fn guest<'a>(call: &Call<'_>, cx: &'a mut KernelContext) -> Result<&'a mut Guest, Failure> {
+fn guest<'a>(call: &Call, cx: &'a mut KernelContext) -> Result<&'a mut Guest, Failure> {
     Ok(cx.get_mut::<Guests>().find(name_argument(call))?)
 }
 
-pub fn report_done(
-    verb: &str,
-    call: &Call<'_>,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
     report
         .text("")
         .line(format_args!("{verb} {}", name_argument(call)));

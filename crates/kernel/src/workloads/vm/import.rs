@@ -4,6 +4,7 @@ use super::Guests;
 use super::claim::{COPY_TIMEOUT, transfer};
 use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
 use crate::storage::commands::files::stream_chunks;
+use crate::subsystem::CommandResult;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,11 +14,7 @@ use rayos_volumes::BLOCK_BYTES;
 
 const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
-pub fn import(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
     let volume = volumes::find(kernel, &name)?;
     let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);

@@ -14,6 +14,7 @@ use super::vcpu::SLICE;
 use super::volumes::{CHUNK_BLOCKS, SizedVolume, VolumeTransfer};
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
+use crate::subsystem::CommandResult;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -63,11 +64,7 @@ pub struct OutgoingMigration {
     sent_bytes: usize,
 }
 
-pub fn migrate(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = call.number(1).unwrap_or_default() as u8;
     kernel
         .get::<Guests>()

@@ -10,6 +10,7 @@ use super::records::{
 use super::settings::{VmSettings, parse_name};
 use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::storage::commands::files::is_ready;
+use crate::subsystem::CommandResult;
 use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
@@ -34,11 +35,7 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     }
 }
 
-pub fn clone(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
@@ -124,11 +121,7 @@ impl Guests {
     }
 }
 
-pub fn snapshot(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
@@ -218,11 +211,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     Ok(())
 }
 
-pub fn restore(
-    call: &Call<'_>,
-    kernel: &mut KernelContext,
-    _: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+pub fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = kernel.get::<Guests>().get(name_argument(call))?;
     guest.check_off()?;
     let (settings, by, name) = (

@@ -10,6 +10,7 @@ use super::flows::FlowCache;
 use super::path::DataPath;
 use super::{Fabric, NICS, ROUTED_CONNECTIONS_MAX};
 use crate::net::network::Network;
+use crate::subsystem::CommandResult;
 use crate::subsystem::{Call, CommandOutcome, KernelContext};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -96,7 +97,7 @@ fn configure(
     cx: &mut KernelContext,
     report: &mut Report,
     work: impl FnOnce(&mut DataPath<'_>) -> Result<String, Failure>,
-) -> Result<CommandOutcome, Failure> {
+) -> CommandResult {
     let message = cx.with(|network: &mut Network, cx| network.change_fabric(cx, work));
     report.text("").line(message??.as_str());
     Ok(CommandOutcome::Done)

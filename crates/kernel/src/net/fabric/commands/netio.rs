@@ -68,7 +68,7 @@ const SHARE_OPTIONS: &[Choice<ClassShare>] = choices! { share, word;
     "--weight" "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
 };
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let fabric = fabric(cx);
     report
         .fields("data path")
@@ -89,7 +89,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn packets(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("buffers", columns![owner lent lent_max polled]);
     if let Some(it) = fabric(cx) {
         for nic in (0..NICS).filter(|nic| !it.ports[*nic].name.is_empty()) {
@@ -130,7 +130,7 @@ fn verdict_of(fabric: &Fabric, flow: &CachedFlow) -> String {
     }
 }
 
-fn flows(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "flows",
         columns![port pair protocol from to class verdict packets total_bytes latency_ns longest_ns],
@@ -167,7 +167,7 @@ fn flows(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn queues(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ports = || {
         fabric(cx).into_iter().flat_map(|fabric| {
             let used = fabric
@@ -200,11 +200,7 @@ fn queues(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn offloads(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let mut table = report.table("offloads", columns![card offload offered used why_not]);
     for index in 0..NICS {
         if let Some(nic) = cx.machine.port(index) {
@@ -217,11 +213,7 @@ fn offloads(
     Ok(CommandOutcome::Done)
 }
 
-fn shape(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn shape(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
     configure(cx, report, |path| {
         let index = path.fabric.find_port(name)?;
@@ -237,11 +229,7 @@ fn shape(
     })
 }
 
-fn class(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn class(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, class] = required_arguments(call);
     let queue_index = usize::from(
         TrafficClass::parse(class)
@@ -263,11 +251,7 @@ fn class(
     })
 }
 
-fn poll(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn poll(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, state] = required_arguments(call);
     configure(cx, report, |path| {
         let nic = path.fabric.nic(name).ok_or(NO_NIC)?;
@@ -276,11 +260,7 @@ fn poll(
     })
 }
 
-fn dedicate(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn dedicate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let count = call.number(0).unwrap_or(0) as usize;
     cx.with(|network: &mut Network, cx| network.dedicate_cores(cx, count))?;
     match count {
@@ -292,7 +272,7 @@ fn dedicate(
     Ok(CommandOutcome::Done)
 }
 
-fn cores(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn cores(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "forwarding cores",
         columns![pair cards flows forwarded handed_over],
@@ -313,11 +293,7 @@ fn cores(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn measure(
-    _: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn measure(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     check_memory(cx)?;
     cx.with(|network: &mut Network, cx| bench::run(network, cx, report))
         .ok_or(NO_MEMORY)?;

@@ -122,11 +122,7 @@ fn parse_subnet(word: &str) -> Option<Prefix> {
     (subnet == subnet.network() && is_valid_source(subnet.address)).then_some(subnet)
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
     let mut plan = NetworkSpec {
         node: cx.boot().config.cluster.node,
@@ -146,11 +142,7 @@ fn create(
     })
 }
 
-fn set_state(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn set_state(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
     configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
@@ -193,11 +185,7 @@ fn set_state(
     })
 }
 
-fn connect(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn connect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, port] = required_arguments(call);
     configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
@@ -215,11 +203,7 @@ fn connect(
     })
 }
 
-fn disconnect(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn disconnect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, port] = required_arguments(call);
     configure(cx, report, |path| {
         let index = path
@@ -251,11 +235,7 @@ fn gateway_interface(path: &DataPath<'_>, name: &str) -> Result<usize, &'static 
         .interface)
 }
 
-fn route(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn route(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, other] = required_arguments(call);
     configure(cx, report, |path| {
         let one = gateway_interface(path, name)?;
@@ -278,7 +258,7 @@ fn route(
     })
 }
 
-fn forwarded_port(call: &Call<'_>) -> (u8, u16) {
+fn forwarded_port(call: &Call) -> (u8, u16) {
     (
         if call.text(0) == Some("tcp") {
             TCP
@@ -289,11 +269,7 @@ fn forwarded_port(call: &Call<'_>) -> (u8, u16) {
     )
 }
 
-fn add_forward(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let ([name, _, to], (protocol, port)) = (required_arguments(call), forwarded_port(call));
     let to = to.parse().ok().filter(|it: &SocketAddrV4| it.port() != 0);
     let to = to.ok_or_else(|| {
@@ -334,11 +310,7 @@ fn add_forward(
     })
 }
 
-fn remove_forward(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let wanted = forwarded_port(call);
     configure(cx, report, |path| {
         let index = path
@@ -357,11 +329,7 @@ fn remove_forward(
     })
 }
 
-fn peer(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn peer(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, address] = required_arguments(call);
     let address = address
         .parse()
@@ -403,11 +371,7 @@ fn peer(
     })
 }
 
-fn mirror(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn mirror(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, state] = required_arguments(call);
     let ring = (state == "on")
         .then(|| check_memory(cx).map(|()| MirrorRing::new()))

@@ -86,28 +86,28 @@ fn report(cx: &KernelContext, from: u64, report: &mut Report, matches: impl Fn(&
     });
 }
 
-fn show(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let levels = call.arguments;
     let is_wanted = |record: &Record| levels.is_empty() || levels.contains(&record.level.name());
     report(cx, 0, out, is_wanted);
     Ok(())
 }
 
-fn tail(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn tail(call: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(TAIL_DEFAULT);
     let from = cx.log().view().written.saturating_sub(count);
     report(cx, from, out, |_| true);
     Ok(())
 }
 
-fn filter(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn filter(call: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let filter = LogFilter::parse(call.arguments)?;
     let now = cx.now();
     report(cx, 0, out, |record| filter.matches(now, record));
     Ok(())
 }
 
-fn export(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn export(call: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let is_text = call.text(0) == Some("text");
     let clock = cx.clock;
     let mut lines = out.text("");
@@ -121,7 +121,7 @@ fn export(call: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn status(_: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let log = cx.log();
     let view = log.view();
     out.fields("log")
@@ -143,7 +143,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn panic(_: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
+fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let last = cx.boot().last_panic.as_ref();
     let last = last
         .ok_or("no panic of the previous boot is known; it is if the machine restarted at once")?;
@@ -155,11 +155,7 @@ fn panic(_: &Call<'_>, cx: &KernelContext, out: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn level(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    out: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let log = cx.log();
     let levels = log.levels().updated(word).map_err(|reason| {

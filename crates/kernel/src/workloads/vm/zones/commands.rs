@@ -27,7 +27,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests @ Guests { zones, .. } = cx.get();
     report
         .fields("scalability")
@@ -48,7 +48,7 @@ fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn machines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn machines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests = cx.get::<Guests>();
     let mut table = report.table(
         "machines",
@@ -68,7 +68,7 @@ fn machines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn zones(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn zones(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests = cx.get::<Guests>();
     let mut table = report.table(
         "zones",
@@ -85,7 +85,7 @@ fn zones(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn policies(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn policies(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests = cx.get::<Guests>();
     call.text(0)
         .map_or(Ok(()), |name| guests.check_known(name))?;
@@ -105,7 +105,7 @@ fn policies(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<
     Ok(())
 }
 
-fn load(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn load(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "load",
         columns![name busy_ns filters packets denied comparisons],
@@ -122,21 +122,13 @@ fn load(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn create(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     cx.get_mut::<Guests>()
         .add_zone(name_argument(call), call.text(1).unwrap_or_default())?;
     report_done("created zone", call, report)
 }
 
-fn delete(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (guests, name) = (cx.get_mut::<Guests>(), name_argument(call));
     let index = guests.zones.all.iter().position(|it| it.0 == name);
     let index = index.ok_or("no zone has that name; see scalability zones")?;
@@ -146,22 +138,14 @@ fn delete(
     report_done("deleted zone", call, report)
 }
 
-fn add(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (now, line) = (cx.now(), call.arguments[1..].join(" "));
     cx.get_mut::<Guests>()
         .add_rules(now, name_argument(call), &[line])?;
     report_done("added the rule to", call, report)
 }
 
-fn remove(
-    call: &Call<'_>,
-    cx: &mut KernelContext,
-    report: &mut Report,
-) -> Result<CommandOutcome, Failure> {
+fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let (now, index) = (cx.now(), call.number(1).unwrap_or(1) as usize - 1);
     let guests = cx.get_mut::<Guests>();
     let rules = guests
