@@ -67,7 +67,7 @@ impl Gauge {
 /// Fields that are not tracked are `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Usage {
-    /// The name of the capacity in `crates/base/src/limits.rs`.
+    /// The name of the capacity in `limits!`.
     pub name: &'static str,
     pub used: Option<u64>,
     pub high_water: Option<u64>,

@@ -37,6 +37,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod image;
+pub mod limits;
 pub mod overwrite;
 mod priority;
 pub mod queue;

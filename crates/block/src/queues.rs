@@ -1,5 +1,6 @@
 //! The queues of all disks, and their settings.
 
+use crate::limits::IO_REQUESTS_MAX;
 use crate::queue::BlockQueue;
 use crate::schedulers::{IoKind, IoPolicy};
 use crate::{IoDone, IoError, IoPriority, IoRequest, SubmitIo};
@@ -7,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::disk::{DiskInfo, Disks, SECTOR_BYTES};
 use rayos_base::fixed::Text;
-use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX};
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_base::sparse::Sparse;

@@ -1,12 +1,12 @@
 //! In-memory disks for tests; requests complete on demand.
 
+use crate::limits::IO_REQUESTS_MAX;
 use crate::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
-use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 #[derive(Default)]

@@ -30,5 +30,6 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+pub mod limits;
 pub mod ps2;
 pub mod screen;

@@ -1,12 +1,12 @@
 //! All DHCP clients of the machine, one per interface.
 
 use crate::client::DhcpClient;
+use crate::limits::DHCP_CLIENTS_MAX;
 use crate::view::DhcpClientView;
 use crate::{DhcpIdentity, DhcpInput, DhcpOutputs};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{self, Full, Text};
-use rayos_base::limits::DHCP_CLIENTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;

@@ -1,8 +1,8 @@
 //! The recent events of a client.
 
+use crate::limits::DHCP_HISTORY_MAX;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::Ring;
-use rayos_base::limits::DHCP_HISTORY_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 

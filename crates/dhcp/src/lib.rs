@@ -40,6 +40,7 @@ mod emit;
 mod events;
 mod history;
 mod lease;
+pub mod limits;
 mod link_local;
 mod messages;
 mod options;
@@ -64,9 +65,9 @@ pub use wire::{
     SERVER_PORT,
 };
 
+use crate::limits::DHCP_OUTPUTS_MAX;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Outbox, Vec};
-use rayos_base::limits::DHCP_OUTPUTS_MAX;
 
 /// The outputs of one client step.
 pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;

@@ -4,9 +4,9 @@
 //! split option are joined in that order (RFC 3396).
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
+use crate::limits::DHCP_OPTION_BYTES_MAX;
 use crate::wire::Reader;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::DHCP_OPTION_BYTES_MAX;
 
 /// The option codes used here, from RFC 2132 and later RFCs.
 pub mod code {

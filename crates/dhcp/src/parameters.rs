@@ -2,14 +2,12 @@
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::domain_names;
+use crate::limits::{LEASE_ADDRESSES_MAX, LEASE_DOMAINS_MAX, LEASE_NAME_MAX, LEASE_ROUTES_MAX};
 use crate::options::{Options, code};
 use crate::wire::Reader;
 use core::fmt;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{
-    LEASE_ADDRESSES_MAX, LEASE_DOMAINS_MAX, LEASE_NAME_MAX, LEASE_ROUTES_MAX,
-};
 use rayos_socket::address::is_host_address;
 
 pub type LeaseAddresses = Vec<Ipv4Addr, LEASE_ADDRESSES_MAX>;

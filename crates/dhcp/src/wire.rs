@@ -1,12 +1,12 @@
 //! A parsed DHCP message (RFC 2131 2, RFC 2132).
 
 use crate::counters::{DhcpError, DhcpErrorCounts};
+use crate::limits::LEASE_NAME_MAX;
 use crate::options::{Options, code};
 use crate::parameters::{self, DhcpParameters};
 use core::net::Ipv4Addr;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::LEASE_NAME_MAX;
 
 pub const SERVER_PORT: u16 = 67;
 pub const CLIENT_PORT: u16 = 68;

@@ -1,9 +1,9 @@
 //! The DNS cache: answers and negative answers (RFC 2308).
 
+use crate::limits::DNS_CACHE_MAX;
 use crate::name::DomainName;
 use crate::view::{CacheEntryView, DnsAnswer, DnsError, DnsRecordType};
 use rayos_base::fixed::Table;
-use rayos_base::limits::DNS_CACHE_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

@@ -1,11 +1,11 @@
 //! One query: tries the servers in turn, by UDP, TCP or TLS (RFC 7858).
 
+use crate::limits::DNS_MESSAGE_MAX;
 use crate::message::{self, DnsReply, DnsReplyError};
 use crate::name::DomainName;
 use crate::view::{DnsCounters, DnsError, DnsRecordType};
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::DNS_MESSAGE_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::datagram::{DatagramSockets, SocketId};

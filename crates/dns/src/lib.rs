@@ -29,6 +29,7 @@ extern crate rayos_base;
 mod cache;
 mod exchange;
 mod host_lookup;
+pub mod limits;
 pub mod message;
 mod name;
 mod resolver;

@@ -3,12 +3,12 @@
 //! Replies are untrusted: name pointers must point backwards, so parsing terminates; records must lie within the
 //! message; counts are only upper bounds.
 
+use crate::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 use crate::name::{DomainName, LABEL_MAX};
 use crate::view::DnsRecordType;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 
 const HEADER: usize = 12;
 /// Size of a header, the longest encoded name, type and class.

@@ -1,8 +1,8 @@
 //! A domain name, validated and in lower case.
 
+use crate::limits::DNS_NAME_MAX;
 use core::fmt;
 use rayos_base::fixed::Text;
-use rayos_base::limits::DNS_NAME_MAX;
 
 /// Maximum length of a label in bytes (RFC 1035, 2.3.4).
 pub(crate) const LABEL_MAX: usize = 63;

@@ -4,13 +4,13 @@
 
 use crate::cache::Cache;
 use crate::exchange::{DnsContext, Exchange};
+use crate::limits::DNS_LOOKUPS_MAX;
 use crate::message::DnsReply;
 use crate::name::DomainName;
 use crate::view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::fixed::{Handle, Vec as FixedVec};
-use rayos_base::limits::DNS_LOOKUPS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};

@@ -1,10 +1,10 @@
 //! Public types of the resolver.
 
+use crate::limits::DNS_ADDRESSES_MAX;
 use crate::name::DomainName;
 use core::fmt;
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::DNS_ADDRESSES_MAX;
 use rayos_base::time::Duration;
 
 named_enum! {

@@ -2,9 +2,9 @@
 //!
 //! Nothing uses them yet. When the queue is full, the oldest event is dropped and counted.
 
+use crate::limits::INPUT_TENANT_EVENTS_MAX;
 use rayos_base::fixed::Queue;
 use rayos_base::input::{InputClass, InputEvent};
-use rayos_base::limits::INPUT_TENANT_EVENTS_MAX;
 use rayos_base::metric::Usage;
 
 #[derive(Default)]

@@ -4,11 +4,11 @@
 //! Invariants: a full queue leaves received bytes in the UART and the peer is throttled, so a line with flow control
 //! loses nothing; any loss is marked with `LOST`. Writes beyond the free space are refused: nothing blocks on the peer.
 
+use crate::limits::{SERIAL_RECEIVE_BYTES, SERIAL_TRANSMIT_BYTES};
 use crate::serial_flow::SerialFlow;
 use rayos_base::console::{Console, ConsoleView, LOST};
 use rayos_base::fixed::Queue;
 use rayos_base::late::Late;
-use rayos_base::limits::{SERIAL_RECEIVE_BYTES, SERIAL_TRANSMIT_BYTES};
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Instant;

@@ -3,7 +3,7 @@
 //! RTS is always used. An overrun shows that RTS is not wired, so from then on XOFF and XON are sent as well; other
 //! lines never see these bytes.
 
-use rayos_base::limits::SERIAL_RECEIVE_BYTES;
+use crate::limits::SERIAL_RECEIVE_BYTES;
 
 /// High-water mark. The space above it absorbs bytes in flight: USB adapters buffer hundreds.
 const STOP_AT: usize = SERIAL_RECEIVE_BYTES / 2;

@@ -2,8 +2,9 @@
 //!
 //! Limits: `HISTORY_MAX` lines, `HISTORY_BYTES` bytes; the oldest are evicted.
 
+use crate::limits::{HISTORY_BYTES, HISTORY_MAX};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{HISTORY_BYTES, HISTORY_MAX, LINE_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::token;
 
 #[derive(Debug, Default)]

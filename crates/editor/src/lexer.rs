@@ -3,10 +3,11 @@
 //! `'..'` is literal; `".."` is literal except for `\"` and `\\`; outside quotes a backslash escapes the next
 //! character. Whitespace, `|` and `;` separate only outside quotes.
 
+use crate::limits::LINE_TOKENS_MAX;
 use crate::parse_error::{ParseError, position};
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{LINE_MAX, LINE_TOKENS_MAX};
+use rayos_base::limits::LINE_MAX;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Token {

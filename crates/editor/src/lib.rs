@@ -28,6 +28,7 @@ pub mod filter;
 pub mod history;
 pub mod keys;
 mod lexer;
+pub mod limits;
 pub mod line;
 pub mod pager;
 pub mod parse;

@@ -5,13 +5,11 @@
 use crate::filter::{Filter, OutputFormat, PipelineStage};
 pub use crate::lexer::TokenBuffer;
 use crate::lexer::{LexerState, Token};
+use crate::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_TOKENS_MAX, WORDS_MAX};
 pub use crate::parse_error::{InputExcerpt, ParseError};
 use crate::parse_error::{excerpt, position};
 use core::ops::Range;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{
-    FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_TOKENS_MAX, WORDS_MAX,
-};
 use rayos_base::time::Duration;
 
 const WATCH_MILLIS_MIN: u64 = 100;

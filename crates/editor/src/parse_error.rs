@@ -1,10 +1,11 @@
 //! Syntax errors of a command line.
 
 use crate::filter::FILTER_NAMES;
+use crate::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, WORDS_MAX};
 use core::fmt;
 use rayos_base::closest::closest;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_MAX, WORDS_MAX};
+use rayos_base::limits::LINE_MAX;
 
 /// Input quoted in an error message, truncated.
 pub type InputExcerpt = Text<32>;

@@ -53,6 +53,7 @@ mod file;
 pub mod files;
 mod format;
 mod geometry;
+pub mod limits;
 mod long_name;
 mod moving;
 mod name;

@@ -9,11 +9,11 @@
 
 use crate::chains::Buckets;
 use crate::flow::{Flow, FlowKey, FlowState, Grant};
+use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use crate::shares::Shares;
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;

@@ -1,8 +1,9 @@
 //! Rule syntax errors, with hints for correcting them.
 
+use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::Prefix;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{FIREWALL_RULES_MAX, TENANTS_MAX};
+use rayos_base::limits::TENANTS_MAX;
 use rayos_base::tenant::Tenant;
 
 /// The offending word, truncated for the error message.

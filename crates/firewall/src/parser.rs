@@ -5,11 +5,11 @@
 //! point, for completion.
 
 use crate::flow::SYN;
+use crate::limits::FIREWALL_RULES_MAX;
 use crate::parse_error::{Missing, RuleParseError, excerpt};
 use crate::policy::icmp;
 use crate::rule::{EndpointMatch, PROTOCOLS, PortRange, Prefix, Rule, Verdict};
 use core::net::{IpAddr, SocketAddr};
-use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, Endpoint, PacketFacts, protocol};
 

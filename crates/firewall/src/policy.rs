@@ -1,9 +1,9 @@
 //! The default policy: allow all outbound and only expected inbound traffic.
 
 use crate::decision::VerdictReason;
+use crate::limits::FIREWALL_OFFERS_MAX;
 use crate::rule::Rule;
 use rayos_base::fixed::{Full, Map};
-use rayos_base::limits::FIREWALL_OFFERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};

@@ -6,13 +6,13 @@
 //! Invariant: a host is on the deny list only if no earlier rule matches a packet from it.
 
 use crate::cache::Cache;
+use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::{Rule, Verdict};
 use crate::search::{BLOCK_RULES, RuleIndex};
 use crate::tuple::{SeededHash, Tuple};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
-use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 

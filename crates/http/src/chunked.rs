@@ -3,7 +3,7 @@
 //! The mesh forwards chunk lines unchanged, so the decoder rejects any line whose end servers could disagree on.
 
 use crate::head::is_token;
-use rayos_base::limits::HTTP_HEADER_BYTES_MAX;
+use crate::limits::HTTP_HEADER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// Size limit of one chunk's extensions, and of all trailers. Both are ignored.

@@ -5,13 +5,13 @@
 
 use crate::body::BodyFraming;
 use crate::http1::{self, Header, LENGTH_OVERFLOW, MessageHead};
+use crate::limits::{
+    HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
+};
 use crate::request::{Framing, Method, RequestHead};
 use crate::status::StatusCode;
 use crate::websocket::WebSocketHandshake;
 use core::mem::MaybeUninit;
-use rayos_base::limits::{
-    HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
-};
 
 /// Status and message with which a request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -41,6 +41,7 @@ mod head;
 pub mod http1;
 pub mod http2;
 pub mod http3;
+pub mod limits;
 pub mod probe;
 pub mod quic;
 mod request;

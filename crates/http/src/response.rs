@@ -2,9 +2,9 @@
 
 use crate::AltSvc;
 use crate::head::HttpError;
+use crate::limits::HTTP_ANSWER_HEADER_MAX;
 use crate::status::StatusCode;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::HTTP_ANSWER_HEADER_MAX;
 use rayos_base::span::TraceContext;
 
 /// Static slices that are sent in order.

@@ -7,6 +7,7 @@
 
 use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
 use crate::date::DateLine;
+use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_SHOWN};
 use crate::response::{ConnectionLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader};
 use crate::service::HttpService;
 use crate::status::StatusCode;
@@ -14,7 +15,6 @@ use crate::view::{HttpServerView, RequestRecord, ServerCounters};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::fixed::Ring;
-use rayos_base::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_SHOWN};
 use rayos_base::metric::Usage;
 use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};

@@ -1,11 +1,11 @@
 //! Counters and records of the server, for tables and metrics.
 
+use crate::limits::HTTP_PATH_SHOWN;
 use crate::request::Method;
 use crate::status::StatusCode;
 use core::net::IpAddr;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
-use rayos_base::limits::HTTP_PATH_SHOWN;
 use rayos_base::time::{Duration, Instant};
 
 /// A request that was answered.

@@ -7,6 +7,7 @@ use crate::content::{
 use crate::gpt::{BACKUP_SECTORS, Guid, PRIMARY_SECTORS, copy_sectors, emit};
 use crate::install::BootImage;
 use crate::layouts::Shared;
+use crate::limits::LAYOUT_BUFFER_BYTES;
 use crate::outcome::{FormatOutcome, plan_format};
 use crate::plan::{DiskLayout, initial_images};
 use crate::request::LayoutError;
@@ -16,7 +17,6 @@ use core::cell::RefMut;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
 use rayos_base::disk::{DiskError, DiskInfo, SECTOR_BYTES};
-use rayos_base::limits::LAYOUT_BUFFER_BYTES;
 use rayos_base::oneshot::Sender;
 use rayos_base::task::until;
 use rayos_block::region::DiskRegion;

@@ -9,6 +9,7 @@
 use crate::content::DiskState;
 use crate::install::{BootImage, only_source};
 use crate::job::LayoutJob;
+use crate::limits::LAYOUT_BUFFER_BYTES;
 use crate::outcome::FormatOutcome;
 use crate::request::FormatRequest;
 use alloc::boxed::Box;
@@ -18,11 +19,12 @@ use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskInfo, DiskOperation};
-use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX, LAYOUT_BUFFER_BYTES};
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
 use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_base::time::Instant;
+use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::retry::DiskBackoff;
 use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 

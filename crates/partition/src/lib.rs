@@ -34,6 +34,7 @@ pub mod gpt;
 mod install;
 mod job;
 mod layouts;
+pub mod limits;
 mod outcome;
 mod plan;
 mod request;

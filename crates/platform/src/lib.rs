@@ -24,4 +24,5 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod arch;
+pub mod limits;
 pub mod memory;

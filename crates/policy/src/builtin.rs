@@ -6,9 +6,9 @@
 use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext};
 use crate::label::{Label, PermissionMode};
 use crate::level::SensitivityLevel;
+use crate::limits::POLICY_CONTEXTS_MAX;
 use crate::object::{Name, ObjectClass, ObjectName};
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::limits::POLICY_CONTEXTS_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 

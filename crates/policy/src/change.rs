@@ -5,13 +5,13 @@
 use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext, is_context_name};
 use crate::label::Label;
 use crate::level::SensitivityLevel;
+use crate::limits::POLICY_RULES_MAX;
 use crate::object::{Name, Object, ObjectName, command_name};
 use crate::policy_error::{PolicyError, PolicyTable};
 use crate::rule::Rule;
 use crate::transitions::{Transition, check_escalation};
 use crate::verb::Verb;
 use crate::{Policy, RuleEntry, builtin, digest};
-use rayos_base::limits::POLICY_RULES_MAX;
 use rayos_base::subject::Subject;
 
 /// A change that an administrator requests; rule numbers count from 1.

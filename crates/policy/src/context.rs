@@ -1,17 +1,16 @@
 //! Security contexts: level, owner, and an upper bound of capabilities.
 
 use crate::level::SensitivityLevel;
+use crate::limits::POLICY_NAME_MAX;
 use crate::object::Name;
 use rayos_base::capability::CapabilitySet;
-use rayos_base::limits::POLICY_NAME_MAX;
 
 /// The index of a context in the table; larger values identify the implicit contexts of the remaining tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ContextId(u16);
 
-const _: () = assert!(
-    rayos_base::limits::POLICY_CONTEXTS_MAX + rayos_base::limits::TENANTS_MAX <= 1 << u16::BITS
-);
+const _: () =
+    assert!(crate::limits::POLICY_CONTEXTS_MAX + rayos_base::limits::TENANTS_MAX <= 1 << u16::BITS);
 
 impl ContextId {
     /// The caller guarantees that the index is valid.

@@ -1,9 +1,9 @@
 //! The table of contexts; a context keeps its index while it exists.
 
 use crate::context::{ContextId, SecurityContext};
+use crate::limits::POLICY_CONTEXTS_MAX;
 use alloc::vec::Vec;
 use rayos_base::fixed::Full;
-use rayos_base::limits::POLICY_CONTEXTS_MAX;
 
 pub(crate) struct Contexts {
     /// Freed slots are `None` until they are reused.

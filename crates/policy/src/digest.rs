@@ -6,11 +6,11 @@
 
 use crate::Policy;
 use crate::context::{Owner, SecurityContext};
+use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_TRANSITIONS_MAX};
 use crate::object::Object;
 use crate::rule::{NamePattern, ObjectPattern, Rule, SubjectPattern};
 use crate::transitions::Transition;
 use rayos_base::digest::Digest;
-use rayos_base::limits::{POLICY_CONTEXTS_MAX, POLICY_TRANSITIONS_MAX};
 use sha2::{Digest as _, Sha256};
 
 const FORMAT: &str = "rayos policy 1";

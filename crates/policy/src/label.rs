@@ -2,12 +2,12 @@
 
 use crate::context::Owner;
 use crate::level::SensitivityLevel;
+use crate::limits::POLICY_LABELS_MAX;
 use crate::object::{Object, ObjectClass, ObjectName};
 use crate::verb::Verb;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::fixed::Full;
-use rayos_base::limits::POLICY_LABELS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Label {

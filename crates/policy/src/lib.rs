@@ -42,6 +42,7 @@ mod decision;
 mod digest;
 mod label;
 mod level;
+pub mod limits;
 mod object;
 pub mod parser;
 mod policy_error;
@@ -68,16 +69,17 @@ pub use syntax_error::{Excerpt, PolicySyntaxError, shown};
 pub use transitions::Transition;
 pub use verb::{Verb, VerbSet};
 
+use crate::limits::{
+    POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
+    POLICY_TRANSITIONS_MAX,
+};
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use contexts::Contexts;
 use label::Labels;
 use rayos_base::digest::{DIGEST_BYTES, Digest};
 use rayos_base::fixed::Text;
-use rayos_base::limits::{
-    POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
-    POLICY_TRANSITIONS_MAX, SUBJECTS_MAX,
-};
+use rayos_base::limits::SUBJECTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use search::RuleIndex;

@@ -1,8 +1,8 @@
 //! Objects of the policy: a class and a name, such as `device:disk`.
 
+use crate::limits::POLICY_NAME_MAX;
 use core::fmt;
 use rayos_base::fixed::Text;
-use rayos_base::limits::POLICY_NAME_MAX;
 
 /// The name of a context or an object.
 pub type Name = Text<POLICY_NAME_MAX>;

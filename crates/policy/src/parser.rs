@@ -6,11 +6,11 @@
 use crate::builtin;
 use crate::context::{is_context_name, parse_id};
 use crate::level::SensitivityLevel;
+use crate::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 use crate::object::{Name, ObjectClass, is_name_byte};
 use crate::rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
 use crate::syntax_error::{Missing, PolicySyntaxError, shown};
 use crate::verb::{Verb, VerbSet};
-use rayos_base::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 
 /// A rule, and the number it should get.
 #[derive(Clone, PartialEq, Eq, Debug)]

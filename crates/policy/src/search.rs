@@ -8,11 +8,11 @@
 //! Invariant: hashes only exclude rules; names are compared before a rule applies.
 
 use crate::context::{ContextId, SecurityContext};
+use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX};
 use crate::object::{Object, ObjectClass};
 use crate::rule::{ObjectPattern, Rule};
 use crate::verb::Verb;
 use alloc::vec::Vec;
-use rayos_base::limits::{POLICY_CONTEXTS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX};
 
 const WORDS: usize = POLICY_RULES_MAX / 64;
 /// Twice the maximum number of names, so that a miss is found quickly.

@@ -1,9 +1,9 @@
 //! Syntax errors in rules and other arguments of `security`.
 
 use crate::level::SensitivityLevel;
+use crate::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 use crate::verb::Verb;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 
 /// The part of a word that an error quotes.
 pub type Excerpt = Text<64>;

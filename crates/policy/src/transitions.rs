@@ -3,10 +3,10 @@
 //! Invariant: no transition gains rights (`check_escalation`).
 
 use crate::context::{ContextId, SecurityContext};
+use crate::limits::POLICY_TRANSITIONS_MAX;
 use crate::object::{Object, ObjectName};
 use crate::policy_error::PolicyError;
 use rayos_base::fixed::Table;
-use rayos_base::limits::POLICY_TRANSITIONS_MAX;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transition {

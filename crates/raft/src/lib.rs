@@ -93,7 +93,7 @@ pub use status::{
 
 use core::fmt;
 use rayos_base::codec::{Codec, DecodeError, WireReader, WireWriter};
-use rayos_base::limits::LOG_RECORD_BYTES_MAX;
+use rayos_wal::limits::LOG_RECORD_BYTES_MAX;
 
 limits! {
     /// Voting members per cluster.

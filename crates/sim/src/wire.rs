@@ -1,9 +1,9 @@
 //! A simulated serial line and its remote end.
 
 use rayos_base::console::{Console, ConsoleView, LOST};
-use rayos_base::limits::SERIAL_TRANSMIT_BYTES;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_drivers::limits::SERIAL_TRANSMIT_BYTES;
 use std::collections::VecDeque;
 
 /// Height of a console with a known width; enough for any answer.

@@ -9,15 +9,15 @@
 //! Invariant: a chunk is free, belongs to exactly one ring, or is pinned for a NIC.
 
 use crate::header::Range;
+use crate::limits::{
+    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_FLIGHTS_MAX, TCP_GAPS_MAX, TCP_RING_CHUNKS_MAX,
+};
 use crate::peer_groups::GROUPS;
 use crate::scoreboard::SentRange;
 use crate::small_buffers::SmallBuffers;
 use crate::spill_vec::VecPool;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::limits::{
-    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_FLIGHTS_MAX, TCP_GAPS_MAX, TCP_RING_CHUNKS_MAX,
-};
 use rayos_base::metric::Usage;
 
 /// Index of a chunk or of a small buffer.

@@ -11,8 +11,8 @@ use crate::context::clock_at;
 use crate::flow::Flow;
 use crate::half_open::HalfOpen;
 use crate::header::{Header, Timestamps, flags};
+use crate::limits::TCP_CHUNK_BYTES;
 use crate::sequence::Sequence;
-use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 
 /// A cookie is valid in the period in which it was sent and in the next.

@@ -5,10 +5,10 @@
 
 use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
+use crate::limits::TCP_HALF_OPEN_MAX;
 use crate::sequence::Sequence;
 use crate::timers::Timers;
 use alloc::boxed::Box;
-use rayos_base::limits::TCP_HALF_OPEN_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

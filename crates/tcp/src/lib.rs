@@ -39,6 +39,7 @@ mod header;
 mod incoming;
 mod index_queue;
 mod input;
+pub mod limits;
 mod listeners;
 mod outgoing;
 mod output;
@@ -76,6 +77,7 @@ pub use types::{
 };
 pub use view::{ConnectionFilter, ConnectionView, TcpCounters, TcpView};
 
+use crate::limits::{TCP_AUDIENCES_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX};
 use chunks::ChunkPool;
 use connection::{Connection, State};
 use context::TcpContext;
@@ -84,9 +86,7 @@ use half_open::HalfOpenTable;
 use index_queue::IndexQueue;
 use listeners::Listeners;
 use peer_groups::PeerGroups;
-use rayos_base::limits::{
-    TCP_AUDIENCES_MAX, TCP_CONNECTIONS_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX,
-};
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use receiver::AckDue;
@@ -235,7 +235,7 @@ impl Tcp {
 
     /// The unscaled window to advertise in a SYN, limited by available memory.
     fn initial_window(&self, group: u16) -> u16 {
-        let bytes = rayos_base::limits::TCP_CHUNK_BYTES + self.pool.growth_bytes(group);
+        let bytes = crate::limits::TCP_CHUNK_BYTES + self.pool.growth_bytes(group);
         u16::try_from(bytes).unwrap_or(u16::MAX)
     }
 

@@ -4,10 +4,10 @@
 //! the server needs no state for it.
 
 use crate::flow::Flow;
+use crate::limits::TCP_LISTENERS_MAX;
 use crate::types::{ListenerId, TcpError};
 use alloc::boxed::Box;
 use core::net::IpAddr;
-use rayos_base::limits::TCP_LISTENERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;

@@ -5,12 +5,12 @@
 use crate::connection::{Connection, State, ip_and_tcp_bytes};
 use crate::context::{TcpContext, clock_at};
 use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, Timestamps, flags};
+use crate::limits::TCP_DEPARTURE_BYTES_MAX;
 use crate::receiver::AckDue;
 use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sender::{Phase, TailProbe};
 use crate::sequence::Sequence;
 use crate::types::TcpCloseReason;
-use rayos_base::limits::TCP_DEPARTURE_BYTES_MAX;
 
 /// Sends by one connection before it yields to the next.
 const SENDS_PER_ROUND: usize = 4;

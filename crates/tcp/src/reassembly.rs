@@ -141,7 +141,7 @@ impl ReassemblyQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::limits::TCP_GAPS_MAX;
+    use crate::limits::TCP_GAPS_MAX;
     use rayos_base::prng::Prng;
 
     const BASE: u32 = u32::MAX - 500;

@@ -7,10 +7,10 @@
 use crate::chunks::ChunkPool;
 use crate::context::TcpContext;
 use crate::header::Range;
+use crate::limits::TCP_CHUNK_BYTES;
 use crate::reassembly::{Insertion, ReassemblyQueue};
 use crate::ring::{RING_BYTES_MAX, Ring};
 use crate::sequence::Sequence;
-use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 
 /// Initial size of the receive buffer; it doubles while the reader keeps up.

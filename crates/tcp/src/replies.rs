@@ -2,8 +2,8 @@
 
 use crate::flow::Flow;
 use crate::header::Header;
+use crate::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
 use alloc::collections::VecDeque;
-use rayos_base::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]

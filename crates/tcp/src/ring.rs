@@ -4,11 +4,11 @@
 //! a small buffer in place of the start of a chunk; a large one borrows a table for its chunk indexes.
 
 use crate::chunks::{Chunk, ChunkPool};
-use crate::small_buffers::SmallBuffers;
-use alloc::vec::Vec;
-use rayos_base::limits::{
+use crate::limits::{
     TCP_CHUNK_BYTES, TCP_DEPARTURE_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SLIP_BYTES,
 };
+use crate::small_buffers::SmallBuffers;
+use alloc::vec::Vec;
 
 /// Guaranteed capacity, wherever the front is within its chunk.
 pub(crate) const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;

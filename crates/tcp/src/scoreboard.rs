@@ -335,7 +335,7 @@ fn is_mergeable(range: &SentRange) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::limits::TCP_FLIGHTS_MAX;
+    use crate::limits::TCP_FLIGHTS_MAX;
     use rayos_base::prng::Prng;
 
     fn at(offset: u64) -> Sequence {

@@ -4,11 +4,11 @@
 //! The FIN takes the sequence number after the last byte.
 
 use crate::chunks::ChunkPool;
+use crate::limits::TCP_CHUNK_BYTES;
 use crate::rack::Rack;
 use crate::ring::{RING_BYTES_MAX, Ring};
 use crate::scoreboard::Scoreboard;
 use crate::sequence::Sequence;
-use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
 use rayos_socket::rtt::RttEstimator;

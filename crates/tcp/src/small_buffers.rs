@@ -1,8 +1,9 @@
 //! Small buffers for short requests and responses.
 
 use crate::chunks::Chunk;
+use crate::limits::{TCP_CHUNKS_MAX, TCP_SLIP_BYTES};
 use alloc::vec::Vec;
-use rayos_base::limits::{TCP_CHUNKS_MAX, TCP_CONNECTIONS_MAX, TCP_SLIP_BYTES};
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
 
 /// One small buffer per this much buffer memory, which is one per connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;

@@ -1,9 +1,9 @@
 //! Implements `Streams` for TCP.
 
+use crate::limits::TCP_LISTENERS_MAX;
 use crate::{ListenerId, Tcp, TcpError, TcpOptions, TcpState};
 use core::net::IpAddr;
 use rayos_base::fixed::Map;
-use rayos_base::limits::TCP_LISTENERS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;

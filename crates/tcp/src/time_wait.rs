@@ -4,10 +4,10 @@
 
 use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
+use crate::limits::TCP_TIME_WAIT_MAX;
 use crate::sequence::Sequence;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::limits::TCP_TIME_WAIT_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::lists::{Links, List};

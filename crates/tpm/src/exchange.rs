@@ -1,10 +1,10 @@
 //! The common part of both transports: message buffer, timeouts, result.
 
 use crate::codec::packet::HEADER_BYTES;
+use crate::limits::TPM_MESSAGE_BYTES_MAX;
 use crate::timing::{duration_max, next_poll};
 use alloc::boxed::Box;
 use alloc::vec;
-use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo};
 

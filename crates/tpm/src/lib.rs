@@ -32,6 +32,7 @@ pub mod client;
 pub mod codec;
 mod crb;
 mod exchange;
+pub mod limits;
 mod shutdown;
 #[cfg(test)]
 mod tests;

@@ -5,12 +5,12 @@
 //! reused block never yields its old contents.
 
 use crate::error::DamageKind;
+use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_MAP_PAGES};
 use crate::page::{self, PagePosition};
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
 use crate::tree::TreeMiss;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_MAP_PAGES};
 use rayos_base::metric::Usage;
 use rayos_block::IoError;
 

@@ -5,6 +5,7 @@
 //! effect.
 
 use crate::error::VolumeError;
+use crate::limits::VOLUME_CHANGES_MAX;
 use crate::live::LiveVolume;
 use crate::objects::Objects;
 use crate::pointer::BLOCK_BYTES;
@@ -12,7 +13,6 @@ use crate::row::{VolumeKind, VolumeLimits, VolumeName, is_name};
 use crate::state::{VolumeEvent, VolumeState};
 use crate::{BlockPool, DistributedVolumes, Volumes};
 use rayos_base::fixed::Table;
-use rayos_base::limits::VOLUME_CHANGES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 

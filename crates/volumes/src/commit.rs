@@ -5,6 +5,7 @@
 
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
+use crate::limits::VOLUME_FREED_MAX;
 use crate::page::LEVELS_MAX;
 use crate::row::{JournalRecord, JournalRow};
 use crate::transfers::TransferPurpose;
@@ -13,7 +14,6 @@ use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
-use rayos_base::limits::VOLUME_FREED_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 

@@ -4,11 +4,11 @@
 //! alternately: a new value is written to the spare one, and the entry then switches to it atomically.
 
 use crate::error::VolumeError;
+use crate::limits::VOLUME_KEY_MAX;
 use crate::pointer::BLOCK_BYTES;
 use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
 use rayos_base::fixed::Text;
-use rayos_base::limits::VOLUME_KEY_MAX;
 
 pub type VolumeKey = Text<VOLUME_KEY_MAX>;
 

@@ -3,6 +3,7 @@
 //! Limits: `VOLUME_REQUESTS_MAX` queued requests. They do not use the pool's request slots, which are needed to serve
 //! their replicas.
 
+use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
 use crate::{
     BLOCK_BYTES, VolumeCaller, VolumeDone, VolumeError, VolumeId, VolumeName, VolumeOperation,
     VolumeRequest, Volumes,
@@ -10,7 +11,6 @@ use crate::{
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
 use rayos_base::oneshot::Sender;
 
 /// Slot number shared by all distributed volumes; no local volume has it.

@@ -1,10 +1,10 @@
 //! The runtime state of a volume: tree, state, limits and counters.
 
 use crate::error::VolumeDamage;
+use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::pointer::BLOCK_BYTES;
 use crate::row::{MapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
 use crate::state::{VolumeEvent, VolumeState};
-use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;

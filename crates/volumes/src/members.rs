@@ -2,8 +2,8 @@
 //!
 //! Invariant: a member that missed a write is stale, and serves no reads until it is resynced.
 
+use crate::limits::VOLUME_REPLICAS_MAX;
 use crate::pointer::BLOCK_SECTORS;
-use rayos_base::limits::VOLUME_REPLICAS_MAX;
 use rayos_block::region::DiskRegion;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,6 +3,7 @@
 //! Invariant: a new member is recorded as stale, and is resynced before it serves reads.
 
 use crate::error::{PoolFailure, VolumeError};
+use crate::limits::VOLUME_REPLICAS_MAX;
 use crate::members::MemberState;
 use crate::mount::MemberLocation;
 use crate::pointer::BLOCK_SECTORS;
@@ -10,7 +11,6 @@ use crate::row::{PoolRow, RowError};
 use crate::state::VolumeEvent;
 use crate::table::VolumeTable;
 use crate::{BlockPool, Phase, Volumes};
-use rayos_base::limits::VOLUME_REPLICAS_MAX;
 
 impl Volumes {
     /// Swaps in a table that the caller replayed from the journal. Call before `mount`.

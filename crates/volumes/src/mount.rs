@@ -2,6 +2,7 @@
 
 use crate::error::{PoolFailure, VolumeError};
 use crate::header::MemberHeader;
+use crate::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use crate::live::LiveVolume;
 use crate::members::{MemberState, PoolMembers};
 use crate::objects::DIRECTORY_READ_BLOCKS;
@@ -16,7 +17,6 @@ use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, Volumes};
 use rayos_base::disk::DiskOperation;
-use rayos_base::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};

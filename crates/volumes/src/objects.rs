@@ -8,6 +8,7 @@ use crate::directory::{
     self, BUCKETS, BUCKETS_PER_KEY, BucketSlot, KeyEntry, KeyLookup, KeyState, VALUE_BLOCKS,
 };
 use crate::error::VolumeError;
+use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::pointer::BLOCK_BYTES;
 use crate::request::VolumeOperation::{Discard, Flush, Read};
 use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
@@ -16,7 +17,6 @@ use crate::{BlockPool, Volumes};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_block::IoPriority;

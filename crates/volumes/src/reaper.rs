@@ -4,12 +4,12 @@
 //! still be read.
 
 use crate::BlockPool;
+use crate::limits::VOLUME_DROPPED_MAX;
 use crate::ref_counts::RefCounts;
 use crate::tree::{DroppedTree, TreeMiss};
 use crate::walk::{TreeItem, TreeWalk};
 use alloc::boxed::Box;
 use rayos_base::fixed::Queue;
-use rayos_base::limits::VOLUME_DROPPED_MAX;
 use rayos_base::metric::Usage;
 use rayos_block::IoPriority;
 

@@ -5,11 +5,11 @@
 
 use crate::VolumeError;
 use crate::error::DamageKind;
+use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX};
 use crate::pointer::BlockPointer;
 use crate::request::{VolumeDone, VolumeRequest};
 use alloc::boxed::Box;
 use rayos_base::fixed::{Queue, Vec};
-use rayos_base::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 

@@ -2,13 +2,13 @@
 //!
 //! Invariant: each row from `JournalRecord::parse` is valid on its own; the table checks consistency between rows.
 
+use crate::limits::{
+    VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
+};
 use crate::page::{LEVELS_MAX, levels_for};
 use crate::pointer::{BlockPointer, POINTER_BYTES};
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::{Full, Text, Vec};
-use rayos_base::limits::{
-    VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
-};
 use rayos_base::tenant::Tenant;
 
 pub type VolumeName = Text<VOLUME_NAME_MAX>;

@@ -4,6 +4,7 @@
 //! verified before it is returned.
 
 use crate::error::VolumeError;
+use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::live::LiveVolume;
 use crate::objects::{KEYED_BLOCKS, VALUES_AT};
 use crate::pointer::{BLOCK_BYTES, BlockPointer};
@@ -13,7 +14,6 @@ use crate::row::VolumeKind;
 use crate::state::VolumeState;
 use crate::tree::{TreeMiss, TreeWriter, look_up, look_up_run};
 use crate::{BlockPool, Volumes};
-use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::SubmitIo;
 

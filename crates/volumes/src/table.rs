@@ -3,13 +3,13 @@
 //! Invariant: at runtime and during recovery, rows change the table through the same `apply`.
 
 use crate::error::VolumeError;
+use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::row::{
     JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
     levels_of,
 };
 use alloc::boxed::Box;
 use alloc::vec;
-use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 
 pub struct VolumeTable {
     pool: Option<PoolRow>,

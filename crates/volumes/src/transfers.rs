@@ -6,6 +6,7 @@
 //! Invariants: a transfer completes exactly once; its buffer is held by a disk, held here, or returned.
 
 use crate::error::DamageKind;
+use crate::limits::VOLUME_TRANSFERS_MAX;
 use crate::members::{MemberState, PoolMembers};
 use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS};
 use alloc::boxed::Box;
@@ -13,7 +14,6 @@ use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Queue;
-use rayos_base::limits::VOLUME_TRANSFERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};

@@ -7,12 +7,12 @@
 //! copy; a shared page keeps them, and the copy takes new ones.
 
 use crate::cache::{BadPage, MapCache};
+use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 use crate::page::{ENTRIES, PagePosition, is_empty, set_entry};
 use crate::pointer::BlockPointer;
 use crate::ref_counts::RefCounts;
 use crate::row::MapTree;
 use alloc::vec::Vec;
-use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 
 /// Pages that one change may need: two paths, as it may cross a leaf boundary.
 pub(crate) const PAGES_PER_CHANGE: usize = 8;

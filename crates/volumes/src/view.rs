@@ -1,5 +1,6 @@
 //! State and counters of the pool and its volumes.
 
+use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::live::VolumeCounters;
 use crate::members::MemberState;
 use crate::pointer::BLOCK_BYTES;
@@ -7,7 +8,6 @@ use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
 use crate::state::VolumeState;
 use crate::{Phase, PoolFailure, VolumeDamage, Volumes};
-use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::log::Level;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;

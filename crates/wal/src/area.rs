@@ -1,10 +1,10 @@
 //! Log layout: maps monotonic positions onto two circular copies.
 
 use crate::bytes::Emitter;
+use crate::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use crate::{LogError, LogId};
 use rayos_base::codec::WireReader;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use rayos_block::region::DiskRegion;
 
 /// Sectors reserved per superblock, so that the two never share a 4 KiB physical sector.

@@ -1,9 +1,9 @@
 //! Batches in flight: completed in any order, acknowledged in log order.
 
 use crate::area::LogCursor;
+use crate::limits::LOG_BATCHES_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Queue;
-use rayos_base::limits::LOG_BATCHES_MAX;
 
 struct InFlightBatch {
     number: u64,

@@ -4,8 +4,8 @@
 
 use crate::LogError;
 use crate::area::LogCursor;
+use crate::limits::LOG_INDEX_MAX;
 use alloc::vec::Vec;
-use rayos_base::limits::LOG_INDEX_MAX;
 
 pub(crate) struct LogIndex {
     /// In log order.

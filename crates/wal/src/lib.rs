@@ -52,6 +52,7 @@ mod format;
 pub mod header;
 mod in_flight;
 mod index;
+pub mod limits;
 mod log_area;
 mod loss;
 mod machine;

@@ -5,6 +5,7 @@ use crate::batch::LogBatch;
 use crate::header::{FRAME_BYTES, HEADER_BYTES};
 use crate::in_flight::InFlightBatches;
 use crate::index::LogIndex;
+use crate::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use crate::reader::LogReader;
 use crate::recovery::LogRecovery;
 use crate::requests::LogRequests;
@@ -19,7 +20,6 @@ use crate::{Durable, LogError, LogId, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoError, IoMemory, SubmitIo};
 

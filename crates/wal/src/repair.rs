@@ -4,13 +4,13 @@
 
 use crate::area::LogGeometry;
 use crate::fetch::SectorRun;
+use crate::limits::LOG_BATCHES_MAX;
 use crate::machine::Log;
 use crate::recovery::{LogRecovery, Stage};
 use crate::verdict::ChainBreak;
 use crate::walk::ValidBatch;
 use crate::{LogError, WalEvent};
 use rayos_base::fixed::Vec;
-use rayos_base::limits::LOG_BATCHES_MAX;
 
 const RUNS_MAX: usize = 32;
 

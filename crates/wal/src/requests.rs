@@ -1,10 +1,10 @@
 //! Disk requests of the log, and what each is for.
 
 use crate::LogId;
+use crate::limits::LOG_REQUESTS_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::LOG_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};

@@ -1,8 +1,8 @@
 //! State and counters of a log.
 
+use crate::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
 use crate::machine::{Log, LogState};
 use crate::{LogDamage, LogId, Lsn};
-use rayos_base::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
 use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_base::limits::{PASTE_BYTES_MAX, SERIAL_RECEIVE_BYTES};
+use rayos_drivers::limits::SERIAL_RECEIVE_BYTES;
+use rayos_editor::limits::PASTE_BYTES_MAX;
 use rayos_tests::report::{self, Report};
 use xtask::qemu::{Boot, Exit, Platform, Shape};
 use xtask::session::{PROMPT, Terminal};

@@ -64,7 +64,7 @@ fn interpreted_programs_end_with_a_reason_and_a_handler_survives() {
 mod interop {
     use std::collections::BTreeMap;
 
-    use rayos_base::limits::NATIVE_PROGRAMS_MAX;
+    use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
     use rayos_kernel::workloads::containers::program::Program;
     use rayos_tests::form;
     use rayos_tests::lab::containers::compiled;

@@ -57,7 +57,7 @@ impl<T, const N: usize> Table<T, N> {
         self.len() >= N
     }
 
-    /// `name` is the name of `N` in `crates/base/src/limits.rs`.
+    /// `name` is the name of `N` in `limits!`.
     pub fn usage(&self, name: &'static str) -> Usage {
         self.occupancy(name).refused(self.refused)
     }

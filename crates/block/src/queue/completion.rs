@@ -4,10 +4,10 @@ use super::slots::{IoStage, QueuedIo};
 use super::transfer::{BlockTransfer, is_permanent};
 use super::writers::WriterSet;
 use super::{BlockQueue, RETRY_DELAY, TRIES_MAX};
+use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::{FinishedIo, SlotIndex};
 use crate::{IoError, IoPriority};
 use rayos_base::disk::{DiskError, DiskOperation};
-use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 impl BlockQueue {

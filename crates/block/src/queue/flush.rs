@@ -5,9 +5,9 @@ use super::slots::IoStage;
 use super::transfer::BlockTransfer;
 use super::writers::WriterSet;
 use crate::IoError;
+use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::SlotIndex;
 use rayos_base::disk::{Disk, DiskError, DiskOperation};
-use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 impl BlockQueue {

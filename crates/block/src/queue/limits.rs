@@ -1,8 +1,8 @@
 //! Bandwidth limits of tenants on one disk.
 
 use crate::IoRequest;
+use crate::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::sparse::Sparse;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};

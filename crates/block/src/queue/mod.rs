@@ -21,6 +21,7 @@ mod writers;
 
 pub use counts::BlockQueueView;
 
+use crate::limits::{IO_MERGES_MAX, IO_REQUESTS_MAX};
 use crate::schedulers::{DispatchState, IoKind, IoScheduler, SlotIndex};
 use crate::{IoDone, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
@@ -28,7 +29,7 @@ use counts::Counts;
 pub use limits::IoThrottle;
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation};
 use rayos_base::fixed::Queue;
-use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_MERGES_MAX, IO_REQUESTS_MAX};
+use rayos_base::limits::BLOCK_REQUESTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};

@@ -1,11 +1,11 @@
 //! The requests of a queue, by slot and by position on the disk.
 
+use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::{SlotIndex, WaitingIo};
 use crate::{IoError, IoRequest};
 use alloc::boxed::Box;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 /// One request in the queue.

@@ -1,13 +1,14 @@
 //! One transfer to a disk: a request, or several merged ones.
 
 use super::slots::{IoSlots, QueuedIo};
+use crate::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX};
 use crate::schedulers::{IoScheduler, SlotIndex};
 use alloc::boxed::Box;
 use rayos_base::disk::{
     DiskError, DiskInfo, DiskOperation, DiskPayload, DiskRequest, DiskSegments, SECTOR_BYTES,
 };
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX, IO_PIECES_MAX};
+use rayos_base::limits::IO_PIECES_MAX;
 use rayos_base::time::Instant;
 
 /// Unused scatter-gather lists.

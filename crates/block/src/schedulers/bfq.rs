@@ -8,8 +8,8 @@
 use super::share::{CLASSES, IoFlow, IoFlows};
 use super::table::WaitingTable;
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
+use crate::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::sparse::Sparse;
 use rayos_base::time::{Duration, Instant};
 

@@ -3,8 +3,8 @@
 //! Limits: `IO_REQUESTS_MAX` slots over all groups, each at most once.
 
 use super::SlotIndex;
+use crate::limits::IO_REQUESTS_MAX;
 use alloc::vec::Vec;
-use rayos_base::limits::IO_REQUESTS_MAX;
 
 /// One sorted array for all groups: a lookup is a binary search, and an update moves at most 4 KiB.
 pub(super) struct SortedSlots {

@@ -1,9 +1,9 @@
 //! Waiting requests, found by their slots in the queue.
 
 use super::{SlotIndex, WaitingIo};
+use crate::limits::IO_REQUESTS_MAX;
 use alloc::boxed::Box;
 use alloc::vec;
-use rayos_base::limits::IO_REQUESTS_MAX;
 
 pub struct WaitingTable {
     /// Allocated directly on the heap, because schedulers are built on the stack.

@@ -5,8 +5,8 @@
 //! disabled.
 
 use super::keyboard::ScancodeSet;
+use crate::limits::PS2_STATUS_READS_MAX;
 use core::fmt;
-use rayos_base::limits::PS2_STATUS_READS_MAX;
 
 /// The controller's two ports. Reading the status takes about a microsecond.
 pub trait Ps2Ports {

@@ -5,10 +5,10 @@
 //! that may have changed are marked until they are painted.
 
 use super::cell::Cell;
+use crate::limits::SCREEN_SCROLL_BACK_LINES;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_base::limits::SCREEN_SCROLL_BACK_LINES;
 
 pub(crate) struct Grid {
     columns: usize,

@@ -10,9 +10,9 @@ use super::framebuffer::Framebuffer;
 use super::palette::{self, BACKGROUND, Rgb};
 use super::pixel::{PIXEL_BYTES_MAX, Pixel};
 use super::terminal::Terminal;
+use crate::limits::{SCREEN_COLUMNS_MAX, SCREEN_ROWS_MAX};
 use alloc::vec;
 use alloc::vec::Vec;
-use rayos_base::limits::{SCREEN_COLUMNS_MAX, SCREEN_ROWS_MAX};
 
 /// Shades between background and foreground; more cannot be distinguished.
 const SHADES: usize = 32;

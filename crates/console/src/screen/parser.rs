@@ -5,7 +5,7 @@
 //! cannot swallow all further output.
 
 use super::utf8::{Utf8Decoder, Utf8Step};
-use rayos_base::limits::{ESCAPE_NUMBERS_MAX, ESCAPE_STRING_MAX};
+use crate::limits::{ESCAPE_NUMBERS_MAX, ESCAPE_STRING_MAX};
 
 const ESCAPE: u8 = 0x1b;
 const BELL: u8 = 0x07;

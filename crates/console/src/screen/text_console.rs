@@ -1,13 +1,13 @@
 //! A text console without a display: terminal and keyboard.
 
 use super::terminal::Terminal;
+use crate::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
 use crate::ps2::linux_keys::scancodes;
 use crate::ps2::{Key, Keyboard, ScancodeSet};
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::input::Keymap;
 use rayos_base::input::{InputEvent, KeyboardLeds};
-use rayos_base::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
 
 /// The part of a console that is independent of the display.
 pub struct TextConsole {

@@ -1,9 +1,9 @@
 //! Resolver behaviour that callers rely on.
 
+use crate::limits::{DNS_ADDRESSES_MAX, DNS_CACHE_MAX, DNS_LOOKUPS_MAX};
 use crate::rig::{FIRST, NO_SUCH_NAME, OK, Rig, SECOND, a, cname, name, reply};
 use crate::{DnsError, DnsRecordType};
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_CACHE_MAX, DNS_LOOKUPS_MAX};
 use rayos_socket::stream::Streams;
 use std::format;
 use std::vec::Vec;

@@ -4,6 +4,7 @@
 //! Invariant: every buffer is in a pool, in one of the two rings, or with the caller.
 
 use super::{Error, Host, Result, invalid};
+use crate::limits::{NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX};
 use crate::virtio::network::frames::{BufferPlan, ETHERNET_BYTES, FramePools};
 use crate::virtio::protocol_error::ProtocolError;
 use alloc::boxed::Box;
@@ -11,9 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_base::limits::{
-    NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX,
-};
+use rayos_base::limits::NETWORK_RECEIVE_FRAMES_MAX;
 use rayos_base::network_port::{FRAME_START, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory;

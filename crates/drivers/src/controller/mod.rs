@@ -11,6 +11,7 @@ pub(crate) mod card;
 pub(crate) mod disk;
 pub mod unit;
 
+use crate::limits::USB_KEY_EVENTS_MAX;
 use crate::pci::config::SharedRegisters;
 use crate::pci::function::PciFunction;
 use crate::virtio::pci::PciTransport;
@@ -24,7 +25,6 @@ use core::pin::pin;
 use core::task::Poll;
 use rayos_base::fixed::Queue;
 use rayos_base::input::InputEvent;
-use rayos_base::limits::USB_KEY_EVENTS_MAX;
 use rayos_base::log::Level;
 use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};

@@ -5,13 +5,13 @@
 use super::disk::{DiskRequests, Geometry};
 use super::{Error, Host, Result};
 use crate::devices::view::UnitView;
+use crate::limits::DEVICE_ERRORS_MAX;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::fmt;
-use rayos_base::limits::DEVICE_ERRORS_MAX;
 use rayos_base::log::Level;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]

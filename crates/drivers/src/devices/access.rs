@@ -2,13 +2,13 @@
 
 use super::Devices;
 use crate::devices::driver::Driver;
+use crate::limits::{ENTROPY_SOURCES_MAX, INPUT_DEVICES_MAX};
 use crate::virtio::{block, console, entropy, gpu, input};
 use rayos_base::console::Console;
 use rayos_base::disk::Disk;
 use rayos_base::display::Display;
 use rayos_base::input::Keymap;
 use rayos_base::input::{InputClass, InputEvent};
-use rayos_base::limits::{ENTROPY_SOURCES_MAX, INPUT_DEVICES_MAX};
 
 impl Devices {
     /// Disk `index`; `None` while it is unplugged.

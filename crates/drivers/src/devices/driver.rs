@@ -98,7 +98,7 @@ pub struct DeviceEvent {
 pub struct VirtioKind {
     /// The device ID (virtio 1.2, 5).
     pub number: u16,
-    /// The limit in `crates/base/src/limits.rs` on the number of devices.
+    /// The limit in `limits!` on the number of devices.
     pub limit: &'static str,
     /// Creates a driver without a device, given its instance number.
     pub make: fn(place: usize) -> Option<Box<dyn Driver>>,

@@ -2,6 +2,7 @@
 
 use super::driver::{Driver, VirtioKind};
 use crate::controller::ControllerKind;
+use crate::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
 use crate::pci::function::PciFunction;
 use crate::virtio::block::{self, BlockDriver};
 use crate::virtio::console::{self, ConsoleDriver};
@@ -11,7 +12,6 @@ use crate::virtio::input::{self, InputDriver};
 use crate::virtio::network::{self, NetworkCard};
 use crate::{ahci, e1000, nvme, realtek, usb, virtio, vmxnet3};
 use alloc::boxed::Box;
-use rayos_base::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
 
 static CONTROLLERS: &[ControllerKind] = &[
     ahci::KIND,

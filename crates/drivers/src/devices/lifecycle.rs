@@ -6,6 +6,7 @@ use super::slots::SlotEntry;
 use super::{Devices, DriverSlot};
 use super::{kinds, undriven};
 use crate::devices::driver::DeviceEvent;
+use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
 use crate::pci::assign::{BridgeWindows, assign, windows_of};
 use crate::pci::bars;
 use crate::pci::capabilities::Capabilities;
@@ -17,7 +18,6 @@ use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::transport::StartError;
 use alloc::boxed::Box;
 use core::fmt;
-use rayos_base::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 
@@ -417,7 +417,7 @@ impl Devices {
 
     fn watch_slot(&mut self, function: &PciFunction) {
         let number = self.slots.len();
-        if number < rayos_base::limits::HOT_PLUG_SLOTS_MAX {
+        if number < crate::limits::HOT_PLUG_SLOTS_MAX {
             let (config, platform) = (&self.setup.config, &mut self.setup.platform);
             let found = SlotEntry::find(config.as_ref(), platform.as_mut(), function, number);
             self.slots.extend(found);

@@ -20,6 +20,10 @@ pub mod view;
 
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
+use crate::limits::{
+    DEVICE_LINES_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, NETWORK_PORTS_MAX, PCI_FUNCTIONS_MAX,
+    USB_DEVICES_MAX,
+};
 use crate::pci::address::PciAddress;
 use crate::pci::assign::BridgeWindows;
 use crate::pci::class;
@@ -34,10 +38,7 @@ use driver::{Driver, VirtioKind};
 use entry::{DeviceState, Entry, Interrupts};
 use platform::Platform;
 use rayos_base::fixed;
-use rayos_base::limits::{
-    DEVICE_LINES_MAX, DISKS_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, NETWORK_PORTS_MAX,
-    PCI_FUNCTIONS_MAX, USB_DEVICES_MAX,
-};
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::mmio_location::MmioLocation;

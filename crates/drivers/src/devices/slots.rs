@@ -3,6 +3,7 @@
 use super::Devices;
 use super::entry::DeviceState;
 use super::platform::{Platform, Signal};
+use crate::limits::PCI_FUNCTIONS_MAX;
 use crate::pci::bars;
 use crate::pci::capabilities::Capabilities;
 use crate::pci::config::ConfigSpace;
@@ -11,7 +12,6 @@ use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, PciFunction};
 use crate::pci::hot_plug::{HotPlugSlot, SlotEvent};
 use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use rayos_base::fixed;
-use rayos_base::limits::PCI_FUNCTIONS_MAX;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 

@@ -1,10 +1,10 @@
 //! A snapshot of the device table, for reports.
 
+use crate::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES, PCI_FUNCTIONS_MAX};
 use crate::pci::address::PciAddress;
 use crate::virtio::queue::QueueView;
 use alloc::string::String;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES, PCI_FUNCTIONS_MAX};
 use rayos_base::time::Instant;
 
 #[derive(Clone, Debug, Default)]

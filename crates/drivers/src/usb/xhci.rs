@@ -5,10 +5,10 @@ use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, try_join_all, until,
     with_events,
 };
+use crate::limits::USB_DEVICES_MAX;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
-use rayos_base::limits::USB_DEVICES_MAX;
 use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {

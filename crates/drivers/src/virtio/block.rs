@@ -10,12 +10,13 @@ use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, UsedElement, Virtqueue};
 use super::transport::{StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
 use rayos_base::disk::{
     Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
 use rayos_base::fixed;
-use rayos_base::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX, IO_PIECES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
+use rayos_base::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX, IO_PIECES_MAX};
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;

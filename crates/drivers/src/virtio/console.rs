@@ -15,12 +15,12 @@ use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport, read_config};
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::limits::{
+    VIRTIO_CONSOLE_BUFFERS, VIRTIO_CONSOLE_RECEIVE_BYTES, VIRTIO_CONSOLE_TRANSMIT_BYTES,
+};
 use alloc::boxed::Box;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed;
-use rayos_base::limits::{
-    VIRTIO_CONSOLE_BUFFERS, VIRTIO_CONSOLE_RECEIVE_BYTES, VIRTIO_CONSOLE_TRANSMIT_BYTES,
-};
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 

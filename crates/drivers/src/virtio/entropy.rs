@@ -8,9 +8,9 @@ use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::limits::ENTROPY_BYTES;
 use alloc::boxed::Box;
 use rayos_base::entropy::{EntropySource, EntropyView};
-use rayos_base::limits::ENTROPY_BYTES;
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 

@@ -9,10 +9,10 @@ use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use alloc::boxed::Box;
 use rayos_base::fixed;
 use rayos_base::input::{InputDevice, InputEvent, KeyboardLeds, event};
-use rayos_base::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 

@@ -6,11 +6,11 @@
 
 use super::protocol_error::ProtocolError;
 use super::transport::{QueueLayout, StartError, Transport};
+use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
 use alloc::vec;
 use core::sync::atomic::{Ordering::SeqCst, fence};
 use rayos_base::fixed::Full;
-use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use rayos_platform::memory::{MemoryError, SharedMemory};
 
 const DESCRIPTOR_BYTES: usize = 16;

@@ -10,14 +10,13 @@ use super::queue::{DmaRegion, Virtqueue};
 use super::transport::Transport;
 use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
 use crate::controller::{ControllerKind, Error, Host, Result, invalid, printable};
+use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::scsi::{self, Cdb, SENSE_BYTES, ScsiStatus};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
-use rayos_base::limits::{
-    BLOCK_REQUEST_BYTES_MAX, DISKS_MAX, IO_PIECES_MAX, VIRTIO_QUEUE_ENTRIES_MAX,
-};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, DISKS_MAX, IO_PIECES_MAX};
 use rayos_platform::memory::SharedMemory;
 
 pub(crate) const KIND: ControllerKind = ControllerKind {

@@ -3,8 +3,9 @@
 //! Limits: at most `CANDIDATES_MAX` and `CANDIDATES_BYTES` are listed; all candidates count towards the common prefix.
 
 use super::terminal_writer::TerminalWriter;
+use crate::limits::{CANDIDATES_BYTES, CANDIDATES_MAX};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{CANDIDATES_BYTES, CANDIDATES_MAX, LINE_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::width::{char_cells, text_cells};
 
 /// Wider candidates are listed one per row.

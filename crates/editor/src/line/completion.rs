@@ -4,9 +4,10 @@ use super::buffer::LineBuffer;
 use super::candidates::Candidates;
 use crate::filter::FILTER_NAMES;
 use crate::lexer::{LexerState, Token, TokenBuffer};
+use crate::limits::WORDS_MAX;
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{LINE_MAX, WORDS_MAX};
+use rayos_base::limits::LINE_MAX;
 
 /// A source of completions, supplied by the session.
 pub trait Complete {

@@ -5,9 +5,10 @@
 //! Invariants: the cursor's cell is in the row; `shown` matches the terminal.
 
 use super::terminal_writer::{ERASE_BYTES, MOVE_BYTES_MAX, TerminalWriter};
+use crate::limits::PROMPT_MAX;
 use core::ops::Range;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{LINE_MAX, PROMPT_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::width::{char_cells, text_cells};
 
 /// Width assumed for a terminal that does not report its size.

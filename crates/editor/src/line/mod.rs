@@ -25,11 +25,12 @@ pub use terminal_writer::{Output, TerminalWriter};
 
 use crate::history::History;
 use crate::keys::{Key, KeyDecoder, KeysView};
+use crate::limits::{PASTE_BYTES_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
 use buffer::{EditDirection, EditUnit, LineBuffer};
 use display::LineDisplay;
 use pasted::PasteQueue;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{LINE_MAX, PASTE_BYTES_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::time::{Duration, Instant};
 use recall::Recall;
 use search::HistorySearch;

@@ -5,8 +5,8 @@
 //!
 //! Limits: `PASTE_BYTES_MAX` in total; a larger paste is rejected entirely.
 
+use crate::limits::PASTE_BYTES_MAX;
 use alloc::string::String;
-use rayos_base::limits::PASTE_BYTES_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct PasteQueue {

@@ -2,8 +2,8 @@
 
 use super::LineEditor;
 use crate::keys::Key;
+use crate::limits::{PROMPT_MAX, SEARCH_MAX};
 use rayos_base::fixed::Text;
-use rayos_base::limits::{PROMPT_MAX, SEARCH_MAX};
 
 #[derive(Debug, Default)]
 pub(crate) struct HistorySearch {

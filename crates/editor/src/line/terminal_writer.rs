@@ -1,8 +1,8 @@
 //! Terminal output, using only universally supported control sequences.
 
+use crate::limits::SESSION_OUTPUT_BYTES;
 use core::fmt::{self, Write};
 use rayos_base::fixed::Queue;
-use rayos_base::limits::SESSION_OUTPUT_BYTES;
 
 /// A session's output that its console has not yet consumed.
 pub type Output = Queue<u8, SESSION_OUTPUT_BYTES>;

@@ -4,13 +4,13 @@
 //! Invariants: the screen shows the lines up to `lines.number`; the last row is the status line.
 
 use crate::keys::Key;
+use crate::limits::SEARCH_MAX;
 use crate::line::{TerminalSize, TerminalWriter};
 use crate::render::{RenderMode, ReportRenderer};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::fixed::Text;
-use rayos_base::limits::SEARCH_MAX;
 use rayos_base::report::Report;
 
 const CHUNK: usize = 256;

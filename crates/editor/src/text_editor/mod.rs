@@ -7,13 +7,13 @@
 mod display;
 
 use crate::keys::Key;
+use crate::limits::TEXT_FILE_BYTES_MAX;
 use crate::line::TerminalSize;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use display::{cell_at, offset_at};
 use rayos_base::fixed::Text;
-use rayos_base::limits::TEXT_FILE_BYTES_MAX;
 
 #[derive(Default)]
 pub struct TextEditor {

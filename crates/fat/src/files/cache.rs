@@ -4,10 +4,10 @@
 //! Invariants: a buffer is owned by either the cache or the disk; reads that complete after an unmount are discarded.
 
 use crate::Sector;
+use crate::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};
 
 /// Sectors per cache line.
 pub(crate) const LINE_SECTORS: u64 = (FILE_LINE_BYTES / SECTOR_BYTES) as u64;

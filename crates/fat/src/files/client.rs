@@ -2,9 +2,9 @@
 
 use super::operation::FileOperation;
 use super::{FileError, FileRequest, Files, State, report};
+use crate::limits::FILE_WORKS_MAX;
 use alloc::boxed::Box;
 use rayos_base::file_sink::FileId;
-use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 

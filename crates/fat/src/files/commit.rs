@@ -8,10 +8,10 @@ use super::overlay::SectorOverlay;
 use super::partition::FatPartition;
 use super::tag::FileIoTag;
 use crate::CommitStage;
+use crate::limits::{FILE_CHANGED_SECTORS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{FILE_CHANGED_SECTORS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX};
 use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 

@@ -32,6 +32,7 @@ pub use file_task::FileTask;
 pub use image::EmptyFatImage;
 pub use request::{FileAction, FileRequest, TIMEOUT};
 
+use crate::limits::{FILE_LINE_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
 use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sectors};
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
@@ -42,7 +43,7 @@ use partition::FatPartition;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{FILE_LINE_BYTES, FILE_WORK_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
+use rayos_base::limits::FILE_WORK_BYTES;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 use rayos_block::region::DiskRegion;

@@ -5,11 +5,11 @@
 //! the transaction has succeeded.
 
 use super::cache::SectorCache;
+use crate::limits::FILE_CHANGED_SECTORS_MAX;
 use crate::{CommitStage, FatAbort, FatError, FatTimestamp, Sector, Sectors};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Table;
-use rayos_base::limits::FILE_CHANGED_SECTORS_MAX;
 use rayos_base::metric::Usage;
 
 pub(crate) const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;

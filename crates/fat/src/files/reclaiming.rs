@@ -6,8 +6,8 @@
 use super::operation::FileOperation;
 use super::{FileAction, FileRequest, Files, Mounted, State};
 use crate::ReclaimedClusters;
+use crate::limits::FILE_WORKS_MAX;
 use alloc::boxed::Box;
-use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// The slot of the reclaim operation.

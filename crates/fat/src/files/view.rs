@@ -2,9 +2,9 @@
 
 use super::{Files, State};
 use crate::FatType;
+use crate::limits::{FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITES_MAX};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITES_MAX};
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;

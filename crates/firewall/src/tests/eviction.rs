@@ -2,10 +2,11 @@
 
 use super::rig::*;
 use crate::flow::{ACK, SYN};
+use crate::limits::FLOWS_TENANT_MAX;
 use crate::parser::RemoteFilter;
 use crate::{Firewall, FlowState};
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_base::limits::{FLOWS_TENANT_MAX, TCP_CONNECTIONS_MAX};
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Direction::{In, Out};
 use rayos_socket::packet::{PacketFacts, protocol};
@@ -172,7 +173,7 @@ fn capacity_scales_with_memory() {
     let capacity = |memory: u64| Firewall::new(1, memory).flows().capacity();
     assert_eq!((capacity(16 << 20), capacity(64 << 20)), (1_024, 2_048));
     assert!(capacity(1 << 30) > TCP_CONNECTIONS_MAX);
-    assert_eq!(capacity(64 << 30), rayos_base::limits::FLOWS_MAX);
+    assert_eq!(capacity(64 << 30), crate::limits::FLOWS_MAX);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! The first matching rule decides, on every lookup path.
 
 use super::rig::*;
+use crate::limits::FIREWALL_RULES_MAX;
 use crate::rules::Rules;
 use crate::{EndpointMatch, Prefix, Rule, Tuple, Verdict};
-use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::prng::Prng;
 use rayos_socket::packet::{Direction, PacketFacts};
 use std::vec::Vec;

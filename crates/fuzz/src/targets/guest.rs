@@ -1,7 +1,6 @@
 //! Fuzz targets for requests from containers and virtual machines.
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::time::Instant;
 use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::vm::apic::Apic;
@@ -14,6 +13,7 @@ use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
 use rayos_kernel::workloads::vm::serial::GuestUart;
 use rayos_kernel::workloads::vm::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
 use rayos_wasi::{IMPORTS, LinearMemory, WasiArguments, WasiConfig, WasiContext};
 use std::hint::black_box;

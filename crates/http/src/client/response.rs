@@ -1,11 +1,11 @@
 //! Response head parser, and the summary of a fetch.
 
 use super::url::Url;
+use crate::limits::HTTP_HEADERS_MAX;
 use crate::{BodyFraming, http1};
 use core::mem::MaybeUninit;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Text;
-use rayos_base::limits::HTTP_HEADERS_MAX;
 use rayos_base::time::Duration;
 
 /// Result and timings of a fetch.

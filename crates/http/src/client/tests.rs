@@ -2,8 +2,8 @@
 
 use super::FetchContext;
 use super::{Fetch, FetchError, FetchSummary, PostBody, Url};
+use crate::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
-use rayos_base::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::Resolver;
 use rayos_socket::stream::memory::MemoryStreams;

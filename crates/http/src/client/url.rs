@@ -1,10 +1,10 @@
 //! A URL of the form `http[s]://HOST:PORT/PATH?QUERY` (RFC 3986).
 
+use crate::limits::HTTP_URL_MAX;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use rayos_base::limits::HTTP_URL_MAX;
 use rayos_dns::DomainName;
 use rayos_socket::stream::Protection;
 

@@ -8,6 +8,9 @@ mod respond;
 
 use crate::AltSvc;
 use crate::chunked::ChunkedDecoder;
+use crate::limits::{
+    HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN,
+};
 use crate::request::{Framing, Method};
 use crate::response::{HeaderBytes, ResponseFraming, StaticBody};
 use crate::service::{HttpJobId, HttpService};
@@ -16,7 +19,6 @@ use crate::view::{RequestRecord, ServerCounters};
 use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::{Ring, Text, Vec};
-use rayos_base::limits::*;
 use rayos_base::span::{OpenSpan, SpanRecorder};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;

@@ -3,11 +3,11 @@
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 
 use super::head::{CONNECTION_HEADERS, RequestTraits};
+use crate::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use crate::{BodyFraming, ChunkedDecoder, http1};
 use alloc::vec::Vec;
 use core::mem::MaybeUninit;
 use httparse::{EMPTY_HEADER, Header, Status};
-use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 
 /// A proxy adds a few headers to those that it has accepted.
 const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;

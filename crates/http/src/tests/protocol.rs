@@ -1,7 +1,7 @@
 //! Tests of the protocol behaviour that clients rely on.
 
 use super::rig::Rig;
-use rayos_base::limits::{
+use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };
 use rayos_base::wall_clock::TimeSource;

@@ -1,8 +1,8 @@
 //! Tests of slot and worker allocation under contention.
 
 use super::rig::Rig;
+use crate::limits::HTTP_CONNECTIONS_MAX;
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::limits::HTTP_CONNECTIONS_MAX;
 use rayos_base::time::Duration;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use std::string::String;

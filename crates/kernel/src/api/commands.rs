@@ -1,11 +1,12 @@
 //! `api`: the HTTP server, its requests and errors.
 
+use crate::api::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, METRICS_PORT, Web};
 use crate::net::network::Network;
 use crate::subsystem::*;
-use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
+use rayos_http::limits::HTTP_CONNECTIONS_MAX;
 
 pub const ROWS: CommandTable = &[command(
     Group::Network,

@@ -6,6 +6,7 @@
 pub mod agent;
 mod commands;
 mod credentials;
+pub mod limits;
 pub mod line;
 mod live;
 mod origin;

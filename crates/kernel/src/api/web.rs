@@ -1,6 +1,7 @@
 //! The web subsystem: the HTTP server and the API service.
 
 use super::{Api, ApiAuthError};
+use crate::api::limits::API_WORKERS_MAX;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::observe::history::{self, History};
@@ -11,12 +12,12 @@ use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
-use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
+use rayos_http::limits::HTTP_CONNECTIONS_MAX;
 use rayos_http::{HttpServer, HttpServerView, IDLE_TIME};
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
@@ -24,7 +25,12 @@ use rayos_tcp::ServicePorts;
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Containers", "History"],
     commands: &[super::commands::ROWS],
-    limits: &[super::live::LIMITS, super::terminal::LIMITS],
+    limits: &[
+        crate::api::limits::LIMITS,
+        rayos_http::limits::LIMITS,
+        super::live::LIMITS,
+        super::terminal::LIMITS,
+    ],
     consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
     ..SubsystemEntry::of(|cx| Box::new(Web::new(cx)))

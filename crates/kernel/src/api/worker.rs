@@ -4,6 +4,7 @@
 //! serial protocol.
 
 use super::line::ApiLine;
+use crate::api::limits::API_ANSWER_BYTES;
 use crate::subsystem::OCTET_STREAM;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -12,7 +13,6 @@ use rayos_base::caller::Caller;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::heap::TryGrow;
-use rayos_base::limits::API_ANSWER_BYTES;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;

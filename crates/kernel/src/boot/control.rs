@@ -8,10 +8,10 @@ use crate::sched::{self, PRIORITY_NORMAL, SpawnOptions, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
-use rayos_base::limits::LARGE_STACK_BYTES;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 use rayos_platform::arch::clock;
+use rayos_platform::limits::LARGE_STACK_BYTES;
 use spin::{Mutex, Once};
 
 static THREAD: Once<ThreadId> = Once::new();

@@ -4,13 +4,14 @@ use super::notes::{Missing, note_missing};
 use crate::sched;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{CORES_MAX, STACK_BYTES};
+use rayos_base::limits::CORES_MAX;
 use rayos_base::pause::{PauseCursor, PauseDetector};
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Duration;
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::arch::smp::TrampolineParameters;
 use rayos_platform::arch::{apic, clock, core_local, cpu, gdt, traps};
+use rayos_platform::limits::STACK_BYTES;
 use rayos_platform::memory::stacks::Stack;
 use rayos_platform::memory::{self, MemoryError, TrampolinePage};
 

@@ -3,8 +3,9 @@
 use super::hand_over::HandOver;
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{COMMAND_LINE_MAX, MEMORY_RANGES_MAX};
+use rayos_base::limits::COMMAND_LINE_MAX;
 use rayos_console::screen::Geometry;
+use rayos_platform::limits::MEMORY_RANGES_MAX;
 use rayos_platform::memory::MemoryRange;
 
 /// A screen whose memory the firmware has set up.

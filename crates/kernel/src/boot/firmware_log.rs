@@ -3,9 +3,9 @@
 //! Limits: `FIRMWARE_LOG_BYTES_MAX`. Omissions are reported with their reason.
 
 use super::hand_over::FinalEvents;
+use crate::security::limits::FIRMWARE_LOG_BYTES_MAX;
 use crate::security::measured::format::{self, TcgEvents};
 use alloc::boxed::Box;
-use rayos_base::limits::FIRMWARE_LOG_BYTES_MAX;
 
 /// Size of the final events table in the firmware of virtual machines.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;

@@ -15,7 +15,6 @@ use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::contention;
 use rayos_base::last_panic::LastPanic;
 use rayos_base::late::Late;
-use rayos_base::limits::LARGE_STACK_BYTES;
 use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Instant;
@@ -27,6 +26,7 @@ use rayos_drivers::{rtc, serial};
 use rayos_platform::arch::{
     apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, shootdown, traps, vectors,
 };
+use rayos_platform::limits::LARGE_STACK_BYTES;
 use rayos_platform::memory::stacks::Stack;
 use rayos_platform::memory::{self, crash_record, image, physical};
 

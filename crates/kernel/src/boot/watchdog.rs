@@ -9,10 +9,10 @@ use super::control;
 use super::notes::log;
 use crate::failure;
 use crate::sched::{self, PRIORITY_WATCHDOG, SpawnOptions};
-use rayos_base::limits::STACK_BYTES;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
 use rayos_platform::arch::{clock, core_local};
+use rayos_platform::limits::STACK_BYTES;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A tick has a budget of milliseconds, but a starved virtual machine can need seconds for it.

@@ -5,20 +5,22 @@
 
 pub mod commands;
 pub mod delivery;
+pub mod limits;
 pub mod report;
 mod subsystem;
 
 pub use subsystem::ENTRY;
 
+use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::config::BootView;
 use crate::net::ntp::{self, TimeKeeper};
 use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::file_sink::FileSink;
 use rayos_base::fixed::{Table, Vec};
-use rayos_base::limits::{DNS_LOOKUPS_MAX, HTTP_FETCHES_MAX};
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
+use rayos_dns::limits::DNS_LOOKUPS_MAX;
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
 use rayos_http::{Fetch, FetchContext};
 use rayos_socket::datagram::DatagramSockets;

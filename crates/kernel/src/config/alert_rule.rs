@@ -3,10 +3,10 @@
 //! Example: `memory-low memory_free_bytes < 10% of memory_total_bytes for 30s critical`. Settings and the shell use the
 //! same syntax. Commas count as spaces, because settings cannot contain spaces.
 
+use crate::config::limits::ALERT_RULE_BYTES_MAX;
 use core::iter::Peekable;
 use core::str::Split;
 use rayos_base::fixed::Text;
-use rayos_base::limits::ALERT_RULE_BYTES_MAX;
 use rayos_base::quantity::{Quantity, parse_duration};
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;

@@ -2,6 +2,10 @@
 //!
 //! An unknown key or invalid value is never fatal. It is recorded as a problem, which is shown at boot and by `status`.
 
+use crate::config::limits::{
+    ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, HOST_NAMES_MAX, NATIVE_PROGRAMS_MAX,
+    TIME_SERVER_NAME_MAX,
+};
 use alert_rule::{AlertRule, RuleLine};
 use core::net::{IpAddr, Ipv4Addr};
 use foresight::{ForesightSettings, ReservePolicy, StrategySet};
@@ -11,10 +15,6 @@ use rayos_base::fixed::{Text, Vec};
 use rayos_base::input::Keymap;
 use rayos_base::last_panic::LastPanic;
 use rayos_base::limits::COMMAND_LINE_MAX;
-use rayos_base::limits::{
-    ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, DNS_NAME_MAX, HOST_NAMES_MAX, LEASE_ADDRESSES_MAX,
-    NATIVE_PROGRAMS_MAX, TIME_SERVER_NAME_MAX,
-};
 use rayos_base::log::LogFilter;
 use rayos_base::membership::{self, Membership};
 use rayos_base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
@@ -22,6 +22,8 @@ use rayos_base::mmio_location::MmioLocation;
 use rayos_base::time::Instant;
 use rayos_base::token::{self, Secret, Token};
 use rayos_base::wall_time::WallTime;
+use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
+use rayos_dns::limits::DNS_NAME_MAX;
 use rayos_socket::address::is_host_address;
 use rayos_ssh::Fingerprint;
 use service::TestServiceSet;
@@ -29,6 +31,7 @@ use time_key::NtpKey;
 
 pub mod alert_rule;
 pub mod foresight;
+pub mod limits;
 pub mod service;
 #[cfg(test)]
 mod tests;

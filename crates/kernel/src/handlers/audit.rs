@@ -5,10 +5,10 @@
 
 use super::admit_error::{AdmitError, CapabilityError, QuotaError};
 use super::resource::Resource;
+use crate::handlers::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use alloc::collections::VecDeque;
 use rayos_base::capability::{Capability, CapabilityDenial};
 use rayos_base::fixed::Text;
-use rayos_base::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::sparse::Sparse;
 use rayos_base::tenant::Tenant;

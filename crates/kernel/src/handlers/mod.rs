@@ -6,6 +6,7 @@
 
 mod admit_error;
 mod audit;
+pub mod limits;
 mod operation;
 mod resource;
 #[cfg(test)]
@@ -16,11 +17,14 @@ pub use audit::{AuditEvent, AuditRecord, MERGE_WITHIN as DENIALS_MERGED_WITHIN};
 pub use operation::{InputKind, Operation};
 pub use resource::{DeviceClass, QuotaKind, Resource};
 
+use crate::handlers::limits::{
+    BLOCK_TENANT_REQUESTS_MAX, GPU_TENANT_BYTES, GPU_TENANT_COMMANDS_MAX,
+};
 use audit::Audit;
 use rayos_base::capability::{CapabilityRequest, CapabilitySet, ConcurrencyTicket, Grants};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
-use rayos_base::limits::*;
+use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::sparse::Sparse;
 use rayos_base::subject::Subject;
@@ -28,6 +32,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token::redacted;
 use rayos_base::token_bucket::TokenBucket;
+use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 
 pub struct DeviceHandlers {
     /// Indexed by tenant.

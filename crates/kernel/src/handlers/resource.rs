@@ -1,9 +1,14 @@
 //! The quotas of tenants, and their defaults.
 
-use rayos_base::limits::*;
+use crate::handlers::limits::{
+    BLOCK_TENANT_BYTES, BLOCK_TENANT_READS_PER_S, BLOCK_TENANT_REQUESTS_MAX,
+    BLOCK_TENANT_WRITES_PER_S, GPU_TENANT_BYTES, GPU_TENANT_COMMANDS_MAX,
+    NETWORK_TENANT_BYTES_PER_S,
+};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::token_bucket::TokenBucket;
+use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 
 named_enum! {
     /// A class of devices with separate counters.

@@ -2,9 +2,9 @@
 //!
 //! Invalid prefixes and name servers are skipped. The hop limit is ignored, since a low one would cut the node off.
 
+use crate::net::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX};
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX};
 use rayos_socket::address::{is_link_local, is_routable};
 use smoltcp::wire::{
     EthernetAddress, Icmpv6Packet, NdiscOption, NdiscOptionType, NdiscPrefixInfoFlags,

@@ -3,11 +3,12 @@
 use super::counters::InterfaceCounters;
 use super::routers::Router;
 use super::slaac::Slaac;
+use crate::net::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::fixed::{Full, Text, Vec};
-use rayos_base::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX, NETWORK_PORTS_MAX};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::address::{
     ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, is_link_local, multicast_mac, solicited_node,
 };

@@ -1,7 +1,7 @@
 //! Parses and emits IPv4 and IPv6 headers in a common representation.
 
+use crate::net::limits::EXTENSION_HEADERS_MAX;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use rayos_base::limits::EXTENSION_HEADERS_MAX;
 use rayos_socket::checksum::checksum;
 use smoltcp::wire::{
     IpProtocol, Ipv4Packet, Ipv6ExtHeader, Ipv6FragmentHeader, Ipv6OptionFailureType,

@@ -30,6 +30,7 @@ pub mod frame_port;
 mod icmp;
 pub mod interface;
 pub mod ip;
+pub mod limits;
 mod links;
 pub mod mdns;
 pub mod neighbours;

@@ -7,10 +7,10 @@
 //! incomplete entry is evicted, since live hosts answer quickly.
 //! Invariant: `keys[i]` is the hash of `entries[i]`.
 
+use crate::net::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Table;
-use rayos_base::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Path MTUs that are lower than the interface's (RFC 1191, RFC 8201).
 
+use crate::net::limits::PATH_MTUS_MAX;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::limits::PATH_MTUS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

@@ -2,10 +2,10 @@
 //!
 //! Limits: `PINGS_MAX` concurrent pings. A reply counts once, and only if it comes from the target before the timeout.
 
+use crate::net::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use crate::net::unreachable::Unreachable;
 use core::net::IpAddr;
 use rayos_base::fixed::{Full, Handle, Pool, Vec};
-use rayos_base::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;

@@ -4,10 +4,10 @@
 //! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
 use super::ip::{Fragment, IpHeader, OutgoingIpHeader};
+use crate::net::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Table, Vec};
-use rayos_base::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};

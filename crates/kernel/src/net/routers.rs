@@ -6,9 +6,9 @@
 //! Limits: `ROUTERS_MAX`; `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX` of each.
 
 use super::advertisement::{RouterAdvertisement, SLAAC_PREFIX_LENGTH};
+use crate::net::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::fixed::{Full, Vec};
-use rayos_base::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::Prefix;
 

@@ -1,8 +1,8 @@
 //! The routing table: the longest matching prefix wins.
 
+use crate::net::limits::ROUTES_MAX;
 use core::net::IpAddr;
 use rayos_base::fixed::{Full, Table};
-use rayos_base::limits::ROUTES_MAX;
 use rayos_base::metric::Usage;
 use rayos_socket::address::Prefix;
 

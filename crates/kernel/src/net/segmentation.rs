@@ -5,11 +5,11 @@ use super::ip::OutgoingIpHeader;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::tx::{IpParameters, Tx, TxPath};
 use core::net::IpAddr;
-use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::network_port::{NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::packet::protocol;
+use rayos_tcp::limits::TCP_CHUNK_BYTES;
 use rayos_tcp::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 
 /// The size of a TCP header without options.

@@ -5,9 +5,9 @@
 
 use super::advertisement::{AdvertisedPrefix, RouterAdvertisement, SLAAC_PREFIX_LENGTH};
 use super::routers::{Router, RouterList, remove, until};
+use crate::net::limits::IPV6_ADDRESSES_MAX;
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::IPV6_ADDRESSES_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::{eui64_address, is_link_local};
 use smoltcp::wire::EthernetAddress;

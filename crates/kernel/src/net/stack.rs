@@ -17,7 +17,7 @@ use super::tx::Tx;
 use super::udp::Udp;
 use super::vm_nics::VmNics;
 use crate::handlers::DeviceHandlers;
-use rayos_base::limits::{
+use crate::net::limits::{
     DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, LOOPBACK_FRAME_BYTES, LOOPBACK_FRAMES_MAX,
     REASSEMBLIES_MAX,
 };

@@ -22,6 +22,10 @@ const BUFFER_BYTES_MAX: u64 = 32 << 20;
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::ROWS,
     limits: &[
+        crate::net::limits::LIMITS,
+        rayos_tcp::limits::LIMITS,
+        rayos_dhcp::limits::LIMITS,
+        rayos_firewall::limits::LIMITS,
         super::fabric::LIMITS,
         super::vm_nics::LIMITS,
         super::tls::LIMITS,

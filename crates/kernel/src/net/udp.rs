@@ -4,12 +4,12 @@
 //! Limits: `UDP_SOCKETS_MAX` sockets; `UDP_QUEUE_MAX` datagrams per socket and `UDP_HELD_MAX` in total, so that slow
 //! consumers cannot hold all of a NIC's buffers.
 
+use crate::net::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Full, Handle, Pool};
-use rayos_base::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;

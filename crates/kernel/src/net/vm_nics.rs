@@ -8,10 +8,10 @@ use super::nics::Nics;
 use crate::handlers::DeviceHandlers;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use rayos_base::limits::NETWORK_PORTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, Offload};
 use rayos_base::time::Instant;
+use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::packet_buffer::PacketBuffer;
 use smoltcp::wire::{EthernetAddress, EthernetFrame};
 

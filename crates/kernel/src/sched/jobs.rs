@@ -10,10 +10,11 @@ use super::table::{ThreadId, current};
 use super::threads::{PRIORITY_LOW, enable_programs, park, unpark};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};
-use rayos_base::limits::{JOBS_MAX, LARGE_STACK_BYTES, TENANTS_MAX, THREADS_MAX};
+use rayos_base::limits::{JOBS_MAX, TENANTS_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::tenant::Tenant;
 use rayos_platform::arch::{clock, core_local};
+use rayos_platform::limits::LARGE_STACK_BYTES;
 use rayos_realtime::TaskId;
 use spin::Once;
 

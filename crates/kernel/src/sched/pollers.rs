@@ -7,9 +7,10 @@ use super::threads::{PRIORITY_LOW, yield_now};
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use rayos_base::job::{PollFn, PollOutcome};
-use rayos_base::limits::{CORES_MAX, STACK_BYTES};
+use rayos_base::limits::CORES_MAX;
 use rayos_base::sync::IrqLock;
 use rayos_platform::arch::core_local;
+use rayos_platform::limits::STACK_BYTES;
 
 /// Poll functions whose thread has not started yet, with their core.
 static STARTING: IrqLock<Vec<(usize, PollFn)>> = IrqLock::new(Vec::new());

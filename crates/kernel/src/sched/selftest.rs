@@ -12,13 +12,13 @@ use core::sync::atomic::{
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
 use rayos_base::fixed::Text;
-use rayos_base::limits::STACK_BYTES;
-use rayos_base::limits::THREAD_NAME_MAX;
 use rayos_base::machine::{SelfTest, SelfTestError, SelfTestView};
 use rayos_base::prng::Prng;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::{clock, core_local, selftest};
+use rayos_platform::limits::STACK_BYTES;
+use rayos_platform::limits::THREAD_NAME_MAX;
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;

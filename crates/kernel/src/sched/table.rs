@@ -8,12 +8,13 @@ use core::sync::atomic::{
     Ordering::{Acquire, Relaxed},
 };
 use rayos_base::fixed::Text;
-use rayos_base::limits::{CORES_MAX, THREAD_NAME_MAX, THREADS_MAX};
+use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 use rayos_base::metric::Counter;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::context::ThreadContext;
 use rayos_platform::arch::core_local;
+use rayos_platform::limits::THREAD_NAME_MAX;
 use rayos_platform::memory::stacks::Stack;
 
 /// Identifies a thread: its slot, and a generation that changes when the slot is reused.

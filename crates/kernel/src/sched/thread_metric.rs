@@ -11,10 +11,10 @@ use crate::sched::{
 use alloc::vec::Vec;
 use core::hint::black_box;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
-use rayos_base::limits::STACK_BYTES;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Duration;
 use rayos_platform::arch::{apic, clock, core_local, interrupts};
+use rayos_platform::limits::STACK_BYTES;
 
 const TEST_THREADS_MAX: usize = 5;
 

@@ -1,8 +1,9 @@
 //! A snapshot of the threads, for reports.
 
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{THREAD_NAME_MAX, THREADS_MAX};
+use rayos_base::limits::THREADS_MAX;
 use rayos_base::time::Duration;
+use rayos_platform::limits::THREAD_NAME_MAX;
 
 #[derive(Clone, Debug, Default)]
 pub struct ThreadsView {

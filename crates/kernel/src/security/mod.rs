@@ -7,6 +7,7 @@ mod facts;
 pub mod gate;
 mod launch;
 mod leases;
+pub mod limits;
 pub mod measured;
 mod subsystem;
 

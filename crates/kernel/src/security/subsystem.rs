@@ -19,7 +19,6 @@ use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
-use rayos_base::limits::POLICY_NAME_MAX;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Value, Visit, emit, emit_counters};
 use rayos_base::metric::Usage;
@@ -30,6 +29,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Secret;
 use rayos_base::tpm::TpmPort;
 use rayos_base::verdict::Verdict;
+use rayos_policy::limits::POLICY_NAME_MAX;
 use rayos_policy::{Effect, command_name};
 use rayos_tpm::client::TpmError;
 
@@ -41,6 +41,11 @@ const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::ROWS,
+    limits: &[
+        crate::security::limits::LIMITS,
+        rayos_policy::limits::LIMITS,
+        rayos_tpm::limits::LIMITS,
+    ],
     ..SubsystemEntry::of(new)
 };
 

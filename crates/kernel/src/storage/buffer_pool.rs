@@ -4,9 +4,9 @@
 //!
 //! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are leaked and counted.
 
+use crate::storage::limits::SHELF_BUFFERS_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::SHELF_BUFFERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_block::IoMemory;
 

@@ -6,6 +6,7 @@
 pub mod benchmark;
 mod buffer_pool;
 pub mod commands;
+pub mod limits;
 mod logs;
 pub mod pool;
 pub mod raw_runner;

@@ -5,13 +5,13 @@
 //! returned the buffer.
 
 use super::Storage;
+use crate::storage::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
 use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::failure::Failure;
-use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::Instant;

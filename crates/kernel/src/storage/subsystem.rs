@@ -12,6 +12,14 @@ use rayos_block::IoMemory;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::ROWS,
+    limits: &[
+        crate::storage::limits::LIMITS,
+        rayos_block::limits::LIMITS,
+        rayos_partition::limits::LIMITS,
+        rayos_fat::limits::LIMITS,
+        rayos_wal::limits::LIMITS,
+        rayos_volumes::limits::LIMITS,
+    ],
     ..SubsystemEntry::of(new)
 };
 

@@ -22,7 +22,7 @@ use rayos_base::entropy::{SeedSource, SystemRng};
 use rayos_base::evidence::EvidenceQueue;
 use rayos_base::failure::Failure;
 use rayos_base::heap;
-use rayos_base::limits::{LIMITS, Limit};
+use rayos_base::limits::Limit;
 use rayos_base::log::{Level, Log};
 use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::Sender;
@@ -35,6 +35,17 @@ use rayos_drivers::devices::view::DevicesView;
 use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::view::MemoryView;
 use rayos_wal::LogArea;
+
+/// The capacities that belong to no subsystem.
+const CORE_LIMITS: &[&[Limit]] = &[
+    rayos_base::limits::LIMITS,
+    rayos_platform::limits::LIMITS,
+    rayos_drivers::limits::LIMITS,
+    rayos_console::limits::LIMITS,
+    rayos_editor::limits::LIMITS,
+    crate::config::limits::LIMITS,
+    crate::handlers::limits::LIMITS,
+];
 
 /// The maximum time that a power-off or reboot waits for pending disk writes.
 const POWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -358,7 +369,7 @@ impl KernelContext {
     /// The capacities of the kernel and of its subsystems.
     pub fn limits(&self) -> impl Iterator<Item = &'static Limit> + use<> {
         let own = self.registry.iter().flat_map(|entry| entry.limits);
-        LIMITS.iter().chain(own.copied().flatten())
+        CORE_LIMITS.iter().chain(own).copied().flatten()
     }
 
     /// The subsystems' log areas on the system disk.

@@ -83,7 +83,7 @@ pub trait Machine: Any {
     /// excludes the reservation.
     fn reserve_heap(&mut self, bytes: u64);
     fn threads(&self, view: &mut ThreadsView);
-    /// Reports the usage of the machine's bounded resources, by their names in `crates/base/src/limits.rs`.
+    /// Reports the usage of the machine's bounded resources, by their names in `limits!`.
     fn usages(&self, _visit: &mut dyn FnMut(&Usage)) {}
     /// NIC `index`; it remains available while its device is unplugged.
     fn port(&mut self, _index: usize) -> Option<&mut dyn NetworkPort> {

@@ -1,9 +1,14 @@
 //! The usage of the kernel's bounded resources.
 
 use super::KernelContext;
+use crate::config::limits::CONFIG_PROBLEMS_MAX;
 use alloc::vec::Vec;
-use rayos_base::limits::*;
+use rayos_base::limits::{
+    COMMAND_LINE_MAX, CONSOLES_MAX, CORES_MAX, DISKS_MAX, LOG_RECORDS_MAX, THREADS_MAX,
+    TRACE_EVENTS_MAX,
+};
 use rayos_base::metric::Usage;
+use rayos_platform::limits::{INTERRUPT_SOURCES_MAX, LARGE_STACK_BYTES, MEMORY_RANGES_MAX};
 
 impl KernelContext {
     /// One entry per limit, with the highest usage among its instances and the sum of their rejections.

@@ -2,6 +2,7 @@
 
 use super::state::BootState;
 use crate::storage::Storage;
+use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::storage::raw_runner::execute;
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
@@ -9,7 +10,6 @@ use rayos_base::digest::{Digest, Hasher};
 use rayos_base::disk::DiskOperation::{Flush, Read, Write};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
-use rayos_base::limits::DISK_ERRAND_BYTES;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest};
 use rayos_partition::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};

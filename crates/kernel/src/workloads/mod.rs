@@ -2,6 +2,7 @@
 
 pub mod compiler;
 pub mod containers;
+pub mod limits;
 pub mod load;
 pub mod name;
 pub mod real_time;

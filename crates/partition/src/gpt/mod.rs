@@ -14,11 +14,11 @@ pub(crate) use emit::{copy_sectors, is_protective};
 pub use guid::Guid;
 pub use header::GptHeader;
 
+use crate::limits::PARTITIONS_MAX;
 use alloc::vec::Vec;
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
-use rayos_base::limits::PARTITIONS_MAX;
 
 /// The entry size in tables that RayOS writes.
 const ENTRY_BYTES: usize = 128;

@@ -1,7 +1,8 @@
 //! Snapshots of the processor and its interrupts, for reports.
 
+use crate::limits::INTERRUPT_SOURCES_MAX;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{CORES_MAX, INTERRUPT_SOURCES_MAX};
+use rayos_base::limits::CORES_MAX;
 use rayos_base::time::Duration;
 
 /// The processor, its cores and features.

@@ -8,8 +8,8 @@ use super::layout::{
 use super::owner::{Memory, with};
 use super::view::{MappingView, MemoryView, RangeView};
 use super::{MemoryRange, heap, heap_samples, image, programs};
+use crate::limits::{MMIO_RANGES_MAX, STACK_SLOTS_MAX};
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{MMIO_RANGES_MAX, STACK_SLOTS_MAX};
 use rayos_base::metric::Usage;
 
 /// Fills in the memory usage.

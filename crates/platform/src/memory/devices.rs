@@ -4,8 +4,8 @@ use super::MemoryError;
 use super::address_space::{AddressSpace, PageProtection};
 use super::frames::FrameAllocator;
 use super::layout::{DEVICES_BASE, HUGE_PAGE_BYTES, PAGE_BYTES};
+use crate::limits::MMIO_RANGES_MAX;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::MMIO_RANGES_MAX;
 
 #[derive(Clone, Copy)]
 pub(super) struct MmioMapping {

@@ -5,8 +5,8 @@
 //!
 //! Limits: `HEAP_SAMPLES_MAX` samples; if a bucket is full, a new sample replaces an old one.
 
+use crate::limits::{HEAP_SAMPLE_FRAMES, HEAP_SAMPLES_MAX};
 use core::sync::atomic::{AtomicI64, AtomicU64, Ordering::*};
-use rayos_base::limits::{HEAP_SAMPLE_FRAMES, HEAP_SAMPLES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::sync::IrqLock;

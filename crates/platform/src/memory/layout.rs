@@ -1,6 +1,6 @@
 //! The layout of the kernel's address space.
 
-use rayos_base::limits::LARGE_STACK_BYTES;
+use crate::limits::LARGE_STACK_BYTES;
 
 /// The direct map of physical memory; never executable.
 pub const DIRECT_BASE: u64 = 0xffff_8000_0000_0000;

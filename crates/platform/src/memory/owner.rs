@@ -6,10 +6,10 @@ use super::frames::{FRAME_BYTES, FrameAllocator, FramePurpose};
 use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, to_direct};
 use super::stacks::{Stack, StackSlots};
 use super::{MemoryError, MemoryRange, physical};
+use crate::limits::MEMORY_RANGES_MAX;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::fixed::Vec;
 use rayos_base::late::Late;
-use rayos_base::limits::MEMORY_RANGES_MAX;
 use rayos_base::numa::NumaTopology;
 use rayos_base::sync::IrqLock;
 

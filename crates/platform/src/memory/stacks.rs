@@ -3,8 +3,8 @@
 //! A stack overflow hits the guard; `explain` then names the stack.
 
 use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, STACKS_BASE};
+use crate::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 use rayos_base::fixed::Text;
-use rayos_base::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 
 /// Bytes that are scanned together.
 const STRIDE: usize = 256;

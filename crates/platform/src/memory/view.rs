@@ -1,7 +1,7 @@
 //! A snapshot of memory usage, for reports.
 
+use crate::limits::MEMORY_RANGES_MAX;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::MEMORY_RANGES_MAX;
 
 /// Memory usage by purpose.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,10 @@
 //! Refused changes leave the policy unchanged.
 
 use super::rig::*;
+use crate::limits::{
+    POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_RULES_MAX, POLICY_TRANSITIONS_MAX,
+};
 use crate::*;
-use rayos_base::limits::*;
 use rayos_base::prng::Prng;
 use std::format;
 

@@ -1,8 +1,8 @@
 //! The first match decides, with a full table of rules.
 
 use super::rig::*;
+use crate::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 use crate::*;
-use rayos_base::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 use std::format;
 use std::string::String;
 

@@ -1,8 +1,8 @@
 //! Measures checks; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
 
 use super::rig::*;
+use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_RULES_MAX};
 use crate::*;
-use rayos_base::limits::{POLICY_CONTEXTS_MAX, POLICY_RULES_MAX};
 use rayos_base::seeds::short_or_long;
 use std::format;
 use std::hint::black_box;

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use core::mem::MaybeUninit;
 use core::net::IpAddr;
 use rayos_base::fixed::Vec as FixedVec;
-use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use rayos_http::http1::{self, Header, ParseError};
+use rayos_http::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use rayos_http::{BodyFraming, StatusCode};
 use rayos_socket::stream::{StreamId, Streams};
 

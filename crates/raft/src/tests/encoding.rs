@@ -195,5 +195,5 @@ fn the_longest_entry_fits_into_a_message_and_a_record() {
     };
     let mut bytes = Vec::new();
     record.emit(&mut bytes);
-    assert!(bytes.len() <= rayos_base::limits::LOG_RECORD_BYTES_MAX);
+    assert!(bytes.len() <= rayos_wal::limits::LOG_RECORD_BYTES_MAX);
 }

@@ -9,7 +9,7 @@ const QUIET_SECONDS: u64 = 60;
 /// Time that a benign run continues after its curve.
 const AFTER_SECONDS: u64 = 300;
 
-named_enum! {
+rayos_base::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum Form {
         Linear => "linear",

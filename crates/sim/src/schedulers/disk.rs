@@ -3,8 +3,9 @@
 use crate::disk::{Access, Model, ModelKind};
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView};
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_MERGED_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_PIECES_MAX};
 use rayos_base::time::Instant;
+use rayos_block::limits::IO_MERGED_BYTES_MAX;
 
 /// 128 GiB.
 pub const SECTORS: u64 = 1 << 28;

@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use rayos_block::IoPriority;
 use rayos_block::schedulers::ADAPTED_AFTER;
 
-named_enum! {
+rayos_base::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum Workload {
         Random => "random",

@@ -10,7 +10,6 @@ use memory::Memory;
 use owner::Owner;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::Vec as FixedVec;
-use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
@@ -23,6 +22,7 @@ use rayos_tpm::codec::pcr::{DIGESTS_PER_READ, PcrExtend, PcrRead, PcrSelection, 
 use rayos_tpm::codec::response_code::ResponseCode;
 use rayos_tpm::codec::session::{AuthArea, StartAuthSession};
 use rayos_tpm::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup};
+use rayos_tpm::limits::TPM_MESSAGE_BYTES_MAX;
 
 const PCRS: usize = 24;
 const ALL_PCRS: u32 = (1 << PCRS) - 1;

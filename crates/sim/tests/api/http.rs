@@ -1,7 +1,8 @@
 //! The HTTP API in a whole kernel: access, uploads and overload.
 
 use super::lab::Lab;
-use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
+use rayos_http::limits::HTTP_CONNECTIONS_MAX;
+use rayos_kernel::api::limits::API_WORKERS_MAX;
 
 const SETTINGS: &str = "token=correct-horse";
 

@@ -1,8 +1,9 @@
 //! Exhausted limits are reported, and appear in `status` and `limits`.
 
-use rayos_base::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
+use rayos_base::limits::{LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
+use rayos_kernel::config::limits::CONFIG_PROBLEMS_MAX;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::World;
 use rayos_sim::framed::{Answer, Decoder};

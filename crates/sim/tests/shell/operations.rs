@@ -1,8 +1,8 @@
 //! Asynchronous commands: waiting, cancellation and timeouts.
 
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::limits::DISK_ERRANDS_MAX;
 use rayos_base::time::Duration;
+use rayos_kernel::storage::limits::DISK_ERRANDS_MAX;
 use rayos_sim::DiskMode;
 
 use super::interactive::{Rig, SCREEN, SERIAL};

@@ -2,9 +2,9 @@
 
 use super::simulation::{LinkConditions, Simulation, address};
 use crate::header::{Header, flags};
+use crate::limits::{TCP_HALF_OPEN_MAX, TCP_TIME_WAIT_MAX};
 use crate::sequence::Sequence;
 use crate::{Tcp, TcpError, TcpEvent};
-use rayos_base::limits::{TCP_HALF_OPEN_MAX, TCP_TIME_WAIT_MAX};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;

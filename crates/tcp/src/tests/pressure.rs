@@ -3,11 +3,11 @@
 use super::simulation::{PORT, address};
 use crate::connection::Connection;
 use crate::header::{Header, Timestamps, flags};
+use crate::limits::{TCP_CHUNK_BYTES, TCP_HALF_OPEN_MAX};
 use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionFilter, ConnectionId, ListenerId, Tcp, TcpEvent, TcpState};
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::limits::{TCP_CHUNK_BYTES, TCP_HALF_OPEN_MAX};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;

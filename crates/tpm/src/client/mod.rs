@@ -23,13 +23,13 @@ pub use view::{Counters, TpmClientState};
 
 use crate::codec::bank::BankSet;
 use crate::codec::capability::{ActiveBanks, TpmIdentity};
+use crate::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec;
 use procedure::{EncodedCommand, Response, Tpm};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::{Full, Table};
-use rayos_base::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::task::{LocalBoxFuture, poll_once};

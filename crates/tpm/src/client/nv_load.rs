@@ -7,8 +7,8 @@ use crate::codec::nv::{NvPublic, NvRead, NvReadPublic, parse_public};
 use crate::codec::response_code::ResponseCode;
 use crate::codec::session::Authorisation::EmptyPassword;
 use crate::codec::simple::parse_one_sized;
+use crate::limits::TPM_NV_BYTES;
 use alloc::boxed::Box;
-use rayos_base::limits::TPM_NV_BYTES;
 
 pub(crate) async fn load(tpm: &Tpm, index: u32) -> Result<TpmOutput, TpmError> {
     let public = read_public(tpm, index).await?.filter(|it| it.is_written());

@@ -11,7 +11,7 @@ use crate::codec::nv::{NvDefineSpace, NvPublic, NvUndefineSpace, NvWrite};
 use crate::codec::packet::TpmCommand;
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::FlushContext;
-use rayos_base::limits::TPM_NV_BYTES;
+use crate::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 
 pub(crate) async fn store(

@@ -6,8 +6,8 @@ use crate::codec::bank::{BankDigests, BankSet};
 use crate::codec::bytes::Malformed;
 use crate::codec::pcr::{PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::Authorisation::EmptyPassword;
+use crate::limits::PCRS_SHOWN;
 use alloc::boxed::Box;
-use rayos_base::limits::PCRS_SHOWN;
 
 /// PCRs 0 to 15.
 pub(crate) const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;

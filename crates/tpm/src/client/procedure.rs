@@ -6,6 +6,7 @@ use crate::codec::bank::BankSet;
 use crate::codec::codes::CommandCode;
 use crate::codec::packet::{self, ResponsePacket, ResponseParts, TpmCommand};
 use crate::codec::session::Authorisation;
+use crate::limits::TPM_MESSAGE_BYTES_MAX;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec;
@@ -13,7 +14,6 @@ use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 
 /// An encoded command.
 #[derive(Clone, Copy, Debug)]

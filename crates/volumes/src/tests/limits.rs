@@ -4,7 +4,7 @@ use super::super::*;
 use super::audit::audit;
 use super::name;
 use super::rig::{Rig, fill};
-use rayos_base::limits::VOLUME_REQUESTS_MAX;
+use crate::limits::VOLUME_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
 use std::vec::Vec;

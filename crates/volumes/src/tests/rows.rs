@@ -1,11 +1,11 @@
 //! Table rows survive a round trip.
 
+use crate::limits::VOLUMES_MAX;
 use crate::pointer::BlockPointer;
 use crate::row::{
     JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeKind, VolumeLimits,
     VolumeName, VolumeRow,
 };
-use rayos_base::limits::VOLUMES_MAX;
 use rayos_base::tenant::Tenant;
 use std::vec;
 

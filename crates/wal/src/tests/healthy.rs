@@ -1,9 +1,9 @@
 //! A log on a healthy disk.
 
 use super::bench::{BATCH, Bench, record, records};
+use crate::limits::LOG_BUFFERS_MAX;
 use crate::{LogError, LogState, Lsn, ReadEnd};
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_base::limits::LOG_BUFFERS_MAX;
 
 #[test]
 fn appended_records_are_recovered_in_order() {

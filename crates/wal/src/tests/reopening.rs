@@ -135,7 +135,7 @@ impl IoMemory for LimitedMemory {
 #[test]
 fn open_releases_its_buffers_if_memory_runs_out() {
     let area = setup(SECTORS);
-    for left in 0..=rayos_base::limits::LOG_BUFFERS_MAX {
+    for left in 0..=crate::limits::LOG_BUFFERS_MAX {
         let released = Vec::new();
         let mut memory = LimitedMemory { left, released };
         let opened = Log::open(&area, &mut memory);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use rayos_base::limits::NATIVE_PROGRAMS_MAX;
+use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
 use rayos_tests::form;
 use rayos_tests::lab::containers::Node;
 use serde_json::Value;

@@ -1,8 +1,9 @@
 //! Tests common to all twelve schedulers.
 
 use super::*;
+use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::IoPolicy;
-use rayos_base::limits::{IO_REQUESTS_MAX, TENANTS_MAX};
+use rayos_base::limits::TENANTS_MAX;
 use std::collections::BTreeMap;
 
 /// Random requests of all kinds, and a disk that completes them in random order.

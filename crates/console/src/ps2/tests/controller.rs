@@ -1,7 +1,7 @@
 //! A simulated i8042 with its keyboard, with injectable faults.
 
+use crate::limits::PS2_STATUS_READS_MAX;
 use crate::ps2::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports, ScancodeSet};
-use rayos_base::limits::PS2_STATUS_READS_MAX;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,10 +1,10 @@
 //! The console as the kernel uses it: keys, budgets, scroll-back, a panic.
 
 use super::{console_on, geometry, pixel, small_console, text, write_all};
+use crate::limits::KEYBOARD_INPUT_BYTES;
 use crate::screen::PixelFormat;
 use core::fmt::Write;
 use rayos_base::console::Console;
-use rayos_base::limits::KEYBOARD_INPUT_BYTES;
 use rayos_base::prng::Prng;
 use std::format;
 use std::string::String;

@@ -1,8 +1,8 @@
 //! The picture of a scanout, in memory that the device reads.
 
 use super::command::{GpuCommand, Size};
+use crate::limits::GPU_DISPLAY_BYTES_MAX;
 use rayos_base::buffer::Buffer;
-use rayos_base::limits::GPU_DISPLAY_BYTES_MAX;
 use rayos_base::panel::PanelItems;
 use rayos_console::screen::dirty::{DirtyRectangles, Rectangle};
 use rayos_console::screen::{

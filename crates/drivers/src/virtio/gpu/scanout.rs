@@ -1,12 +1,12 @@
 //! The command queue of a GPU, and its setup state machine.
 
 use super::command::{COMMAND_BYTES_MAX, GpuCommand, GpuResponse, RESPONSE_BYTES_MAX, Size};
+use crate::limits::GPU_COMMANDS_MAX;
 use crate::virtio::negotiation;
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::boxed::Box;
-use rayos_base::limits::GPU_COMMANDS_MAX;
 use rayos_platform::memory::SharedMemory;
 
 /// A command, followed by space for its response.

@@ -14,6 +14,7 @@ mod settings;
 mod tests;
 
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::limits::{NETWORK_PORTS_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX};
 use crate::virtio::negotiation::finish;
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::QueueView;
@@ -22,10 +23,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use frames::{BufferPlan, FramePools, LARGE_BYTES};
 use pairs::ExtraQueuePairs;
-use rayos_base::limits::{
-    NETWORK_PORTS_MAX, NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX,
-    NETWORK_SEND_SEGMENTS_MAX,
-};
+use rayos_base::limits::NETWORK_RECEIVE_FRAMES_MAX;
 use rayos_base::network_port::{
     Frame, NetworkPort, NicCounters, NicInfo, Offload, OffloadView, QueuePair,
 };

@@ -3,11 +3,11 @@
 use super::frames::{ETHERNET_BYTES, FRAME_START, FramePools, HEADER_START, InFlightBuffers};
 use super::header;
 use super::settings::VirtioNetConfig;
+use crate::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use core::ops::Range;
-use rayos_base::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
 use rayos_base::network_port::{Frame, NicCounters};
 
 /// Buffers that are published together.

@@ -3,11 +3,11 @@
 use super::frames::{FramePools, InFlightBuffers};
 use super::header;
 use super::settings::VirtioNetConfig;
+use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::collections::VecDeque;
-use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use rayos_base::network_port::Frame;
 use rayos_platform::memory::device_address_of;
 

@@ -1,8 +1,9 @@
 //! The editor's guarantees to a session: bounds, counters and recovery.
 
 use super::rig::{PROMPT, Rig};
+use crate::limits::{PASTE_BYTES_MAX, SESSION_OUTPUT_BYTES};
 use crate::line::{EditorEvent, LineEditor, LineError, STEP_OUTPUT_MAX, TerminalSize};
-use rayos_base::limits::{LINE_MAX, PASTE_BYTES_MAX, SESSION_OUTPUT_BYTES};
+use rayos_base::limits::LINE_MAX;
 
 #[test]
 fn a_typed_character_costs_one_byte_and_one_in_the_middle_its_tail() {

@@ -50,7 +50,7 @@ limits! {
     /// Files open over SFTP at a time; leaves file operation slots for shell commands.
     SSH_OPEN_FILES_MAX = 2;
 }
-const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
+const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],

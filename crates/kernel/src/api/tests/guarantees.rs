@@ -1,9 +1,9 @@
 //! The API's guarantees to its clients.
 
 use super::rig::{HOST, OTHER, Rig, body, status};
+use crate::api::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use crate::api::web::METRICS_PORT;
 use rayos_base::caller::Caller;
-use rayos_base::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_socket::stream::Streams;

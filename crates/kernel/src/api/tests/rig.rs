@@ -1,6 +1,7 @@
 //! Test rig: the server and API service with fake shell sessions.
 
 use crate::api::Api;
+use crate::api::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, PORTS};
 use crate::config::HostNames;
 use crate::observe::history::History;
@@ -8,7 +9,6 @@ use crate::subsystem::CommandRoute;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::caller::Caller;
 use rayos_base::fixed::Text;
-use rayos_base::limits::API_WORKERS_MAX;
 use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Token;

@@ -17,7 +17,6 @@ use alloc::vec::Vec;
 use ed25519_dalek::SigningKey;
 use rayos_base::codec::DecodeError;
 use rayos_base::failure::Failure;
-use rayos_base::limits::LOG_SMALL_BATCH_BYTES;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::pause::PauseCursor;
@@ -25,6 +24,7 @@ use rayos_base::time::Instant;
 use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
 use rayos_peer::{ClusterChannel, PeerState};
 use rayos_wal::LogArea;
+use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use rayos_wal::{Log, Lsn};
 
 /// The key, the members, votes and the newest entries.

@@ -9,9 +9,10 @@ use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX};
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
+use rayos_block::limits::IO_REQUESTS_MAX;
 
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
 /// Limit on failures per thousand transfers or segments.

@@ -3,9 +3,9 @@
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::closest::closest;
-use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
+use rayos_firewall::limits::FIREWALL_RULES_MAX;
 use rayos_firewall::parser::{RemoteFilter, RuleSyntax, complete, parse_packet, parse_rule};
 use rayos_firewall::{
     Firewall, FirewallChange, Flow, FlowState, RuleParseError, VerdictReason, protocol_name,

@@ -79,7 +79,7 @@ limits! {
 }
 
 /// The first ports are the node's NICs. To the stack, the gateway of network `n` is port `NICS + n`.
-pub const NICS: usize = rayos_base::limits::NETWORK_PORTS_MAX;
+pub const NICS: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
 /// The owner index of buffers that belong to no NIC.
 pub const POOL: usize = NICS;
 

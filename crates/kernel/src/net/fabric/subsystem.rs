@@ -12,10 +12,10 @@ use crate::net::network::Network;
 use crate::net::rx::Rx;
 use crate::net::stack::Stack;
 use crate::subsystem::KernelContext;
-use rayos_base::limits::FORWARDING_CORES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::Offload;
 use rayos_base::wall_clock::WallClock;
+use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_tcp::Tcp;
 
 impl Fabric {

@@ -8,9 +8,9 @@ use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::format;
 use core::net::IpAddr;
-use rayos_base::limits::NETWORK_PORTS_MAX;
 use rayos_base::log::Level;
 use rayos_base::tenant::Tenant;
+use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::address::MDNS_GROUP;
 use rayos_socket::packet::Endpoint;
 

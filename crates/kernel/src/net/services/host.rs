@@ -2,10 +2,10 @@
 
 use super::{DatagramReply, DatagramResponder, PortBinder, ServiceView, TestServices};
 use crate::config::service::{TestService, TestServiceSet};
+use crate::net::limits::SERVICE_CONNECTIONS_MAX;
 use crate::net::tx::Tx;
 use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::Map;
-use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::Firewall;

@@ -17,8 +17,8 @@ pub use sum::StreamSum;
 pub use view::{ServiceCounters, ServiceView};
 
 use crate::config::service::{TestService, TestServiceSet};
+use crate::net::limits::SERVICE_CONNECTIONS_MAX;
 use rayos_base::fixed::{Full, Table, Vec};
-use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::packet::Endpoint;

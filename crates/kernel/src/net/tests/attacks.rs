@@ -65,7 +65,7 @@ fn a_flood_from_unknown_hosts_causes_bounded_solicitations() {
         let sent = rig.inject(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
         solicitations += sent.len();
     }
-    assert_eq!(solicitations, rayos_base::limits::NEIGHBOURS_ASKED_MAX);
+    assert_eq!(solicitations, crate::net::limits::NEIGHBOURS_ASKED_MAX);
     rig.run_for(Duration::from_secs(10));
     rig.assert_no_leaks();
 }
@@ -111,7 +111,7 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
         .iter()
         .find(|(name, _)| *name == "LONG")
         .map(|(_, used)| *used);
-    assert!(long.is_some_and(|used| used <= rayos_base::limits::REASSEMBLIES_MAX as u64));
+    assert!(long.is_some_and(|used| used <= crate::net::limits::REASSEMBLIES_MAX as u64));
     rig.run_for(Duration::from_secs(31));
     rig.assert_no_leaks();
 }
@@ -120,7 +120,7 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
 fn all_datagrams_in_a_full_reassembly_table_can_complete() {
     let mut rig = Rig::with_peer();
     let request = echo(24);
-    let ids = 0..rayos_base::limits::REASSEMBLIES_MAX as u16;
+    let ids = 0..crate::net::limits::REASSEMBLIES_MAX as u16;
     for id in ids.clone() {
         rig.inject(&ipv4(PEER_IP, 1, (id, 0, true), &request[..16]));
     }

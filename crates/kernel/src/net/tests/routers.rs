@@ -1,9 +1,9 @@
 //! Router advertisements: valid ones apply, and forged ones evict nothing.
 
 use super::rig::{OWN, Rig, ethernet};
+use crate::net::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use crate::net::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_base::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use rayos_base::time::Duration;
 use rayos_socket::checksum::InternetChecksum;
 use std::string::{String, ToString};

@@ -25,12 +25,12 @@ use handshakes::Handshakes;
 use links::TlsLinks;
 use ports::Listener;
 use rayos_base::histogram::Histogram;
-use rayos_base::limits::TCP_AUDIENCES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamId;
+use rayos_tcp::limits::TCP_AUDIENCES_MAX;
 use rayos_tls::Config;
 
 limits! {

@@ -25,8 +25,9 @@ use alloc::string::String;
 use core::fmt::Write;
 use persist::AlertPersistence;
 use rayos_base::fixed::Full;
-use rayos_base::limits::{HTTP_URL_MAX, LOG_SMALL_BATCH_BYTES};
 use rayos_http::Url;
+use rayos_http::limits::HTTP_URL_MAX;
+use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use sinks::AlertSinks;
 use watcher::{AlertEvaluator, RuleOrigin};
 

@@ -1,5 +1,6 @@
 //! Commands for persisted logs: `log-previous` and parts of `audit`.
 
+use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
@@ -8,7 +9,6 @@ use crate::storage::Storage;
 use crate::storage::commands::files::is_ready;
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
-use rayos_base::limits::CHRONICLE_SHOWN_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_wal::LogArea;

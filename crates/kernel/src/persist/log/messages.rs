@@ -1,7 +1,8 @@
 //! Writes the kernel log to disk.
 
+use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{CHRONICLE_SHOWN_MAX, LOG_TEXT_MAX};
+use rayos_base::limits::LOG_TEXT_MAX;
 use rayos_base::log::{Level, Log as KernelLog, Record};
 use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};

@@ -1,12 +1,12 @@
 //! Reads the records of earlier boots for commands.
 
 use super::{PersistedMessage, PersistentLog};
+use crate::persist::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
 use crate::security::audit::AuditTrail;
 use crate::security::audit::stored::{StoredTrailCheck, StoredTrailFinding, TrailRecord};
 use crate::storage::SubsystemLogs;
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
-use rayos_base::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
 use rayos_block::IoError;

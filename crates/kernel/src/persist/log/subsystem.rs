@@ -12,6 +12,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage"],
     commands: &[super::commands::ROWS],
     logs: &[LogArea::AUDIT, LogArea::MESSAGES],
+    limits: &[crate::persist::limits::LIMITS],
     ..SubsystemEntry::of(|_| Box::<PersistentLog>::default())
 };
 

@@ -4,9 +4,9 @@
 //! Invariants: one anchor is pending at a time; one that gets no answer counts as failed.
 
 use super::entry::ChainLink;
+use crate::security::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Ring;
-use rayos_base::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

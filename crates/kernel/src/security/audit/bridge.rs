@@ -9,10 +9,10 @@ use super::AuditTrail;
 use super::event::TrailEvent;
 use super::vocabulary::{Kind, Level, Outcome, Verb};
 use crate::handlers::QuotaKind;
+use crate::handlers::limits::DEVICE_AUDIT_MAX;
 use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
 use core::fmt;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::DEVICE_AUDIT_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 

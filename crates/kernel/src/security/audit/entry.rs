@@ -2,10 +2,10 @@
 
 use super::short::ShortText;
 use super::vocabulary::{Kind, Level, Outcome, Verb};
+use crate::security::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
 use core::fmt::Write;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 

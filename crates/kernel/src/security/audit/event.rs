@@ -5,9 +5,10 @@ use super::entry::{AuditObject, AuditText};
 use super::stored::{StoredTrailSummary, TrailPosition};
 use super::verify::ChainFinding;
 use super::vocabulary::{Kind, Level, Outcome, Verb};
+use crate::security::limits::AUDIT_TEXT_MAX;
 use core::fmt;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{AUDIT_TEXT_MAX, LINE_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::token::{contains_secret, redacted};
 

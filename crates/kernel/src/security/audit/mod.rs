@@ -43,8 +43,8 @@ pub use verify::{ChainCheck, ChainFinding, ChainSource, LinkedEntry, verify};
 pub use vocabulary::{Kind, Level, Outcome, Verb};
 
 use crate::handlers::DeviceHandlers;
+use crate::security::limits::AUDIT_ENTRIES_MAX;
 use bridge::DeviceCursor;
-use rayos_base::limits::AUDIT_ENTRIES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use repeats::Repeats;

@@ -5,8 +5,8 @@
 
 use super::event::TrailEvent;
 use super::vocabulary::Outcome;
+use crate::security::limits::AUDIT_REPEATS_MAX;
 use rayos_base::fixed::Table;
-use rayos_base::limits::AUDIT_REPEATS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

@@ -3,7 +3,7 @@
 use super::AuditTrail;
 use super::chain::SealedEntry;
 use super::entry::{AuditEntry, AuditText};
-use rayos_base::limits::AUDIT_ENTRIES_MAX;
+use crate::security::limits::AUDIT_ENTRIES_MAX;
 
 /// The ways to corrupt an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

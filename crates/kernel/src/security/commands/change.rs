@@ -4,8 +4,8 @@ use super::check::{malformed, read_object};
 use crate::security::Security;
 use crate::subsystem::*;
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::limits::POLICY_RULES_MAX;
 use rayos_base::report::Report;
+use rayos_policy::limits::POLICY_RULES_MAX;
 use rayos_policy::parser::offer_next;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{

@@ -1,5 +1,6 @@
 //! `tpm`: shows the measured boot, and requests PCRs, quotes and NV records.
 
+use crate::security::limits::EVENT_LOG_BYTES_MAX;
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::format::kind_name;
 use crate::security::measured::request::{self, TpmRequest};
@@ -7,7 +8,6 @@ use crate::security::{Security, request_tpm};
 use crate::subsystem::*;
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::hash::HashAlgorithm;
-use rayos_base::limits::EVENT_LOG_BYTES_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_tpm::client::Nonce;

@@ -20,7 +20,6 @@ use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::hash::HashAlgorithm;
-use rayos_base::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
@@ -28,6 +27,7 @@ use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
 use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::codec::bank::BankDigests;
+use rayos_tpm::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 
 /// Maximum length of the reason why no TPM is in use.
 pub const REASON_BYTES: usize = 120;

@@ -8,12 +8,13 @@
 use super::bank::PcrBank;
 use super::format::{self, EventLogError, LogBanks, TcgEvents};
 use super::measurement::{MeasureError, pcr};
+use crate::security::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::heap::TryGrow;
-use rayos_base::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use rayos_base::metric::Usage;
+use rayos_tpm::limits::PCRS_SHOWN;
 
 const HEAP_SHARE_DIVISOR: usize = 16;
 

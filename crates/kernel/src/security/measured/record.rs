@@ -6,8 +6,8 @@
 use core::fmt;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
-use rayos_base::limits::TPM_NV_BYTES;
 use rayos_tpm::client::{TpmError, TpmOutput};
+use rayos_tpm::limits::TPM_NV_BYTES;
 
 const MAGIC: &[u8; 8] = b"RAYOSPOL";
 const FORMAT: u32 = 1;

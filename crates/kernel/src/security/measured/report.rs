@@ -5,9 +5,9 @@ use super::record::{NvRecordState, PolicyRecord};
 use super::request::{NV_INDEX, TpmExchange, TpmRequest};
 use super::verify::{EventLogMismatch, verify};
 use rayos_base::digest::{Digest, Hex};
-use rayos_base::limits::PCRS_SHOWN;
 use rayos_base::report::Report;
 use rayos_tpm::client::{QuoteReport, TpmOutput};
+use rayos_tpm::limits::PCRS_SHOWN;
 
 /// The purpose of a PCR.
 pub const fn purpose(pcr: usize) -> &'static str {

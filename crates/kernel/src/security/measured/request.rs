@@ -4,14 +4,15 @@
 
 use super::boot::{MeasuredBoot, RootOfTrust};
 use super::record::{NvRecordState, PolicyRecord};
+use crate::security::limits::TPM_REQUESTS_MAX;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{TPM_NV_BYTES, TPM_REQUESTS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::token::Secret;
 use rayos_tpm::client::{Nonce, TpmError, TpmJob, TpmJobId, TpmOutput};
+use rayos_tpm::limits::TPM_NV_BYTES;
 
 /// A quote can take long: TPMs are slow, and other requests may be ahead of it.
 pub const LIMIT: Duration = Duration::from_secs(60);

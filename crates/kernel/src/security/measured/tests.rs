@@ -8,10 +8,10 @@ use super::verify::{EventLogMismatch, verify};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;
-use rayos_base::limits::PCRS_SHOWN;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_policy::Policy;
+use rayos_tpm::limits::PCRS_SHOWN;
 use std::vec::Vec;
 
 /// A firmware log with SHA-1 and SHA-256 banks.

@@ -5,7 +5,7 @@ use super::format::{self, EventLogError};
 use super::log::EventLog;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;
-use rayos_base::limits::PCRS_SHOWN;
+use rayos_tpm::limits::PCRS_SHOWN;
 
 /// A mismatch in the log, or between log and PCRs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,11 +5,12 @@ use super::output::SessionOutput;
 use crate::config::ShellMode;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{HISTORY_MAX, LINE_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_editor::history::History;
 use rayos_editor::keys::Key;
+use rayos_editor::limits::HISTORY_MAX;
 use rayos_editor::line::{self, Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
 
 pub const PROMPT: &str = "rayos> ";

@@ -3,8 +3,8 @@
 use alloc::boxed::Box;
 use rayos_base::console::Console;
 use rayos_base::fixed::Queue;
-use rayos_base::limits::SESSION_OUTPUT_BYTES;
 use rayos_base::metric::Usage;
+use rayos_editor::limits::SESSION_OUTPUT_BYTES;
 
 /// Erases the rest of the row.
 const ERASE_REST: &str = "\x1b[K";

@@ -11,13 +11,13 @@ use crate::subsystem::{
 use alloc::boxed::Box;
 use rayos_base::caller::Caller;
 use rayos_base::failure::Failure;
-use rayos_base::limits::SCRIPT_DEPTH_MAX;
 use rayos_base::report::Report;
 use rayos_base::span::OpenSpan;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_editor::filter::OutputFormat;
 use rayos_editor::history::History;
+use rayos_editor::limits::SCRIPT_DEPTH_MAX;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 use rayos_editor::select;
 

@@ -11,13 +11,13 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+use crate::storage::limits::MEASURE_DEPTH_MAX;
 use alloc::boxed::Box;
 use comparison::IoPolicyComparison;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::histogram::Histogram;
-use rayos_base::limits::MEASURE_DEPTH_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;

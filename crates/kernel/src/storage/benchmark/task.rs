@@ -1,7 +1,7 @@
 //! The timed loads that make up a disk benchmark.
 
+use crate::storage::limits::MEASURE_DEPTH_MAX;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_base::limits::MEASURE_DEPTH_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskBenchTask {

@@ -2,9 +2,9 @@
 
 use super::*;
 use rayos_base::disk::DiskInfo;
-use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
+use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::rig::Rig;
 use rayos_partition::{DiskContents, DiskLayout};
 use std::string::String;

@@ -3,8 +3,8 @@
 use super::disk::too_long;
 use super::volumes::{VOLUME, bytes, name, not_a_size, submit};
 use crate::subsystem::*;
-use rayos_base::limits::VOLUME_KEY_MAX;
 use rayos_base::report::Report;
+use rayos_volumes::limits::VOLUME_KEY_MAX;
 use rayos_volumes::{BLOCK_BYTES, VolumeCommand, VolumeError, VolumeKey};
 
 const COUNT: ArgumentKind = ArgumentKind::Number {

@@ -1,13 +1,13 @@
 //! `disk`: the disks, and commands on single sectors.
 
 use crate::storage::Storage;
+use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::storage::{benchmark, raw_runner};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZeroes};
 use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
-use rayos_base::limits::MEASURE_DEPTH_MAX;
 use rayos_base::report::{ByteCount, Report, dump_from};
 use rayos_base::time::Duration;
 use rayos_block::overwrite::{self, OverwritePermit};

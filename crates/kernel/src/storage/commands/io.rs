@@ -3,16 +3,17 @@
 use super::disk::{disk_of, run_benchmark};
 use crate::storage::Storage;
 use crate::storage::benchmark;
+use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::subsystem::*;
 use rayos_base::histogram::Histogram;
 use rayos_base::limits::BLOCK_REQUESTS_MAX;
-use rayos_base::limits::{IO_REQUESTS_MAX, MEASURE_DEPTH_MAX};
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
+use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::queue::BlockQueueView;
 use rayos_block::queues::IoSetting;
 use rayos_block::schedulers::IoPolicy;

@@ -3,8 +3,9 @@
 //! A log that marks a member as stale has data that this member lacks. So a disk that no log marks as stale has all
 //! acknowledged data, unless a missing disk has newer information. `docs/guide/volumes.md` explains why.
 
-use rayos_base::limits::{DISKS_MAX, VOLUME_REPLICAS_MAX};
+use rayos_base::limits::DISKS_MAX;
 use rayos_volumes::PoolRow;
+use rayos_volumes::limits::VOLUME_REPLICAS_MAX;
 
 /// The state replayed from one disk's journal.
 #[derive(Clone, Debug)]

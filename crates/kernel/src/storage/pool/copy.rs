@@ -2,12 +2,12 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
 use rayos_block::retry::DiskBackoff;
 use rayos_partition::DiskLayout;
 use rayos_partition::setup;
+use rayos_volumes::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_volumes::{MemberLocation, PoolRow, RowError, VolumeName, VolumeTable};
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogError, LogState};

@@ -6,9 +6,9 @@ use crate::sched::{
     PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, spawn, unpark,
 };
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use rayos_base::limits::STACK_BYTES;
 use rayos_base::time::Duration;
 use rayos_platform::arch::{clock, fiber};
+use rayos_platform::limits::STACK_BYTES;
 use spin::Once;
 
 /// Longer slice for a program that runs alone, since every preemption costs a control loop tick.

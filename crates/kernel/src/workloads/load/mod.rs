@@ -17,10 +17,11 @@ pub use subsystem::ENTRY;
 
 use crate::handlers::DeviceHandlers;
 use crate::net::tx::Tx;
+use crate::storage::limits::LOAD_BUFFERS_MAX;
+use crate::workloads::limits::LOAD_OPERATIONS_A_STEP;
 use alloc::collections::BTreeMap;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};

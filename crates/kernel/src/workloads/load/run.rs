@@ -5,11 +5,12 @@ use super::spec::{DATAGRAM_BYTES, GPU_BYTES, LINE_BYTES, LoadKind, LoadSpec, REA
 use crate::handlers::{DeviceClass, DeviceHandlers, InputKind, Operation};
 use crate::net::tx::Tx;
 use crate::net::udp::UdpSocket;
+use crate::storage::limits::LOAD_BUFFERS_MAX;
+use crate::workloads::limits::LOAD_TICKETS_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
-use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_TICKETS_MAX};
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_block::{IoDone, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};

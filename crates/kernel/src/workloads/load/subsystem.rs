@@ -4,9 +4,9 @@ use super::{Loads, READ_BYTES};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;
+use crate::storage::limits::LOAD_BUFFERS_MAX;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use rayos_base::limits::LOAD_BUFFERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -14,6 +14,7 @@ use rayos_base::time::Instant;
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::ROWS],
+    limits: &[crate::workloads::limits::LIMITS],
     ..SubsystemEntry::of(new)
 };
 

@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
-use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_block::IoPriority;
+use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
     BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeDone, VolumeError, VolumeId,
     VolumeOperation, VolumeRequest,

@@ -21,7 +21,7 @@ pub struct Access {
     pub sectors: u64,
 }
 
-named_enum! {
+rayos_base::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ModelKind {
         Hdd => "hdd",

@@ -7,8 +7,8 @@ mod replay;
 
 use super::*;
 use crate::codec::bank::BankDigests;
+use crate::limits::TPM_NV_BYTES;
 use canned::ReplayPort;
-use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 use std::vec::Vec;
 

@@ -8,10 +8,10 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::limits::VOLUME_KEY_MAX;
 use rayos_fat::FatError;
 use rayos_ssh::sftp::Name;
 use rayos_volumes::commands::{VolumeCommand, VolumeOutput};
+use rayos_volumes::limits::VOLUME_KEY_MAX;
 use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind};
 
 fn file(name: &str, size_bytes: u64) -> Name {

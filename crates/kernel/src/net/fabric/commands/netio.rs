@@ -14,9 +14,9 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::limits::FORWARDING_CORES_MAX;
 use rayos_base::options::{self, Choice};
 use rayos_base::report::Report;
+use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_firewall::protocol_name;
 use rayos_socket::packet::Endpoint;
 

@@ -18,8 +18,8 @@ pub use requirements::{ComplianceStatus, Requirement, SECRET_BYTES_MIN};
 use super::AuditTrail;
 use super::event::TrailEvent;
 use super::vocabulary::{Kind, Level, Outcome, Verb};
+use crate::security::limits::COMPLIANCE_VIOLATIONS_MAX;
 use alloc::collections::VecDeque;
-use rayos_base::limits::COMPLIANCE_VIOLATIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 

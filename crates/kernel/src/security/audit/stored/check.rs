@@ -5,9 +5,9 @@ use super::{TrailPosition, is_same_boot};
 use crate::security::audit::chain::AuditChain;
 use crate::security::audit::entry::ChainLink;
 use crate::security::audit::vocabulary::Verb;
+use crate::security::limits::AUDIT_TEXT_MAX;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::fixed::Text;
-use rayos_base::limits::AUDIT_TEXT_MAX;
 
 /// A summary of the stored trail, collected without verifying hashes.
 #[derive(Clone, Copy, Default, Debug)]

@@ -1,7 +1,7 @@
 //! Numbering, the ring, merged repeats, and redacted secrets.
 
 use super::*;
-use rayos_base::limits::AUDIT_ENTRIES_MAX;
+use crate::security::limits::AUDIT_ENTRIES_MAX;
 
 #[test]
 fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {

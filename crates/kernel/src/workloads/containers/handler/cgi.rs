@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::heap::TryGrow;
-use rayos_base::limits::HTTP_HEADERS_MAX;
+use rayos_http::limits::HTTP_HEADERS_MAX;
 use rayos_http::{HttpError, RequestHead, StatusCode, unescape};
 use serde::{Deserialize, Serialize};
 

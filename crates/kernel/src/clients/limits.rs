@@ -1,0 +1,6 @@
+//! Capacities of the network clients.
+
+limits! {
+    /// Concurrent HTTP downloads.
+    HTTP_FETCHES_MAX = 4;
+}
