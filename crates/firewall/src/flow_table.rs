@@ -123,7 +123,7 @@ impl FlowTable {
             self.remove(old);
         }
         self.ensure_slot(now, &flow);
-        let slot = self.free.first().expect("a slot was just freed");
+        let slot = invariant!(some self.free.first(), "a slot was just freed");
         self.counts.begun += 1;
         self.order.remove(&mut self.free, slot);
         self.order

@@ -142,9 +142,7 @@ impl Shares {
         if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
         }
-        let slot = self.ranks[0]
-            .first()
-            .expect("every flow can have its own owner");
+        let slot = invariant!(some self.ranks[0].first(), "every flow can have its own owner");
         self.owners[usize::from(slot)].address = address;
         self.buckets.insert(hash, slot);
         slot

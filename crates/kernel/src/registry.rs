@@ -107,6 +107,18 @@ mod tests {
     }
 
     #[test]
+    fn every_hint_is_for_a_limit() {
+        let tables = REGISTRY.iter().flat_map(|entry| entry.limits).copied();
+        let limits = Vec::from_iter(tables.flatten().chain(rayos_base::limits::LIMITS));
+        for (prefix, _) in crate::observe::rejections::DETAIL_COMMANDS {
+            assert!(
+                limits.iter().any(|it| it.name.starts_with(prefix)),
+                "{prefix}"
+            );
+        }
+    }
+
+    #[test]
     fn log_areas_do_not_overlap() {
         let mut owners = [""; LogArea::PARTS as usize];
         let logs = REGISTRY.iter().flat_map(|entry| entry.logs);

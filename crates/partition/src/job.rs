@@ -223,7 +223,7 @@ impl LayoutJob {
 
     fn buffer(&self) -> RefMut<'_, [u8]> {
         RefMut::map(self.shared.buffer.borrow_mut(), |it| {
-            it.as_mut().expect("no request is in flight").bytes_mut()
+            invariant!(some it.as_mut(), "no request is in flight").bytes_mut()
         })
     }
 }

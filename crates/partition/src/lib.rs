@@ -28,6 +28,8 @@
 #![warn(unreachable_pub)]
 
 extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
 
 mod content;
 pub mod gpt;

@@ -130,7 +130,7 @@ impl Policy {
 
     /// Whether the serial console can still repair the policy.
     pub(crate) fn can_be_administered(&self) -> bool {
-        let serial = Subject::console(0).expect("console 0 is the serial port");
+        let serial = invariant!(some Subject::console(0), "console 0 is the serial port");
         REPAIR_COMMANDS.iter().all(|command| {
             let name = command_name(command);
             let object = Object::command(&name);

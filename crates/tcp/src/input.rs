@@ -144,7 +144,7 @@ impl Tcp {
     }
 
     fn on_half_open(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
-        let half_open = self.half_opens.get_mut(index).expect("found by lookup");
+        let half_open = invariant!(some self.half_opens.get_mut(index), "found by lookup");
         let next = half_open.syn.sequence + 1;
         if header.has(flags::RST) {
             if header.sequence == next {
@@ -223,7 +223,7 @@ impl Tcp {
     }
 
     fn on_time_wait(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
-        let time_wait = *self.time_waits.get(index).expect("found by lookup");
+        let time_wait = *invariant!(some self.time_waits.get(index), "found by lookup");
         if header.has(flags::RST) {
             // RFC 1337: a late reset must not end TIME-WAIT.
             return;

@@ -98,7 +98,7 @@ impl Tcp {
 
     fn send_replies(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         for _ in 0..self.replies.queue.len() {
-            let mut reply = self.replies.queue.pop_front().expect("length checked");
+            let mut reply = invariant!(some self.replies.queue.pop_front(), "length checked");
             if reply.header.has(flags::SYN) {
                 // A cookie SYN-ACK gets its MSS from the route.
                 let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
@@ -123,7 +123,7 @@ impl Tcp {
 
     fn send_syn_acks(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         for _ in 0..self.syn_ack_queue.len() {
-            let index = self.syn_ack_queue.pop().expect("length checked");
+            let index = invariant!(some self.syn_ack_queue.pop(), "length checked");
             let Some(half_open) = self.half_opens.get_mut(index) else {
                 continue;
             };
@@ -163,7 +163,7 @@ impl Tcp {
     fn transmit_connections(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         let mut busy_streak = 0;
         while busy_streak < BUSY_STREAK_MAX.min(self.send_queue.len()) {
-            let index = self.send_queue.pop().expect("length checked");
+            let index = invariant!(some self.send_queue.pop(), "length checked");
             let Some(status) = self.transmit_one(now, index, sink) else {
                 continue;
             };

@@ -200,7 +200,7 @@ impl BlockPool {
 
     /// The volume in `slot`, which must have a row in the table or a running request.
     pub(crate) fn live_mut(&mut self, slot: usize) -> &mut LiveVolume {
-        self.live[slot].as_mut().expect("the slot is in use")
+        invariant!(some self.live[slot].as_mut(), "the slot is in use")
     }
 }
 

@@ -341,7 +341,7 @@ impl BlockPool {
     /// Logs newly failed members as stale before any write is acknowledged. Their disks may lack that write, so they
     /// must never be trusted as complete.
     fn log_stale_members(&mut self, missed: u8, journal: &mut dyn Journal) {
-        let mut pool = self.table.pool().expect("the pool is mounted").clone();
+        let mut pool = invariant!(some self.table.pool(), "the pool is mounted").clone();
         pool.stale |= missed;
         self.commit.record.begin(self.commit.generation);
         // A row always fits into an empty record.

@@ -155,7 +155,7 @@ impl Volumes {
     }
 
     pub(crate) fn on_object_io(&mut self, done: VolumeDone) {
-        let running = self.objects.running.take().expect("it awaits its request");
+        let running = invariant!(some self.objects.running.take(), "it awaits its request");
         running.completions.send_replace(done);
         self.poll_object(running);
     }
@@ -169,7 +169,9 @@ impl Volumes {
         }
         let request = running.requests.try_recv().and_then(Result::ok);
         self.objects.running = Some(running);
-        if let Err((error, request)) = self.submit(request.expect("it awaits only requests")) {
+        if let Err((error, request)) =
+            self.submit(invariant!(some request, "it awaits only requests"))
+        {
             let result = Err(error);
             self.on_object_io(VolumeDone { request, result });
         }
@@ -196,7 +198,7 @@ impl VolumeIo {
             priority: IoPriority::DEFAULT,
         });
         let done = self.completions.recv().await;
-        let done = done.expect("the sender lives as long as the task");
+        let done = invariant!(ok done, "the sender lives as long as the task");
         *data = done.request.data;
         done.result
     }
@@ -212,7 +214,7 @@ impl VolumeIo {
     ) -> Result<&'a [u8], VolumeError> {
         self.request(Read, first, DIRECTORY_READ_BLOCKS as u64, buffer)
             .await?;
-        let buffer = buffer.as_ref().expect("a read returns its buffer");
+        let buffer = invariant!(some buffer.as_ref(), "a read returns its buffer");
         Ok(&buffer.bytes()[..DIRECTORY_READ_BLOCKS * BLOCK_BYTES])
     }
 }
@@ -343,7 +345,7 @@ impl KeyTask {
         slot: BucketSlot,
         entry: Option<&KeyEntry>,
     ) -> Result<(), VolumeError> {
-        let buffer = self.buckets.as_mut().expect("`find` has read the buckets");
+        let buffer = invariant!(some self.buckets.as_mut(), "`find` has read the buckets");
         let from = (slot.bucket - directory::bucket_of(&self.key)) as usize * BLOCK_BYTES;
         buffer.bytes_mut().copy_within(from..from + BLOCK_BYTES, 0);
         directory::set_entry(&mut buffer.bytes_mut()[..BLOCK_BYTES], slot.index, entry);

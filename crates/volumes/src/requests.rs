@@ -126,11 +126,11 @@ impl VolumeRequests {
     /// Removes a completed request.
     pub(crate) fn remove(&mut self, slot: usize) -> RunningRequest {
         self.order.retain(|other| *other != slot);
-        self.slots[slot].take().expect("the request is running")
+        invariant!(some self.slots[slot].take(), "the request is running")
     }
 
     pub(crate) fn get_mut(&mut self, slot: usize) -> &mut RunningRequest {
-        self.slots[slot].as_mut().expect("the request is running")
+        invariant!(some self.slots[slot].as_mut(), "the request is running")
     }
 
     pub(crate) fn space(&self) -> usize {

@@ -166,7 +166,7 @@ impl Scrub {
     }
 
     pub(crate) fn on_io(&mut self, pool: &mut BlockPool, job: usize, completed: CompletedTransfer) {
-        let run = self.run.as_mut().expect("a walk outlives its jobs");
+        let run = invariant!(some self.run.as_mut(), "a walk outlives its jobs");
         run.on_scrubbed(pool, job, completed);
     }
 
@@ -380,7 +380,7 @@ impl ScrubRun {
 
 impl Scrub {
     fn end(&mut self, pool: &mut BlockPool) {
-        let mut run = self.run.take().expect("a walk is running");
+        let mut run = invariant!(some self.run.take(), "a walk is running");
         self.exclusive_blocks = run.exclusive_by_root;
         run.progress.ended_at = Some(pool.now);
         self.map_pages = run.map_pages;

@@ -37,7 +37,7 @@ impl ScrubRun {
         stage: ScrubJobStage,
     ) {
         let free = self.jobs.iter().position(Option::is_none);
-        let at = free.expect("the walk waits for a free job");
+        let at = invariant!(some free, "the walk waits for a free job");
         self.jobs[at] = Some(ScrubJob {
             pointer,
             block,
@@ -83,7 +83,7 @@ impl ScrubRun {
         at: usize,
         completed: CompletedTransfer,
     ) {
-        let job = self.jobs[at].expect("a job outlives its transfer");
+        let job = invariant!(some self.jobs[at], "a job outlives its transfer");
         if job.stage == ScrubJobStage::Writing {
             self.progress.repaired += u64::from(completed.result.is_ok());
             pool.bounce_buffers.extend(completed.buffer);

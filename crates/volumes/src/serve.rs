@@ -69,7 +69,7 @@ impl BlockPool {
     }
 
     fn tree_writer(&mut self, volume: usize) -> TreeWriter<'_> {
-        let live = self.live[volume].as_mut().expect("the slot is in use");
+        let live = invariant!(some self.live[volume].as_mut(), "the slot is in use");
         TreeWriter {
             cache: &mut self.cache,
             counts: &mut self.counts,

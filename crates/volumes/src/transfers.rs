@@ -187,7 +187,7 @@ impl PoolTransfers {
         };
         let slot = self.slots.iter().position(Option::is_none);
         let slot = slot.filter(|_| self.space() > 0);
-        let slot = slot.expect("the caller has checked `space`");
+        let slot = invariant!(some slot, "the caller has checked `space`");
         self.serials[slot] = self.serials[slot].wrapping_add(1);
         self.used += 1;
         self.high_water = self.high_water.max(self.used);

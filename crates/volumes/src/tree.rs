@@ -333,7 +333,8 @@ pub(crate) fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapT
     }
     loop {
         let parent = cache.find(pointer, above);
-        let parent = parent.expect("the ancestors of a dirty page are dirty, and so cached");
+        let parent =
+            invariant!(ok parent, "the ancestors of a dirty page are dirty, and so cached");
         let index = above.index_of(position.first);
         if above.level == position.level + 1 {
             set_entry(cache.bytes_mut(parent), index, &sealed);

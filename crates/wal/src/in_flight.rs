@@ -69,7 +69,7 @@ impl InFlightBatches {
     /// Queues the second copy, once the first has completed.
     pub(crate) fn send_next(&mut self, number: u64, next: NextCopy) {
         let batch = self.find(number);
-        batch.expect("a written batch is in flight").next_copy = Some(next);
+        invariant!(some batch, "a written batch is in flight").next_copy = Some(next);
     }
 
     /// Records a failed copy. Returns whether another one remains.

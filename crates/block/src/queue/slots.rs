@@ -82,7 +82,7 @@ impl IoSlots {
         let queued = self.queued[usize::from(slot.0)].take();
         let inserted = self.free.push(slot);
         invariant!(inserted.is_ok(), "more free slots than slots");
-        queued.expect("the slot is in use")
+        invariant!(some queued, "the slot is in use")
     }
 
     pub(crate) fn get(&self, slot: SlotIndex) -> Option<&QueuedIo> {
@@ -95,7 +95,7 @@ impl IoSlots {
 
     /// A request that is known to be queued: a slot is freed only after its request has completed.
     pub(crate) fn occupied(&mut self, slot: SlotIndex) -> &mut QueuedIo {
-        self.get_mut(slot).expect("the slot is in use")
+        invariant!(some self.get_mut(slot), "the slot is in use")
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SlotIndex, &QueuedIo)> {
@@ -115,7 +115,7 @@ impl IoSlots {
 
     /// The scheduler's view of a request.
     pub(crate) fn waiting(&self, slot: SlotIndex) -> WaitingIo {
-        let queued = self.get(slot).expect("the slot is in use");
+        let queued = invariant!(some self.get(slot), "the slot is in use");
         let request = &queued.request;
         WaitingIo {
             slot,

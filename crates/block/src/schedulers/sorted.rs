@@ -40,7 +40,8 @@ impl SortedSlots {
 
     pub(crate) fn remove(&mut self, group: u16, key: u64, slot: SlotIndex) {
         let found = self.entries.binary_search(&Entry { group, key, slot });
-        self.entries.remove(found.expect("the slot was inserted"));
+        self.entries
+            .remove(invariant!(ok found, "the slot was inserted"));
     }
 
     pub(crate) fn first(&self, group: u16) -> Option<(u64, SlotIndex)> {

@@ -40,7 +40,7 @@ impl SectorOverlay {
     }
 
     pub(crate) fn bytes(&self, slot: usize) -> &Sector {
-        let buffer = self.buffer.as_ref().expect("the volume is mounted");
+        let buffer = invariant!(some self.buffer.as_ref(), "the volume is mounted");
         &buffer.bytes().as_chunks().0[slot]
     }
 
@@ -61,7 +61,7 @@ impl SectorOverlay {
         } else if self.slots.push((sector, stage)).is_err() {
             return Err(FatError::ChangeTooLarge.into());
         }
-        let buffer = self.buffer.as_mut().expect("the volume is mounted");
+        let buffer = invariant!(some self.buffer.as_mut(), "the volume is mounted");
         let target = &mut buffer.bytes_mut().as_chunks_mut().0[slot];
         *target = *bytes;
         Ok(target)

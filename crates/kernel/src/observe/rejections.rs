@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 /// The command that shows details, by prefix of the limit's name.
-const DETAIL_COMMANDS: [(&str, &str); 13] = [
+pub(crate) const DETAIL_COMMANDS: [(&str, &str); 13] = [
     ("FLOWS_", "firewall flows"),
     ("FIREWALL_RULES_", "firewall list"),
     ("FIREWALL_", "firewall status"),
@@ -220,17 +220,6 @@ mod tests {
             ]
         );
         assert!(check(&mut tracker, 70, &[flows(1), other(2), flows(3)]).is_empty());
-    }
-
-    #[test]
-    fn every_hint_is_for_a_limit() {
-        for (prefix, _) in DETAIL_COMMANDS {
-            let mut limits = rayos_base::limits::LIMITS.iter();
-            assert!(
-                limits.any(|limit| limit.name.starts_with(prefix)),
-                "{prefix}"
-            );
-        }
     }
 
     #[test]

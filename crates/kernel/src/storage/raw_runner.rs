@@ -113,7 +113,7 @@ impl RawDiskRunner {
     /// Handles a completed disk request.
     pub fn on_done(&mut self, IoDone { request, result }: IoDone) {
         let slot = &mut self.slots[request.tag.number as usize];
-        let (name, reply) = slot.running.take().expect("a request completes once");
+        let (name, reply) = invariant!(some slot.running.take(), "a request completes once");
         reply.send(match (result, &request.data) {
             (Ok(()), Some(it)) => Ok(it.bytes()[..request.sectors as usize * SECTOR_BYTES].into()),
             (Ok(()), None) => Ok(Box::default()),

@@ -279,5 +279,5 @@ impl DerefMut for ContextOwner {
 
 #[cold]
 fn lent() -> ! {
-    panic!("a task has what is around")
+    panic!("the kernel context is lent to a task")
 }

@@ -351,13 +351,13 @@ impl TpmClient {
     fn resume(&mut self, now: Instant, response: Option<Result<Response, TpmError>>) {
         self.exchange = Exchange::None;
         self.tpm.response.set(response);
-        let mut running = self.running.take().expect("a procedure is running");
+        let mut running = invariant!(some self.running.take(), "a procedure is running");
         let finished = match &mut running.procedure {
             Procedure::Start(task) => poll_once(task).map(|result| self.on_started(now, result)),
             Procedure::Job(id, task) => poll_once(task).map(|result| self.finish(*id, result)),
         };
         if finished.is_none() {
-            let pending = self.tpm.command.take().expect("only commands are awaited");
+            let pending = invariant!(some self.tpm.command.take(), "only commands are awaited");
             self.exchange = Exchange::ToSend { pending, at: now };
             self.running = Some(running);
         }

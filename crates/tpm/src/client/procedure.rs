@@ -48,7 +48,7 @@ impl Response {
 
     pub(crate) fn parts(&self) -> ResponseParts<'_> {
         let parts = ResponsePacket::new_checked(&self.bytes).and_then(|it| it.parts(self.handles));
-        parts.expect("`parse` accepted the same bytes")
+        invariant!(ok parts, "`parse` accepted the same bytes")
     }
 }
 
@@ -86,7 +86,7 @@ impl Tpm {
         let bytes = packet::emit(request, &mut authorisation, &mut self.buffer.borrow_mut());
         self.command.set(Some(EncodedCommand {
             code: R::CODE,
-            bytes: bytes.expect("every command fits the buffer"),
+            bytes: invariant!(some bytes, "every command fits the buffer"),
             response_handles: R::RESPONSE_HANDLES,
             retries: 0,
         }));

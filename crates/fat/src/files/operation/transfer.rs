@@ -116,7 +116,7 @@ impl FileOperation {
         source: &FatEntry,
         cx: &FatContext<'_>,
     ) -> Result<Phase, FatError> {
-        let transfer = self.transfer.as_mut().expect("the source was located");
+        let transfer = invariant!(some self.transfer.as_mut(), "the source was located");
         let Some(ResolvedPath {
             name,
             parent,

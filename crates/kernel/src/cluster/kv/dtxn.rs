@@ -28,7 +28,7 @@ pub const ROWS: CommandTable = &[command(
         "status" [] "count this node's transactions", READ_ONLY, read_only(status);
         "list" [] "list this node's open transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, true));
         "log" [] "list this node's ended transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, false));
-        "begin" [optional("LEVEL", ArgumentKind::Keyword(Isolation::NAMES))]
+        "begin" [optional("LEVEL", ArgumentKind::Keyword(&Isolation::NAMES))]
             "begin a transaction, serializable by default, and show its ID",
             ADMINISTER, change(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], ""));
         "get" [ID, KEY] "read a value", ADMINISTER, change(|call, _, _| step(call, "get", ""));

@@ -2,6 +2,7 @@
 
 mod capabilities;
 
+use super::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use super::*;
 use rayos_base::capability::CapabilitySet;
 use rayos_base::prng::Prng;

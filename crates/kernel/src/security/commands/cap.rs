@@ -212,7 +212,7 @@ fn apply(call: &Call, cx: &mut KernelContext, change: &GrantChange) -> CommandRe
 fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let capability = call.text(1).and_then(Capability::parse);
-    let capability = capability.expect("the catalog has checked it");
+    let capability = invariant!(some capability, "the catalog has checked it");
     let port = call.number(2).and_then(|port| u16::try_from(port).ok());
     let request = CapabilityRequest {
         port,

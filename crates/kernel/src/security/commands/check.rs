@@ -35,7 +35,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let object = read_object(call.text(2).unwrap_or_default())?;
     let object = object.as_object();
     let verb = call.text(1).and_then(Verb::parse);
-    let verb = verb.expect("the catalog has checked it");
+    let verb = invariant!(some verb, "the catalog has checked it");
     let explanation = policy.explain(id, verb, &object);
     let (Some(explanation), Some(context)) = (explanation, &policy.resolve(id)) else {
         return Ok(());

@@ -200,7 +200,8 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
         Write | WriteZeroes | Discard => Some(permission(call, 3, kernel)?),
     };
     let disk = disk_of(call, kernel)?;
-    let DiskInfo { name, sectors, .. } = facts_of(disk, kernel).expect("the disk is listed");
+    let DiskInfo { name, sectors, .. } =
+        invariant!(some facts_of(disk, kernel), "the disk is listed");
     if first.saturating_add(count) > sectors {
         let last = sectors.saturating_sub(1);
         return Err(Failure::new(format_args!("{name} has sectors 0 to {last}")));

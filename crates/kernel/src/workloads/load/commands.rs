@@ -44,7 +44,7 @@ pub const ROWS: CommandTable = &[extend_command(
 
 /// A tenant needs an interface of its own to send from.
 fn add_interface(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let tenant = call.tenant(0).expect("the catalog has checked it");
+    let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
@@ -83,7 +83,7 @@ fn per_second(view: &LoadView, amount: u64) -> Option<u64> {
 }
 
 fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let tenant = call.tenant(0).expect("the catalog has checked it");
+    let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
     let work = match call.text(1).unwrap_or_default() {
         "network" => LoadKind::Network {
             to: target(call.text(4).ok_or_else(|| call.missing_argument(4))?)?,
@@ -105,7 +105,7 @@ fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 }
 
 fn stop(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let tenant = call.tenant(0).expect("the catalog has checked it");
+    let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
     cx.get_mut::<Loads>().stop(tenant)?;
     report.text("").line("stopped");
     Ok(CommandOutcome::Done)

@@ -402,6 +402,6 @@ impl HubHandle {
             },
         );
         hub.due.push(id);
-        async { receiver.await.expect("a call is removed with a result") }
+        async { invariant!(ok receiver.await, "a call is removed with a result") }
     }
 }

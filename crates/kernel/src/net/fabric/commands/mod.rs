@@ -52,7 +52,7 @@ impl Network {
             )));
         }
         cx.is_unsaved = true;
-        let fabric = self.fabric.as_mut().expect("created above");
+        let fabric = invariant!(some self.fabric.as_mut(), "created above");
         let rx = self
             .stack
             .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
