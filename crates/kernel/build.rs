@@ -37,6 +37,10 @@ fn pass_linker_script() {
     println!("cargo:rerun-if-changed=link.ld");
     println!("cargo:rustc-link-arg-bins=-T{folder}/link.ld");
     println!("cargo:rustc-link-arg-bins=--no-pie");
+    // Each crate has its own copies of generic functions. Folding them takes too long for the other profiles.
+    if profile().as_deref() == Some("release") {
+        println!("cargo:rustc-link-arg-bins=--icf=all");
+    }
 }
 
 fn rustc_version() -> Option<String> {

@@ -3,9 +3,6 @@
 //! The kernel reserves the section `.rayos_symbols`; after linking, the debug information of the same file is packed
 //! into it. The format is described beside its reader, `rayos_symbols`.
 
-mod collect;
-mod encode;
-
 use std::fs::{self, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
@@ -54,7 +51,7 @@ fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<Summary> {
         Err(_) => {}
     }
 
-    let blob = encode::encode(&collect::collect(&object)?)?;
+    let blob = xtask_symbols::build(&object, &crate::workspace::root())?;
     ensure!(
         blob.len() <= reserved.len(),
         "the symbols need {} bytes, but the section {SECTION} has {}; give it more in the linker script",

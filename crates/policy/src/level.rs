@@ -1,7 +1,5 @@
 //! Sensitivity levels of contexts and objects.
 
-use core::fmt;
-
 named_enum! {
     /// The first three are ordered; an isolated object is accessible only to its owner.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -1,7 +1,5 @@
 //! The states of a volume and their transitions.
 
-use core::fmt;
-
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum VolumeState {

@@ -23,6 +23,7 @@ const HOST_PACKAGES: &[(&str, &str)] = &[
     ("xtask-attest", "xtask/attest"),
     ("xtask-bench", "xtask/bench"),
     ("xtask-lint", "xtask/lint"),
+    ("xtask-symbols", "xtask/symbols"),
     ("xtask-verify", "xtask/verify"),
 ];
 

@@ -1,13 +1,11 @@
 //! Collects the functions of an executable and their source lines from its debug information.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use addr2line::{Context, gimli};
 use anyhow::{Context as _, ensure};
 use object::{Object, ObjectSection, ObjectSymbol, SymbolKind};
-
-use crate::workspace;
 
 /// Longer names come only from deeply nested generics, and nobody reads them in a backtrace.
 const NAME_CHARACTERS_MAX: usize = 160;
@@ -46,7 +44,7 @@ pub struct Line {
 }
 
 /// Reads names from the symbol table and lines from the DWARF sections.
-pub fn collect(object: &object::File<'_>) -> anyhow::Result<Program> {
+pub fn collect(object: &object::File<'_>, root: &Path) -> anyhow::Result<Program> {
     let mut functions = functions(object);
     ensure!(
         !functions.is_empty(),
@@ -64,7 +62,10 @@ pub fn collect(object: &object::File<'_>) -> anyhow::Result<Program> {
         Ok(gimli::EndianSlice::new(data, endian))
     })?;
     let context = Context::from_dwarf(dwarf).context("cannot read its debug information")?;
-    let mut files = Files::default();
+    let mut files = Files {
+        root: root.into(),
+        ..Files::default()
+    };
     for function in &mut functions {
         function.rows = rows(&context, &mut files, function)?;
     }
@@ -189,6 +190,9 @@ fn best_line(
         if best.is_none_or(|(best_origin, _)| origin < best_origin) {
             best = Some((origin, Line { file, number }));
         }
+        if origin == Origin::Project {
+            break;
+        }
     }
     Ok(best.map(|(_, line)| line))
 }
@@ -204,32 +208,31 @@ enum Origin {
 /// The source files seen so far.
 #[derive(Default)]
 struct Files {
+    root: PathBuf,
     paths: Vec<String>,
-    /// Index into `paths`, by the path that the compiler recorded.
-    known: HashMap<String, (usize, Origin)>,
+    indices: HashMap<String, usize>,
+    /// Index into `paths`, by the address of the recorded path: hashing its text would dominate the run time.
+    known: HashMap<*const str, (usize, Origin)>,
 }
 
 impl Files {
     fn index(&mut self, recorded: &str) -> (usize, Origin) {
-        if let Some(&known) = self.known.get(recorded) {
+        if let Some(&known) = self.known.get(&(recorded as *const str)) {
             return known;
         }
-        let (path, origin) = shortened(recorded);
-        let index = match self.paths.iter().position(|known| *known == path) {
-            Some(index) => index,
-            None => {
-                self.paths.push(path);
-                self.paths.len() - 1
-            }
-        };
-        self.known.insert(recorded.to_owned(), (index, origin));
+        let (path, origin) = shortened(recorded, &self.root);
+        let index = *self.indices.entry(path).or_insert_with_key(|path| {
+            self.paths.push(path.clone());
+            self.paths.len() - 1
+        });
+        self.known.insert(recorded, (index, origin));
         (index, origin)
     }
 }
 
 /// A path without the directories of the machine that compiled it.
-fn shortened(recorded: &str) -> (String, Origin) {
-    if let Ok(inside) = Path::new(recorded).strip_prefix(workspace::root()) {
+fn shortened(recorded: &str, root: &Path) -> (String, Origin) {
+    if let Ok(inside) = Path::new(recorded).strip_prefix(root) {
         return (inside.display().to_string(), Origin::Project);
     }
     // .../registry/src/<index>/smoltcp-0.13.1/src/lib.rs
@@ -250,10 +253,9 @@ mod tests {
 
     #[test]
     fn paths_lose_the_machine_that_compiled_them() {
-        let own = workspace::root().join("crates/kernel/src/boot.rs");
         let cases = [
             (
-                own.to_str().unwrap(),
+                "/rayos/crates/kernel/src/boot.rs",
                 "crates/kernel/src/boot.rs",
                 Origin::Project,
             ),
@@ -269,7 +271,10 @@ mod tests {
             ),
         ];
         for (recorded, path, origin) in cases {
-            assert_eq!(shortened(recorded), (path.to_owned(), origin));
+            assert_eq!(
+                shortened(recorded, Path::new("/rayos")),
+                (path.to_owned(), origin)
+            );
         }
     }
 
