@@ -1,0 +1,38 @@
+//! A disk that an earlier kernel has written stays readable.
+
+use std::process::Command;
+use std::time::Duration;
+
+use rayos_tests::lab::guest::Guest;
+use xtask::process;
+use xtask::qemu::devices::Device;
+use xtask::qemu::{Boot, Shape};
+use xtask::workspace::{self, Scratch};
+
+/// Never regenerate this image: when a format changes, add another one.
+const IMAGE: &str = "tests/disks/2026-12.tar.gz";
+
+#[test]
+fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let mut tar = Command::new("tar");
+    tar.current_dir(scratch.path()).arg("-xzf");
+    process::checked_output(
+        tar.arg(workspace::root().join(IMAGE)),
+        Duration::from_secs(60),
+    )?;
+    let disk = Device::disk(scratch.path().join("disk.img"));
+    let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(disk))?;
+    for (command, expected) in [
+        ("kv get a", "\"old\""),
+        ("cat f.txt", "oldfile"),
+        ("storage read db 5000 5", "hello"),
+        ("storage snapshots", "\"mon\""),
+        ("storage get bag k", "v1"),
+        ("firewall list", "port 23"),
+    ] {
+        guest.wait_for_output(command, expected)?;
+    }
+    guest.expect_output("audit verify", "on disk")?;
+    guest.check_health()
+}
