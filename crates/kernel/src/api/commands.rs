@@ -43,7 +43,7 @@ fn requests(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     for record in cx.get::<Web>().server.records() {
         table.row(cells! {
             record.at, Value::Format(format_args!("{}", record.peer)),
-            record .method .map_or(Value::Unknown, |method| method.name().into()),
+            record.method.map(|method| method.name()),
             record.path.as_str(), u64::from(record.status.code()), record.latency, record.sent_bytes
         });
     }

@@ -12,7 +12,6 @@ use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::report::Report;
-use rayos_base::report::Value;
 use rayos_base::span::{self, OpenSpan};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
@@ -190,9 +189,9 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         .get::<Network>()
         .view()
         .name_servers(&cx.boot().config.dns);
-    let mut table = report.table("name servers", &["address"]);
+    let mut table = report.table("name servers", columns![address]);
     for server in &servers {
-        table.row(&[Value::Format(format_args!("{server}"))]);
+        table.row(cells! { format_args!("{server}") });
     }
     let resolver = cx.get::<NetClients>().resolver();
     let view = resolver.view(now);
@@ -201,7 +200,7 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         .value("running", view.running)
         .value("remembered", view.cached)
         .counters(&view.counters);
-    let mut table = report.table("remembered", &["name", "kind", "address", "ttl_ns"]);
+    let mut table = report.table("remembered", columns![name kind address ttl_ns]);
     resolver.visit_cache(now, &mut |entry| {
         let address = entry.address.map(|it| alloc::format!("{it}"));
         table.row(cells! { entry.name.as_str(), entry.kind.name(), address.as_deref(), entry.ttl });

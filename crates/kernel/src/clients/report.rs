@@ -29,9 +29,9 @@ pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &
     if answer.omitted > 0 {
         fields.value("addresses_not_shown", answer.omitted);
     }
-    let mut table = report.table("addresses", &["address"]);
+    let mut table = report.table("addresses", columns![address]);
     for address in &answer.addresses {
-        table.row(&[Value::Format(format_args!("{address}"))]);
+        table.row(cells! { format_args!("{address}") });
     }
 }
 

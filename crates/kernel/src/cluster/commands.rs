@@ -3,7 +3,7 @@
 use super::Cluster;
 use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};
 use crate::subsystem::*;
-use rayos_base::report::{Report, Value};
+use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT, PeerState};
 
@@ -68,19 +68,11 @@ fn peers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let mut table = report.table("peers", COLUMNS);
     for peer in cx.get::<Cluster>().peers() {
         let counters = &peer.counters;
-        table.row(&[
-            peer.node.into(),
-            Value::Format(format_args!("{}", peer.address.address)),
-            peer.state.name().into(),
-            peer.round_trip.into(),
-            counters.sent.into(),
-            counters.sent_bytes.into(),
-            counters.received.into(),
-            counters.received_bytes.into(),
-            peer.resent.into(),
-            peer.expired.into(),
-            counters.refused.into(),
-        ]);
+        table.row(cells! {
+            peer.node, format_args!("{}", peer.address.address), peer.state.name(), peer.round_trip,
+            counters.sent, counters.sent_bytes, counters.received, counters.received_bytes,
+            peer.resent, peer.expired, counters.refused
+        });
     }
     Ok(())
 }

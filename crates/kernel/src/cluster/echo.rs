@@ -104,8 +104,6 @@ impl EchoService {
     }
 
     pub fn usage(&self) -> Usage {
-        Usage::of("CLUSTER_ECHOES_MAX", CLUSTER_ECHOES_MAX)
-            .used(self.waiting.len() as u64)
-            .refused(self.refused)
+        usage!(CLUSTER_ECHOES_MAX, used: self.waiting.len(), refused: self.refused)
     }
 }

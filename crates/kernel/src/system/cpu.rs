@@ -45,7 +45,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
             core.interrupts, core.switches, core.ready
         });
     }
-    let mut table = report.table("features", &["feature", "offered", "enabled"]);
+    let mut table = report.table("features", columns![feature offered enabled]);
     for feature in &cpu.features {
         table.row(cells! { feature.name, feature.is_offered, feature.is_enabled });
     }

@@ -47,7 +47,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             });
         }
     }
-    let columns = &["tenant", "device", "allowed", "denied", "bytes"];
+    let columns = columns![tenant device allowed denied bytes];
     let mut table = report.table("operations", columns);
     for tenant in tenants() {
         for device in DeviceClass::ALL {
@@ -72,7 +72,7 @@ fn selected_tenants(
 }
 
 fn report_inputs(handlers: &DeviceHandlers, wanted: Option<Tenant>, report: &mut Report) {
-    let mut table = report.table("input events", &["tenant", "key", "mouse", "touch"]);
+    let mut table = report.table("input events", columns![tenant key mouse touch]);
     for tenant in selected_tenants(handlers, wanted) {
         let [key, mouse, touch] = InputKind::ALL.map(|kind| handlers.inputs(tenant, kind));
         table.row(cells! { tenant.index(), key, mouse, touch });
@@ -124,7 +124,7 @@ fn audit(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         .fields("audit")
         .count("kept", handlers.audit().len() as u64)
         .count("forgotten", handlers.audit_overwritten());
-    let columns = &["at_ns", "tenant", "event", "what", "times"];
+    let columns = columns![at_ns tenant event what times];
     let mut table = report.table("operations", columns);
     for record in handlers.audit() {
         let (event, what, times) = describe(&record.event);

@@ -31,7 +31,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 /// Oldest first.
 fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("events", &["device", "kind", "code", "value"]);
+    let mut table = report.table("events", columns![device kind code value]);
     for input in cx.get::<Observer>().pointers.iter() {
         let kind = match input.kind {
             event::KEY => "button",

@@ -17,7 +17,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     report
         .fields("messages between cores")
         .count("undelivered", undelivered);
-    let mut table = report.table("interrupts", &["vector", "source", "line", "core", "count"]);
+    let mut table = report.table("interrupts", columns![vector source line core count]);
     for source in &cx.interrupts().sources {
         let line = source.line.map_or(Value::Text("none"), Value::from);
         let core = source.core.map_or(Value::Text("all"), Value::from);

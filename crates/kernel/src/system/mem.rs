@@ -74,9 +74,9 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 /// Shows the physical memory ranges and the kernel's mappings.
 fn map(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let memory = cx.memory();
-    let mut table = report.table("ranges", &["start_address", "size_bytes", "kind"]);
+    let mut table = report.table("ranges", columns![start_address size_bytes kind]);
     for range in &memory.ranges {
-        table.row(&[range.start.into(), range.bytes.into(), range.kind.into()]);
+        table.row(cells! { range.start, range.bytes, range.kind });
     }
     let mut table = report.table(
         "mappings",

@@ -120,18 +120,12 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         let node = entry.member.node;
         let peer = peers.iter().find(|peer| peer.member == entry.member);
         let mut row = |state: Value<'_>| {
-            table.row(&[
-                node.0.into(),
-                part(entry.role).into(),
-                state,
-                peer.map(|peer| peer.matched).into(),
-                peer.map(|peer| peer.next).into(),
-                peer.map(|peer| peer.bytes_in_flight).into(),
-                peer.and_then(|peer| peer.round_trip).into(),
-                peer.and_then(|peer| peer.last_ack)
-                    .map(|last_seen| at.since(last_seen))
-                    .into(),
-            ]);
+            table.row(cells! {
+                node.0, part(entry.role), state, peer.map(|peer| peer.matched),
+                peer.map(|peer| peer.next), peer.map(|peer| peer.bytes_in_flight),
+                peer.and_then(|peer| peer.round_trip),
+                peer.and_then(|peer| peer.last_ack).map(|last_seen| at.since(last_seen))
+            });
         };
         match peer.map(|peer| peer.state) {
             _ if leader == Some(node) => row("leads".into()),
@@ -164,21 +158,15 @@ const fn part(part: MemberRole) -> &'static str {
 }
 
 fn elections(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table(
-        "elections",
-        &["term", "leader", "ago_ns", "took_ns", "reason"],
-    );
+    let mut table = report.table("elections", columns![term leader ago_ns took_ns reason]);
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
     for election in running.replica.raft.elections().iter() {
-        table.row(&[
-            election.term.into(),
-            election.leader.0.into(),
-            cx.now().since(election.started_at).into(),
-            election.duration.into(),
-            reason(election.reason).into(),
-        ]);
+        table.row(cells! {
+            election.term, election.leader.0, cx.now().since(election.started_at),
+            election.duration, reason(election.reason)
+        });
     }
     Ok(())
 }
@@ -214,18 +202,18 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
             .value("next_parts_done", done)
             .value("next_parts", all);
     }
-    let mut table = report.table("sending", &["node", "parts_sent", "parts"]);
+    let mut table = report.table("sending", columns![node parts_sent parts]);
     let (_, peers) = running.peers(now);
     for peer in peers {
         if let ReplicationState::Snapshot(done, all) = peer.state {
-            table.row(&[peer.member.node.0.into(), done.into(), all.into()]);
+            table.row(cells! { peer.member.node.0, done, all });
         }
     }
     Ok(())
 }
 
 fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("clocks", &["node", "skew_ns", "direction"]);
+    let mut table = report.table("clocks", columns![node skew_ns direction]);
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
@@ -237,7 +225,7 @@ fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             1.. => "ahead",
         });
         let skew = skew_ms.map(|skew| Duration::from_millis(skew.unsigned_abs()));
-        table.row(&[voter.node.0.into(), skew.into(), direction.into()]);
+        table.row(cells! { voter.node.0, skew, direction });
     }
     Ok(())
 }

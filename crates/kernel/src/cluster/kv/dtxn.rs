@@ -72,17 +72,13 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn list(cx: &KernelContext, report: &mut Report, are_open: bool) -> Result<(), Failure> {
     let mut table = report.table(
         "transactions",
-        &["id", "level", "state", "shards", "age_ns", "reason"],
+        columns![id level state shards age_ns reason],
     );
     let row = |it: &TransactionSummary| {
-        table.row(&[
-            it.number.into(),
-            it.isolation.name().into(),
-            it.stage.name().into(),
-            (it.participants as u64).into(),
-            cx.now().since(it.began).into(),
-            it.reason.into(),
-        ]);
+        table.row(cells! {
+            it.number, it.isolation.name(), it.stage.name(), it.participants as u64,
+            cx.now().since(it.began), it.reason
+        });
     };
     match shards(cx).map(Shards::view) {
         Some(hub) if are_open => hub.open_transactions().for_each(row),

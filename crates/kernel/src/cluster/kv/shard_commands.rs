@@ -97,15 +97,11 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             )
         });
         let (nodes, status) = (nodes.collect::<Vec<_>>().join(", "), hub.status(shard));
-        table.row(&[
-            shard.into(),
-            ((blocks * BLOCK_SLOTS) as u64).into(),
-            if shard == FIRST_SHARD { "all" } else { &nodes }.into(),
-            hub.leader(shard).map(u64::from).into(),
-            status.map(|it| it.keys).into(),
-            status.map(|it| it.bytes).into(),
-            status.map(|it| it.rate).into(),
-        ]);
+        table.row(cells! {
+            shard, (blocks * BLOCK_SLOTS) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
+            hub.leader(shard).map(u64::from), status.map(|it| it.keys), status.map(|it| it.bytes),
+            status.map(|it| it.rate)
+        });
     }
     Ok(())
 }
@@ -114,24 +110,16 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let Some(hub) = shards(cx).map(Shards::view) else {
         return report_unsplit(report);
     };
-    let mut table = report.table(
-        "nodes",
-        &["node", "replicas", "limit", "leads", "free_bytes"],
-    );
+    let mut table = report.table("nodes", columns![node replicas limit leads free_bytes]);
     for node in hub.nodes() {
         let (replicas, reported) = (
             hub.directory.shards.values().filter(|it| it.is_on(node)),
             hub.report(node),
         );
-        table.row(&[
-            node.into(),
-            (replicas.count() as u64).into(),
-            reported
-                .map(|it| it.replicas_max.min(SHARDS_MAX) as u64)
-                .into(),
-            reported.map(|it| it.led.len() as u64).into(),
-            reported.map(|it| it.free_bytes).into(),
-        ]);
+        table.row(cells! {
+            node, replicas.count(), reported.map(|it| it.replicas_max.min(SHARDS_MAX) as u64),
+            reported.map(|it| it.led.len() as u64), reported.map(|it| it.free_bytes)
+        });
     }
     Ok(())
 }

@@ -103,9 +103,9 @@ fn watch(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         });
         let changes = changes.await?;
         cx.show(|report| {
-            let mut table = report.table("changes", &["key", "holds"]);
+            let mut table = report.table("changes", columns![key holds]);
             for (key, kind) in &changes {
-                table.row(&[key.as_str().into(), (*kind).into()]);
+                table.row(cells! { key.as_str(), *kind });
             }
         });
         Ok(())

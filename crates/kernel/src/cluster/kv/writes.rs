@@ -211,10 +211,7 @@ impl WriteQueue {
     }
 
     pub fn usage(&self) -> Usage {
-        Usage::of("DATABASE_WRITE_BYTES_MAX", DATABASE_WRITE_BYTES_MAX)
-            .used(self.bytes as u64)
-            .high_water(self.high_water as u64)
-            .refused(self.refused)
+        usage!(DATABASE_WRITE_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
 }
 

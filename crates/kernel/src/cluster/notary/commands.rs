@@ -242,7 +242,7 @@ fn views(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), 
         table.row(cells! {
             member.member.node, Value::Bool(running.consensus.is_alive(cx.now(), member.member.node)), member.entries,
             Value::Bool(member.signer == view.leader && !view.is_changing),
-            wants.map_or(Value::Unknown, Value::from), Value::Bool(member.has_equivocated)
+            wants, Value::Bool(member.has_equivocated)
         });
     }
     Ok(())
@@ -253,9 +253,8 @@ fn consensus(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<
     let columns = columns![batch entries prepared committed executed of];
     let mut table = report.table("batches", columns);
     for slot in running.consensus.bft.open_slots() {
-        let entries = slot.entries.map_or(Value::Unknown, Value::from);
         table.row(cells! {
-            slot.sequence, entries, slot.prepares, slot.commits, slot.executions,
+            slot.sequence, slot.entries, slot.prepares, slot.commits, slot.executions,
             running.consensus.bft.status().sizes.quorum
         });
     }

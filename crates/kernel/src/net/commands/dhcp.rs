@@ -41,13 +41,12 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         let client = &view.client;
         let of = |kind| Value::Count(client.messages.of(kind));
         let [a, b, c, d, e, f, g, h] = DhcpMessageType::ALL.map(of);
-        let ignored = client.ignored.into();
-        table.row(&[view.name.into(), a, b, c, d, e, f, g, h, ignored]);
+        table.row(cells! { view.name, a, b, c, d, e, f, g, h, client.ignored });
     })?;
-    let mut table = report.table("flaws", &["interface", "flaw", "times"]);
+    let mut table = report.table("flaws", columns![interface flaw times]);
     visit(call, cx, &mut |view| {
         for (flaw, times) in view.client.errors.nonzero() {
-            table.row(&[view.name.into(), flaw.name().into(), times.into()]);
+            table.row(cells! { view.name, flaw.name(), times });
         }
     })?;
     Ok(())

@@ -68,7 +68,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("deny_list_hits", paths.deny_list)
         .count("deny_list_hosts", denied_hosts as u64);
     report_flows(firewall, report);
-    let mut offers = report.table("open ports", &["tenant", "protocol", "port"]);
+    let mut offers = report.table("open ports", columns![tenant protocol port]);
     for offer in firewall.open_ports() {
         let protocol = protocol_value(offer.protocol);
         offers.row(cells! { offer.tenant.index(), protocol, u64::from(offer.port) });
@@ -86,7 +86,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         // Always zero now that old flows are evicted; programs still read these keys.
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
-    let mut stages = report.table("flows by stage", &["stage", "flows", "time_out_ns"]);
+    let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);
     for stage in FlowState::ALL {
         stages.row(cells! { stage.name(), flows.count_in_state(stage), stage.timeout() });
     }
@@ -104,9 +104,9 @@ fn flows(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let is_wanted = |flow: &Flow| wanted.is_none_or(|own| own.contains(&flow.key.remote));
     if wanted.is_none() {
         report_flows(firewall, report);
-        let mut table = report.table("most flows", &["address", "flows"]);
+        let mut table = report.table("most flows", columns![address flows]);
         for (address, count) in firewall.flows().remotes().take(REMOTES_SHOWN) {
-            table.row(&[format_args!("{address}").into(), count.into()]);
+            table.row(cells! { format_args!("{address}"), count });
         }
     }
     let columns = columns![protocol began local remote stage silent_ns packets bytes tenant];
@@ -154,7 +154,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 
 fn hits(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
-    let columns = &["number", "rule", "packets", "bytes", "last_at_ns"];
+    let columns = columns![number rule packets bytes last_at_ns];
     let mut table = report.table("rules", columns);
     for (index, entry) in firewall.rules().iter().enumerate() {
         table.row(cells! {
@@ -162,7 +162,7 @@ fn hits(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             never_or(entry.hits.last.map(Value::from))
         });
     }
-    let columns = &["decided_by", "packets", "bytes", "last_at_ns"];
+    let columns = columns![decided_by packets bytes last_at_ns];
     let mut table = report.table("all checks", columns);
     for (name, hits) in VerdictReason::NAMES
         .iter()

@@ -36,11 +36,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("sent_frames", outside.sent_frames)
         .count("sent_bytes", outside.sent_bytes)
         .count("errors_withheld", network.icmp_errors_withheld);
-    let mut table = report.table("protocols", &["protocol", "received", "sent", "errors"]);
+    let mut table = report.table("protocols", columns![protocol received sent errors]);
     for (name, counters) in network.protocols.rows() {
         table.row(cells! { name, counters.received, counters.sent, counters.errors });
     }
-    let mut table = report.table("drops", &["interface", "reason", "received", "sent"]);
+    let mut table = report.table("drops", columns![interface reason received sent]);
     for (_, iface) in network.interfaces() {
         for reason in DropReason::ALL {
             let received = iface.counters.received_drops[*reason];
@@ -75,35 +75,35 @@ fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 }
 
 fn addresses(network: &Stack, report: &mut Report) {
-    let mut table = report.table("addresses", &["interface", "address", "state"]);
+    let mut table = report.table("addresses", columns![interface address state]);
     for (_, iface) in network.interfaces() {
         for own in &iface.ipv4 {
             let address = Value::Format(format_args!("{own}"));
-            table.row(&[iface.name.as_str().into(), address, "preferred".into()]);
+            table.row(cells! { iface.name.as_str(), address, "preferred" });
         }
         for own in iface.slaac.addresses() {
             let address = format_args!("{}/{}", own.address, own.prefix_length);
             table.row(cells! { iface.name.as_str(), Value::Format(address), own.state_name() });
         }
     }
-    let mut table = report.table("name servers from routers", &["interface", "server"]);
+    let mut table = report.table("name servers from routers", columns![interface server]);
     for (_, iface) in network.interfaces() {
         for server in iface.slaac.routers().name_servers() {
-            let address = Value::Format(format_args!("{server}"));
-            table.row(&[iface.name.as_str().into(), address]);
+            let address = format_args!("{server}");
+            table.row(cells! { iface.name.as_str(), address });
         }
     }
 }
 
 fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().view();
-    let mut table = report.table("routes", &["prefix", "gateway", "interface", "source"]);
+    let mut table = report.table("routes", columns![prefix gateway interface source]);
     for route in network.routes() {
-        let prefix = Value::Format(format_args!("{}", route.prefix));
-        let interface = network.name_of(route.interface).into();
-        let source = route.source.name().into();
+        let prefix = format_args!("{}", route.prefix);
+        let interface = network.name_of(route.interface);
+        let source = route.source.name();
         let gateway = format_args!("{}", display_or(route.gateway, "on the link"));
-        table.row(&[prefix, Value::Format(gateway), interface, source]);
+        table.row(cells! { prefix, gateway, interface, source });
     }
     Ok(())
 }
@@ -111,17 +111,17 @@ fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn neighbours(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let network = cx.get::<Network>().view();
-    let columns = &["address", "hardware", "interface", "state", "heard_ns"];
+    let columns = columns![address hardware interface state heard_ns];
     let mut table = report.table("neighbours", columns);
     for neighbour in network.neighbours.iter() {
-        let address = Value::Format(format_args!("{}", neighbour.address));
-        let interface = network.name_of(neighbour.interface).into();
+        let address = format_args!("{}", neighbour.address);
+        let interface = network.name_of(neighbour.interface);
         let is_known = !neighbour.is_incomplete();
         let known = |value| if is_known { value } else { Value::Unknown };
         let hardware = Value::Format(format_args!("{}", neighbour.mac));
         let age = Value::from(now.since(neighbour.updated_at));
-        let state = neighbour.state.name().into();
-        table.row(&[address, known(hardware), interface, state, known(age)]);
+        let state = neighbour.state.name();
+        table.row(cells! { address, known(hardware), interface, state, known(age) });
     }
     Ok(())
 }

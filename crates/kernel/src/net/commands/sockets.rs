@@ -29,9 +29,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let tcp = network.tcp();
     let is_selected = |view: &ConnectionView| filter.is_none_or(|filter| filter.matches(view));
     if filter.is_none() {
-        let columns = &[
-            "tenant", "address", "port", "queued", "received", "sent", "dropped",
-        ];
+        let columns = columns![tenant address port queued received sent dropped];
         let mut table = report.table("udp", columns);
         for socket in network.stack.udp.sockets() {
             table.row(cells! {
@@ -46,7 +44,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     }
     states(tcp, is_selected, report);
     peers(tcp, is_selected, report);
-    let mut table = report.table("tcp connections", &["tenant", "local", "remote", "state"]);
+    let mut table = report.table("tcp connections", columns![tenant local remote state]);
     let views = tcp.connections().map(|(_, view)| view).filter(is_selected);
     for connection in views.take(CONNECTIONS_SHOWN) {
         table.row(cells! {
@@ -68,13 +66,12 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 }
 
 fn listeners(tcp: &Tcp, report: &mut Report) {
-    let mut table = report.table("tcp listeners", &["tenant", "address", "port"]);
+    let mut table = report.table("tcp listeners", columns![tenant address port]);
     for listener in tcp.listeners() {
-        table.row(&[
-            Value::Count(listener.tenant.index() as u64),
-            Value::Format(format_args!("{}", display_or(listener.address, "any"))),
-            Value::Count(u64::from(listener.port)),
-        ]);
+        table.row(cells! {
+            listener.tenant.index(), format_args!("{}", display_or(listener.address, "any")),
+            u64::from(listener.port)
+        });
     }
 }
 
@@ -101,21 +98,21 @@ fn totals(tcp: &Tcp, report: &mut Report) {
 }
 
 fn states(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
-    let mut table = report.table("tcp states", &["state", "connections"]);
+    let mut table = report.table("tcp states", columns![state connections]);
     for state in TcpState::ALL {
         let all = tcp.connections().map(|(_, view)| view);
         let count = all
             .filter(|view| view.state == state && is_selected(view))
             .count();
         if count > 0 {
-            table.row(&[state.name().into(), count.into()]);
+            table.row(cells! { state.name(), count });
         }
     }
 }
 
 /// Lists the peers with the most connections, in descending order.
 fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
-    let mut table = report.table("tcp peers", &["address", "connections"]);
+    let mut table = report.table("tcp peers", columns![address connections]);
     let mut addresses: Vec<IpAddr> = Vec::new();
     let total = tcp.connections().count();
     if addresses.try_reserve_exact(total).is_err() {
@@ -134,7 +131,7 @@ fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut 
         }
     }
     for (count, address) in shown.into_iter().flatten() {
-        table.row(&[Value::Format(format_args!("{address}")), count.into()]);
+        table.row(cells! { format_args!("{address}"), count });
     }
 }
 

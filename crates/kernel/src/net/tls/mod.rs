@@ -124,6 +124,6 @@ impl Tls {
             .used(self.links.bytes() as u64)
             .refused(self.counters.evicted);
         visit(&bytes);
-        visit(&Usage::of("TLS_JOBS_MAX", TLS_JOBS_MAX).used(self.handshakes.running() as u64));
+        visit(&usage!(TLS_JOBS_MAX, used: self.handshakes.running()));
     }
 }

@@ -15,7 +15,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     let usages = cx.usages();
     let mut table = report.table(
         "limits",
-        &["name", "value", "used", "high_water", "refused", "reason"],
+        columns![name value used high_water refused reason],
     );
     for limit in cx.limits() {
         let usage = usages.iter().find(|usage| usage.name == limit.name);

@@ -159,7 +159,7 @@ fn add_warnings(cx: &KernelContext, report: &mut Report) {
 }
 
 fn add_missing(cx: &KernelContext, report: &mut Report) {
-    let mut table = report.table("missing", &["what", "reason"]);
+    let mut table = report.table("missing", columns![what reason]);
     let devices = cx.devices();
     for (what, reason) in cx
         .boot()
@@ -167,53 +167,53 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
         .iter()
         .filter(|it| !devices.provides(it.0))
     {
-        table.row(&[(*what).into(), (*reason).into()]);
+        table.row(cells! { *what, *reason });
     }
     let storage = cx.get::<Storage>();
     crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
-        table.row(&[what.into(), Value::Format(reason)]);
+        table.row(cells! { what, reason });
     });
     storage.volumes.visit_problems(&mut |what, reason| {
-        table.row(&[what.into(), reason.into()]);
+        table.row(cells! { what, reason });
     });
     for (shard, error) in cx.get::<Database>().stopped_replicas() {
         let reason = format_args!("shard {shard} has stopped: {error}");
-        table.row(&["replicated data".into(), reason.into()]);
+        table.row(cells! { "replicated data", reason });
     }
     if let Some(problem) = cx.get::<Notary>().problem() {
-        table.row(&["ledger".into(), problem.into()]);
+        table.row(cells! { "ledger", problem });
     }
     if let Some(problem) = cx.get::<Database>().problem() {
-        table.row(&["replicated data".into(), problem.into()]);
+        table.row(cells! { "replicated data", problem });
     }
 
     for device in devices.devices.iter().filter(|device| device.needs_driver) {
         let what = format_args!("{} {}", device.description, device.address);
-        table.row(&[what.into(), device.reason.as_str().into()]);
+        table.row(cells! { what, device.reason.as_str() });
     }
     for unit in devices.units.iter().filter(|unit| unit.state == "failed") {
         let what = format_args!(
             "{} {} port {}",
             unit.description, unit.controller, unit.port
         );
-        table.row(&[what.into(), unit.reason.as_str().into()]);
+        table.row(cells! { what, unit.reason.as_str() });
     }
 }
 
 fn add_problems(cx: &KernelContext, report: &mut Report) {
     let config = &cx.boot().config;
-    let mut table = report.table("configuration problems", &["word", "reason"]);
+    let mut table = report.table("configuration problems", columns![word reason]);
     for problem in &config.problems {
-        table.row(&[problem.word.as_str().into(), problem.reason.into()]);
+        table.row(cells! { problem.word.as_str(), problem.reason });
     }
     if config.problems_dropped > 0 {
         let more = format_args!("and {} more", config.problems_dropped);
-        table.row(&[more.into(), Value::Unknown]);
+        table.row(cells! { more, Value::Unknown });
     }
 }
 
 fn add_phases(cx: &KernelContext, report: &mut Report) {
-    let mut table = report.table("tick", &["phase", "budget_ns", "longest_ns", "overruns"]);
+    let mut table = report.table("tick", columns![phase budget_ns longest_ns overruns]);
     for phase in &cx.tick.phases {
         table.row(cells! { phase.name, phase.budget, phase.longest, phase.overruns });
     }

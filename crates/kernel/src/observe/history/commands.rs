@@ -113,7 +113,7 @@ fn add_points<'h>(
     for series in series {
         for row in history.rows() {
             let value = shown(series, amount(series, &row));
-            table.row(&[row.to.into(), series.label.as_str().into(), value]);
+            table.row(cells! { row.to, series.label.as_str(), value });
         }
     }
 }

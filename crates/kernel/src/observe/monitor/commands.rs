@@ -113,7 +113,7 @@ fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
 }
 
 fn rules(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("rules", &["name", "rule", "from", "silent_for_ns"]);
+    let mut table = report.table("rules", columns![name rule from silent_for_ns]);
     for watch in cx.get::<Monitor>().watcher.watches() {
         let now = cx.now();
         let silent_for = watch.silent_until.filter(|until| *until > now);
@@ -134,9 +134,7 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let count = call.number(0).unwrap_or(EVENTS_SHOWN) as usize;
     let mut table = report.table(
         "history",
-        &[
-            "time", "at_ns", "alert", "about", "state", "severity", "value",
-        ],
+        columns![time at_ns alert about state severity value],
     );
     let events = cx.get::<Monitor>().sinks.history.iter().rev();
     for event in events.take(count) {
@@ -252,7 +250,7 @@ pub fn add_firing(cx: &KernelContext, report: &mut Report) {
     if firing.peek().is_none() {
         return;
     }
-    let mut table = report.table("alerts", &["alert", "about", "severity", "value", "for_ns"]);
+    let mut table = report.table("alerts", columns![alert about severity value for_ns]);
     for (watch, series, firing) in firing {
         table.row(cells! {
             watch.rule.name.as_str(), series.labels.as_str(), firing.severity.name(),

@@ -47,7 +47,7 @@ pub fn draw(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
         let mut table = report.table("errors", columns![span node error]);
         for it in failed {
             let error = it.span.error.as_deref();
-            table.row(&[it.span.name.as_str().into(), node(it.span), error.into()]);
+            table.row(cells! { it.span.name.as_str(), node(it.span), error });
         }
     }
     add_data(&aligned, report);

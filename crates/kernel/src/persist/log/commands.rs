@@ -170,7 +170,7 @@ fn report_counts<'n>(
 ) {
     let mut table = report.table(title, columns);
     for (name, times) in rows {
-        table.row(&[(*name).into(), times.into()]);
+        table.row(cells! { *name, times });
     }
 }
 

@@ -207,9 +207,8 @@ impl LogQuery {
     }
 
     fn report_trail(&self, report: &mut Report) {
-        let columns = &[
-            "boot", "number", "at_ns", "level", "kind", "subject", "verb", "object", "outcome",
-            "times", "text",
+        let columns = columns![
+            boot number at_ns level kind subject verb object outcome times text
         ];
         let mut table = report.table("entries of earlier boots", columns);
         let mut boot = None;
@@ -229,7 +228,7 @@ impl LogQuery {
     }
 
     fn report_messages(&self, report: &mut Report) {
-        let columns = &["at_ns", "level", "source", "text"];
+        let columns = columns![at_ns level source text];
         let mut table = report.table("log of the previous boot", columns);
         for message in self.records().filter_map(PersistedMessage::parse) {
             table.row(cells! {

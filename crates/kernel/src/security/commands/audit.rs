@@ -74,9 +74,7 @@ fn filter(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 fn report_entries<'e>(entries: impl Iterator<Item = &'e AuditEntry>, report: &mut Report) {
-    let columns = &[
-        "number", "at_ns", "level", "kind", "subject", "verb", "object", "outcome", "times", "text",
-    ];
+    let columns = columns![number at_ns level kind subject verb object outcome times text];
     let mut table = report.table("entries", columns);
     for entry in entries {
         table.row(cells! {
@@ -107,7 +105,7 @@ fn anchor(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
 
 fn anchors(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trail = &cx.get::<Security>().audit;
-    let columns = &["number", "at_ns", "entries", "in", "still_kept", "head"];
+    let columns = columns![number at_ns entries in still_kept head];
     let mut table = report.table("anchors in PCR 12", columns);
     for record in trail.anchors().records() {
         let bank = match record.result {

@@ -89,7 +89,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             rights().filter(|right| right.source.is_some()).count() as u64,
         )
         .count("changes_refused", grants.refused());
-    let columns = &["subject", "standing", "for_a_time", "policy"];
+    let columns = columns![subject standing for_a_time policy];
     let mut table = report.table("subjects", columns);
     for &subject in grants.subjects() {
         let own = rights().filter(|right| right.to == subject);
@@ -248,9 +248,9 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         .fields("events")
         .count("kept", retained as u64)
         .count("forgotten", grants.events_dropped());
-    let mut table = report.table("totals since boot", &["event", "times"]);
+    let mut table = report.table("totals since boot", columns![event times]);
     for kind in CapabilityEventKind::ALL {
-        table.row(&[kind.name().into(), grants.count(kind).into()]);
+        table.row(cells! { kind.name(), grants.count(kind) });
     }
     let columns = columns![at_ns event subject capabilities right by times];
     let mut table = report.table("latest events", columns);
@@ -263,7 +263,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
             event.count
         });
     }
-    let mut table = report.table("fast checks passed", &["subject", "capability", "times"]);
+    let mut table = report.table("fast checks passed", columns![subject capability times]);
     for &subject in grants.subjects() {
         for capability in Capability::ALL {
             let times = grants.passes(subject, capability);

@@ -120,10 +120,10 @@ impl CheckedAccess<'_> {
         } = self.explanation;
         let effect = rule.and_then(|index| self.policy.rules().get(index));
         let is_allowed = effect.is_some_and(|entry| entry.rule.effect.allows());
-        let mut table = report.table("why", &["stage", "says", "because"]);
+        let mut table = report.table("why", columns![stage says because]);
         let mut row = |stage: &'static str, passes: bool, reason: StageReason| {
             let verdict = if passes { "passes" } else { "denies" };
-            table.row(&[stage.into(), verdict.into(), Value::Text(&reason)]);
+            table.row(cells! { stage, verdict, Value::Text(&reason) });
         };
         row("levels", levels.is_ok(), self.explain_levels());
         row("rules", is_allowed, self.explain_rules());

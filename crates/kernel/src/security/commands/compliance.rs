@@ -32,7 +32,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
             count(|status| *status == ComplianceStatus::Unknown),
         );
     report_requirements(rows, report);
-    let columns = &["began_at_ns", "ended_at_ns", "requirement", "reason"];
+    let columns = columns![began_at_ns ended_at_ns requirement reason];
     let mut table = report.table("violations", columns);
     for violation in compliance.violations() {
         let ended = violation.ended.map(Value::from);

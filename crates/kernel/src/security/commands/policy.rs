@@ -39,11 +39,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("audited", decided(Effect::Audit))
         .count("denied", decided(Effect::Deny))
         .count("lock_outs_refused", counts.refused_lock_outs);
-    let mut denials = report.table("denials", &["stage", "denied"]);
+    let mut denials = report.table("denials", columns![stage denied]);
     for (stage, denied) in PolicyStage::ALL.iter().zip(counts.denied_by_stage) {
-        denials.row(&[stage.name().into(), denied.into()]);
+        denials.row(cells! { stage.name(), denied });
     }
-    let columns = &["table", "used", "capacity", "refused"];
+    let columns = columns![table used capacity refused];
     let mut tables = report.table("tables", columns);
     for (table, usage) in PolicyTable::ALL.iter().zip(policy.usages()) {
         tables.row(cells! { table.name(), usage.used, usage.capacity, usage.refused });
@@ -52,7 +52,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn policies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("rules", &["number", "rule", "hits"]);
+    let mut table = report.table("rules", columns![number rule hits]);
     for (index, entry) in cx.get::<Security>().policy.rules().iter().enumerate() {
         table.row(cells! { index + 1, format_args!("{}", entry.rule), entry.hits });
     }
@@ -90,19 +90,19 @@ fn subjects_in(policy: &Policy, id: ContextId) -> Names {
 }
 
 fn labels(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = &["object", "level", "owner", "mode"];
+    let columns = columns![object level owner mode];
     let mut table = report.table("labels", columns);
     for (object, label) in cx.get::<Security>().policy.labels() {
         let cells = label_cells(label);
         let [level, owner, mode] = cells.each_ref().map(|cell| Value::Text(cell));
-        table.row(&[format_args!("{object}").into(), level, owner, mode]);
+        table.row(cells! { format_args!("{object}"), level, owner, mode });
     }
-    let columns = &["class", "level", "owner", "mode"];
+    let columns = columns![class level owner mode];
     let mut table = report.table("class defaults", columns);
     for class in ObjectClass::ALL {
         let cells = label_cells(&Label::of_class(class));
         let [level, owner, mode] = cells.each_ref().map(|cell| Value::Text(cell));
-        table.row(&[class.name().into(), level, owner, mode]);
+        table.row(cells! { class.name(), level, owner, mode });
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ fn label_cells(label: &Label) -> [Text<24>; 3] {
 
 fn transitions(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
-    let mut table = report.table("transitions", &["from", "object", "to"]);
+    let mut table = report.table("transitions", columns![from object to]);
     for transition in policy.transitions() {
         table.row(cells! {
             name_of(policy, transition.from), format_args!("{}", transition.object),

@@ -74,13 +74,13 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .text("firmware_log", measured.firmware_log_name())
         .count("bytes", log.bytes().len() as u64)
         .count("refused", log.refused());
-    let mut table = report.table("phases", &["phase", "state", "at_ns"]);
+    let mut table = report.table("phases", columns![phase state at_ns]);
     for (phase, ended) in measured.phases() {
         let state = match ended {
             Some(_) => "measured",
             None => "pending",
         };
-        table.row(&[phase.name().into(), state.into(), ended.into()]);
+        table.row(cells! { phase.name(), state, ended });
     }
     Ok(())
 }
@@ -95,7 +95,7 @@ fn known(text: Option<&str>) -> Value<'_> {
 
 fn log(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let log = cx.get::<Security>().measured.log();
-    let mut table = report.table("events", &["event", "pcr", "type", "sha256", "what"]);
+    let mut table = report.table("events", columns![event pcr type sha256 what]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
     let first = call.number(0).map_or(newest, |first| first as usize);
     for (index, event) in log.events().enumerate().skip(first).take(EVENTS_SHOWN) {

@@ -157,7 +157,7 @@ impl MeasuredBoot {
 }
 
 fn add_pcrs(pcrs: &[Digest; PCRS_SHOWN], report: &mut Report) {
-    let mut table = report.table("pcrs", &["pcr", "sha256", "what"]);
+    let mut table = report.table("pcrs", columns![pcr sha256 what]);
     for (pcr, value) in pcrs.iter().enumerate() {
         table.row(cells! { pcr, format_args!("{}", Hex(value)), purpose(pcr) });
     }

@@ -55,9 +55,9 @@ fn list(report: &mut Report) {
     Group::ALL
         .into_iter()
         .for_each(|group| list_group(group, report));
-    let mut table = report.table("filters", &["filter"]);
+    let mut table = report.table("filters", columns![filter]);
     for (_, usage) in FILTER_USAGE {
-        table.row(&[usage.into()]);
+        table.row(cells! { usage });
     }
     report.text("").line(
         "help COMMAND explains a command, help -s WORD searches; COMMAND | FILTER filters an answer; a semicolon separates commands",
@@ -71,7 +71,7 @@ fn list_group(group: Group, report: &mut Report) {
     };
     let mut table = report.table(group.name(), &["command", "what"]);
     for command in [first].into_iter().chain(commands) {
-        table.row(&[command.name.into(), command.summary.into()]);
+        table.row(cells! { command.name, command.summary });
     }
 }
 
@@ -87,7 +87,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
         let text = text.to_lowercase();
         words.iter().all(|word| text.contains(&word.to_lowercase()))
     };
-    let mut table = report.table("commands", &["command", "what"]);
+    let mut table = report.table("commands", columns![command what]);
     for command in commands() {
         let mut is_found = false;
         for action in command.actions {
@@ -95,11 +95,11 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
             let description = description(command, action);
             if is_match(alloc::format!("{name} {description}")) {
                 is_found = true;
-                table.row(&[format_args!("{name}").into(), description.into()]);
+                table.row(cells! { format_args!("{name}"), description });
             }
         }
         if !is_found && is_match(alloc::format!("{} {}", command.summary, command.details)) {
-            table.row(&[command.name.into(), command.summary.into()]);
+            table.row(cells! { command.name, command.summary });
         }
     }
     Ok(())
@@ -126,15 +126,15 @@ fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Re
     if !command.details.is_empty() {
         lines.line(command.details);
     }
-    let mut table = report.table("usage", &["usage", "what"]);
+    let mut table = report.table("usage", columns![usage what]);
     for action in command.actions.iter().filter(is_selected) {
         let is_default =
             command.has_default && command.has_actions() && action.name == command.actions[0].name;
         let note = if is_default { " (default)" } else { "" };
-        table.row(&[
-            format_args!("{}", UsageLine { command, action }).into(),
-            format_args!("{}{note}", description(command, action)).into(),
-        ]);
+        table.row(cells! {
+            format_args!("{}", UsageLine { command, action }),
+            format_args!("{}{note}", description(command, action))
+        });
     }
     Ok(())
 }

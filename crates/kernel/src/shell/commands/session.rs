@@ -53,12 +53,12 @@ pub const ROWS: CommandTable = &[
 
 /// Lists the calling console's history, oldest first.
 pub fn history(history: Option<&History>, report: &mut Report) {
-    let mut table = report.table("history", &["number", "line"]);
+    let mut table = report.table("history", columns![number line]);
     let Some(history) = history else {
         return;
     };
     for (index, line) in history.oldest_first().enumerate() {
         let number = history.evicted() + index as u64 + 1;
-        table.row(&[number.into(), line.into()]);
+        table.row(cells! { number, line });
     }
 }

@@ -227,10 +227,7 @@ impl DiskBenchmark {
 
     pub fn usage(&self) -> Usage {
         let used = self.run.as_ref().map_or(0, |run| run.load.in_flight);
-        Usage::of("MEASURE_DEPTH_MAX", MEASURE_DEPTH_MAX)
-            .used(used as u64)
-            .refused(self.refused)
-            .ring()
+        usage!(MEASURE_DEPTH_MAX, used: used, refused: self.refused).ring()
     }
 
     /// Sends the result once all requests have completed. Stops early if the caller has gone.

@@ -38,13 +38,13 @@ pub const ROWS: CommandTable = &[
 ];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = &["disk", "size_bytes", "state", "note"];
+    let columns = columns![disk size_bytes state note];
     let mut table = report.table("disks", columns);
     for DiskSummary { index, info, .. } in &cx.snapshot.disks {
         let state = cx.get::<Storage>().layouts.state(*index);
         let bytes = info.sectors.saturating_mul(SECTOR_BYTES as u64);
         let row = |note: Value<'_>| {
-            table.row(&[info.name.into(), bytes.into(), state.name().into(), note]);
+            table.row(cells! { info.name, bytes, state.name(), note });
         };
         note(&state, row);
     }

@@ -68,22 +68,22 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let limits = Tenant::all().filter_map(|tenant| Some((tenant, queues.limit(tenant)?)));
     let mut limits = limits.peekable();
     if limits.peek().is_some() {
-        let mut table = report.table("limits", &["tenant", "limit_bytes_per_s"]);
+        let mut table = report.table("limits", columns![tenant limit_bytes_per_s]);
         for (tenant, limit) in limits {
-            table.row(&[tenant.index().into(), limit.into()]);
+            table.row(cells! { tenant.index(), limit });
         }
     }
     Ok(())
 }
 
 fn policy(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("disks", &["disk", "scheduler"]);
+    let mut table = report.table("disks", columns![disk scheduler]);
     visit(cx, &mut |name, policy, _| {
-        table.row(&[name.into(), policy.name().into()]);
+        table.row(cells! { name, policy.name() });
     });
-    let mut table = report.table("schedulers", &["scheduler", "order"]);
+    let mut table = report.table("schedulers", columns![scheduler order]);
     for policy in IoPolicy::ALL {
-        table.row(&[policy.name().into(), policy.description().into()]);
+        table.row(cells! { policy.name(), policy.description() });
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let mut table = report.table("waiting by priority class", &COLUMNS);
     visit(cx, &mut |name, _, view| {
         let [urgent, real_time, best_effort, idle] = view.waiting_by_class.map(Value::from);
-        table.row(&[name.into(), urgent, real_time, best_effort, idle]);
+        table.row(cells! { name, urgent, real_time, best_effort, idle });
     });
     let columns = columns![disk requests_max pieces_max transfer_max_bytes write_cache starts];
     let mut table = report.table("device limits", columns);
@@ -131,7 +131,7 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             counts.retried, counts.overdue, counts.refused, counts.answers_ignored
         });
     });
-    let columns = &["disk", "kind", "count", "p50_us", "p99_us", "longest_us"];
+    let columns = columns![disk kind count p50_us p99_us longest_us];
     let mut table = report.table("latency", columns);
     visit(cx, &mut |name, _, view| {
         let kinds = [

@@ -140,7 +140,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
 }
 
 fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
-    let columns = &["disk", "first_record", "last_record", "records", "changed"];
+    let columns = columns![disk first_record last_record records changed];
     let mut table = report.table("lost records", columns);
     visit_damaged(storage, name, &mut |log, damage, changed| {
         let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();

@@ -71,19 +71,16 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
         .count("answers_ignored", view.stray_completions);
     members(volumes, report);
     let walks = [view.running, view.scrubbed];
-    let mut table = report.table(
-        "scrub",
-        &["what", "state", "checked", "of", "repaired", "lost"],
-    );
+    let mut table = report.table("scrub", columns![what state checked of repaired lost]);
     for progress in walks.iter().flatten() {
         walk(progress, view.used_bytes / BLOCK_BYTES as u64, &mut |row| {
             table.row(row);
         });
     }
-    let mut table = report.table("lost", &["of", "where"]);
+    let mut table = report.table("lost", columns![of where]);
     volumes.visit_damages(&mut |found| {
         let location = format_args!("{}", found.damage);
-        table.row(&[found.name.as_str().into(), Value::Format(location)]);
+        table.row(cells! { found.name.as_str(), location });
     });
 }
 
@@ -93,7 +90,7 @@ fn none_or(number: Option<u64>) -> Value<'static> {
 }
 
 fn members(volumes: &Volumes, report: &mut Report) {
-    let mut table = report.table("members", &["disk", "state", "errors"]);
+    let mut table = report.table("members", columns![disk state errors]);
     volumes.visit_members(&mut |member| {
         let state = match member.state {
             MemberState::Healthy => "healthy",

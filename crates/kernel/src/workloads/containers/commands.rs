@@ -63,17 +63,8 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
 }
 
 pub fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = &[
-        "name",
-        "image",
-        "state",
-        "engine",
-        "for_ns",
-        "busy_ns",
-        "memory_bytes",
-        "restarts",
-        "ports",
-        "ending",
+    let columns = columns![
+        name image state engine for_ns busy_ns memory_bytes restarts ports ending
     ];
     let now = cx.now();
     let mut table = report.table("containers", columns);
@@ -207,11 +198,11 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             "tenant",
             Some(container.tenant().index()).filter(|it| *it > 0),
         );
-    let mut table = report.table("options", &["option", "value"]);
+    let mut table = report.table("options", columns![option value]);
     let arguments = settings.to_arguments();
     for pair in arguments.chunks(2) {
         if let [option, value] = pair {
-            table.row(&[option.as_str().into(), value.as_str().into()]);
+            table.row(cells! { option.as_str(), value.as_str() });
         }
     }
     Ok(())

@@ -39,7 +39,7 @@ pub const ROWS: CommandTable = &[extend_command(
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
-    let mut table = report.table("images", &["image", "digest", "size_bytes", "used_by"]);
+    let mut table = report.table("images", columns![image digest size_bytes used_by]);
     for image in containers.images.iter() {
         let digest = Hex(&image.digest[..SHOWN_BYTES]);
         let users: Vec<&str> = containers.table.users(image.digest).collect();

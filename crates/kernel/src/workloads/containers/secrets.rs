@@ -148,7 +148,7 @@ impl Containers {
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
-    let mut table = report.table("secrets", &["secret", "encrypted", "used_by"]);
+    let mut table = report.table("secrets", columns![secret encrypted used_by]);
     for (name, secret) in &containers.secrets.all {
         let users: Vec<&str> = containers.table.secret_users(name).collect();
         let encrypted = if secret.is_encrypted { "yes" } else { "no" };

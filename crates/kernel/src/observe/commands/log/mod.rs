@@ -72,7 +72,7 @@ fn visit(log: &Log, mut next: u64, mut visit: impl FnMut(&Record)) {
 
 fn report(cx: &KernelContext, from: u64, report: &mut Report, matches: impl Fn(&Record) -> bool) {
     let clock = cx.clock;
-    let mut table = report.table("log", &["time", "at_ns", "level", "source", "text"]);
+    let mut table = report.table("log", columns![time at_ns level source text]);
     visit(cx.log(), from, |record| {
         if !matches(record) {
             return;
@@ -130,7 +130,7 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
         .count("kept", view.retained)
         .count("below_level", view.filtered)
         .count("repeats_left_out", view.suppressed);
-    let mut table = out.table("repeating now", &["place", "source", "left_out"]);
+    let mut table = out.table("repeating now", columns![place source left_out]);
     log.visit_flooding(|site| {
         let location = Text::<96>::format(format_args!(
             "{}:{}",

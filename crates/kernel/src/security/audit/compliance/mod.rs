@@ -164,9 +164,7 @@ impl Compliance {
     }
 
     pub fn usage(&self) -> Usage {
-        Usage::of("COMPLIANCE_VIOLATIONS_MAX", COMPLIANCE_VIOLATIONS_MAX)
-            .used(self.violations.len() as u64)
-            .ring()
+        usage!(COMPLIANCE_VIOLATIONS_MAX, used: self.violations.len()).ring()
     }
 }
 
