@@ -87,7 +87,7 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             kernel.get_mut::<Cluster>().ping(now, node, bytes, reply)
         });
         let Some(round_trip) = answer.await? else {
-            return Err(Failure::new(format_args!("node {node} did not answer")));
+            return Err(format_args!("node {node} did not answer").into());
         };
         cx.show(|report| {
             let mut fields = report.fields("ping");

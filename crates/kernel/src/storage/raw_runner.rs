@@ -117,7 +117,7 @@ impl RawDiskRunner {
         reply.send(match (result, &request.data) {
             (Ok(()), Some(it)) => Ok(it.bytes()[..request.sectors as usize * SECTOR_BYTES].into()),
             (Ok(()), None) => Ok(Box::default()),
-            (Err(error), _) => Err(Failure::new(format_args!("{name}: {error}"))),
+            (Err(error), _) => Err(format_args!("{name}: {error}").into()),
         });
         slot.buffer = request.data.or(slot.buffer.take());
     }

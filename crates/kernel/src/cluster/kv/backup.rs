@@ -98,7 +98,7 @@ impl Database {
         self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
         if let Some(error) = &replica.error {
-            return Err(Failure::new(format_args!("{error}")));
+            return Err(error.into());
         }
         let other = replica.backup.as_ref();
         if other.is_some_and(|other| !other.notify.is_closed()) {

@@ -56,7 +56,7 @@ pub fn submit(
 pub fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
     match request.outcome() {
         Some(Ok(_)) => Ok(()),
-        Some(Err(error)) => Err(Failure::new(format_args!("{error}"))),
+        Some(Err(error)) => Err(error.into()),
         None => Err("there is no TPM".into()),
     }
 }

@@ -253,15 +253,10 @@ fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandRes
         .into_iter()
         .find(|it| registry.named(it).is_none())
     {
-        return Err(Failure::new(format_args!(
-            "no service \"{}\"; see mesh services",
-            shown(unknown)
-        )));
+        return Err(format_args!("no service \"{}\"; see mesh services", shown(unknown)).into());
     }
     if name.as_str() == target {
-        return Err(Failure::new(format_args!(
-            "a service cannot be its own {kind}"
-        )));
+        return Err(format_args!("a service cannot be its own {kind}").into());
     }
     let done = format!("{percent} % of the requests for {name} {verb} {target}");
     Ok(write(&field, Some(&format!("{target} {percent}")), done))

@@ -142,9 +142,7 @@ fn close(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let count = all.filter(|(_, view)| filter.matches(view)).count();
     if count == 0 {
         let word = call.excerpt(0);
-        return Err(Failure::new(format_args!(
-            "no TCP connection from or to {word}"
-        )));
+        return Err(format_args!("no TCP connection from or to {word}").into());
     }
     report.fields("").value("closed", count);
     cx.get_mut::<Network>().tcp_mut().kill(filter);

@@ -197,7 +197,7 @@ fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 fn acknowledge(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = rule_name(call, cx)?;
     match cx.get_mut::<Monitor>().watcher.acknowledge(name) {
-        0 => Err(Failure::new(format_args!("{name} does not fire"))),
+        0 => Err(format_args!("{name} does not fire").into()),
         count => {
             report
                 .text("")

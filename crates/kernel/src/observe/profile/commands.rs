@@ -211,7 +211,7 @@ fn chosen(
     let found = cx.get::<Profiles>().find(number);
     let profile = found.ok_or_else(|| match number {
         Some(number) => Failure::new(format_args!("no profile {number}; see profile status")),
-        None => Failure::new(format_args!("no profile yet; start one with profile start")),
+        None => "no profile yet; start one with profile start".into(),
     })?;
     match profile.tree.samples {
         0 => Err(

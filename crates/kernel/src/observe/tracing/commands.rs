@@ -118,7 +118,7 @@ fn show(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             gathered.spans.extend(local);
             if gathered.spans.is_empty() {
                 let text = format_args!("no node knows trace {trace}, or not any more");
-                return Err(Failure::new(text));
+                return Err(text.into());
             }
             draw(trace, &gathered, report);
             Ok(())
@@ -151,8 +151,6 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
     };
     match matching.all(|other| other == trace) {
         true => Ok(trace),
-        false => Err(Failure::new(format_args!(
-            "several traces begin with {digits}; give more digits"
-        ))),
+        false => Err(format_args!("several traces begin with {digits}; give more digits").into()),
     }
 }

@@ -110,9 +110,7 @@ fn rule_number(call: &Call, cx: &KernelContext) -> Result<usize, Failure> {
     let count = cx.get::<Security>().policy.rules().len();
     match (1..=count).contains(&number) {
         true => Ok(number),
-        false => Err(Failure::new(format_args!(
-            "no rule {number}: the last one is {count}"
-        ))),
+        false => Err(format_args!("no rule {number}: the last one is {count}").into()),
     }
 }
 

@@ -37,7 +37,7 @@ fn tamper_with_trail(
     report: &mut Report,
 ) -> CommandResult {
     if !cx.boot().config.is_debug {
-        return Err(Failure::new(format_args!("{OFF}")));
+        return Err(OFF.into());
     }
     let number = call.number(0).unwrap_or_default();
     let trail = &mut cx.get_mut::<Security>().audit;

@@ -204,7 +204,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
         invariant!(some facts_of(disk, kernel), "the disk is listed");
     if first.saturating_add(count) > sectors {
         let last = sectors.saturating_sub(1);
-        return Err(Failure::new(format_args!("{name} has sectors 0 to {last}")));
+        return Err(format_args!("{name} has sectors 0 to {last}").into());
     }
     let request = IoRequest::kernel(IoOwner::Raw(permit), disk, operation, first, count);
     let text = String::from(text);

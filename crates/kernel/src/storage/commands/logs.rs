@@ -106,9 +106,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         return Err(SubsystemLogs::NO_DISK.into());
     }
     let Some((_, name)) = logs(storage).find(|(_, name)| *name == wanted) else {
-        return Err(Failure::new(format_args!(
-            "no log \"{wanted}\"; see storage logs"
-        )));
+        return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
     };
     let mut code = None;
     visit_damaged(storage, name, &mut |log, damage, _| {

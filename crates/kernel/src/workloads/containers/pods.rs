@@ -97,9 +97,7 @@ impl ContainerTable {
             }
             _ => members.find_map(|it| settings.conflict_with(&it.settings)),
         };
-        why.map_or(Ok(()), |why| {
-            Err(Failure::new(format_args!("pod {pod} {why}")))
-        })
+        why.map_or(Ok(()), |why| Err(format_args!("pod {pod} {why}").into()))
     }
 
     /// The container's own volumes, followed by those of the other containers in its pod.

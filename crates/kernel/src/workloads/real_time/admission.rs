@@ -162,7 +162,7 @@ impl RealTime {
         cx: &mut KernelContext,
     ) -> Result<TaskId, Failure> {
         if self.named(&name).is_ok() {
-            return Err(Failure::new(format_args!("task {name} already exists")));
+            return Err(format_args!("task {name} already exists").into());
         }
         let (id, spec) = self
             .find_slot(&options, cx)

@@ -118,10 +118,7 @@ fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
             spec.group == Some(id.index) || spec.resource == Some(Resource::Service(id.index))
         };
         if let Some(user) = real_time.on(id.core).find(|it| uses(it.spec)) {
-            return Err(Failure::new(format_args!(
-                "task {} uses it; delete that first",
-                user.name
-            )));
+            return Err(format_args!("task {} uses it; delete that first", user.name).into());
         }
         real_time.delete(id, cores(cx)?, cx);
         say(report, format_args!("deleted task {name}"))

@@ -104,7 +104,7 @@ impl VmLaunch {
                         _ => self.loader.add_initrd(memory, &chunk)?,
                     }
                 }
-                Some(Err(error)) => return Err(Failure::new(format_args!("{path}: {error}"))),
+                Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
             }
         }
         Ok(true)
