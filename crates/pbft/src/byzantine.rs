@@ -19,42 +19,28 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::prng::Prng;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ByzantineFault {
-    /// Half of the others get a different batch for the same sequence number, and votes for it.
-    Equivocate,
-    /// All members get both batches.
-    ProposeTwice,
-    /// Half of the others get votes for a batch that was never proposed.
-    Contradict,
-    /// Half of the others get nothing.
-    Withhold,
-    Silence,
-    Delay,
-    Replay,
-    /// Forges view changes and prepare certificates, and announces unrequested views.
-    ForgeViews,
-    /// Signs and sends fabricated states, and reports an empty ledger to readers.
-    ForgeCheckpoints,
-    /// Also votes in the name of other members.
-    Impersonate,
-    Flood,
-}
-
-impl ByzantineFault {
-    pub const ALL: [(Self, &'static str); 11] = [
-        (Self::Equivocate, "equivocate"),
-        (Self::ProposeTwice, "propose-twice"),
-        (Self::Contradict, "contradict"),
-        (Self::Withhold, "withhold"),
-        (Self::Silence, "silence"),
-        (Self::Delay, "delay"),
-        (Self::Replay, "replay"),
-        (Self::ForgeViews, "forge-views"),
-        (Self::ForgeCheckpoints, "forge-checkpoints"),
-        (Self::Impersonate, "impersonate"),
-        (Self::Flood, "flood"),
-    ];
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ByzantineFault {
+        /// Half of the others get a different batch for the same sequence number, and votes for it.
+        Equivocate => "equivocate",
+        /// All members get both batches.
+        ProposeTwice => "propose-twice",
+        /// Half of the others get votes for a batch that was never proposed.
+        Contradict => "contradict",
+        /// Half of the others get nothing.
+        Withhold => "withhold",
+        Silence => "silence",
+        Delay => "delay",
+        Replay => "replay",
+        /// Forges view changes and prepare certificates, and announces unrequested views.
+        ForgeViews => "forge-views",
+        /// Signs and sends fabricated states, and reports an empty ledger to readers.
+        ForgeCheckpoints => "forge-checkpoints",
+        /// Also votes in the name of other members.
+        Impersonate => "impersonate",
+        Flood => "flood",
+    }
 }
 
 #[derive(Clone, Debug)]

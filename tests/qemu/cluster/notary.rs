@@ -218,8 +218,8 @@ fn run_all_faults(nodes: u8) -> anyhow::Result<()> {
     rig.expect_return(3)?;
     // Forged view-change requests are remembered longest, so that fault goes last.
     let mut faults = ByzantineFault::ALL;
-    faults.sort_by_key(|(fault, _)| *fault == ByzantineFault::ForgeViews);
-    for (_, fault) in faults {
+    faults.sort_by_key(|fault| *fault == ByzantineFault::ForgeViews);
+    for fault in faults.map(ByzantineFault::name) {
         let began = std::time::Instant::now();
         rig.run_with_fault(fault).context(fault)?;
         println!("{nodes} nodes, {fault}: {:.1?}", began.elapsed());

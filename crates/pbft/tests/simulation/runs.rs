@@ -16,7 +16,7 @@ fn random_subset(prng: &mut Prng, members: usize, count: usize) -> u32 {
 }
 
 pub fn plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
-    let lies = (0..1 + prng.below(2)).map(|_| ByzantineFault::ALL[prng.below(11) as usize].0);
+    let lies = (0..1 + prng.below(2)).map(|_| ByzantineFault::ALL[prng.below(11) as usize]);
     let lies = lies.map(|lie| match lie {
         // Simulating several floods takes minutes; `flood.rs` measures one.
         ByzantineFault::Flood if byzantine > 1 => ByzantineFault::Replay,

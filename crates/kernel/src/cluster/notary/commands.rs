@@ -25,7 +25,7 @@ const FAULTS: [&str; ByzantineFault::ALL.len() + 1] = {
     let mut names = ["none"; ByzantineFault::ALL.len() + 1];
     let mut index = 0;
     while index < ByzantineFault::ALL.len() {
-        names[index + 1] = ByzantineFault::ALL[index].1;
+        names[index + 1] = ByzantineFault::NAMES[index];
         index += 1;
     }
     names
@@ -312,15 +312,14 @@ fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         return Err("lies are disabled; boot with debug=1 to enable them".into());
     }
     let seed = u64::from_le_bytes(cx.seed());
-    let named = call.text(0).unwrap_or_default();
-    let fault = ByzantineFault::ALL.iter().find(|(_, name)| *name == named);
+    let fault = call.text(0).and_then(ByzantineFault::parse);
     let others = call.arguments.iter().skip(1);
     let others: Vec<u8> = others.filter_map(|node| node.parse().ok()).collect();
     let running = cx.get_mut::<Notary>().running_mut()?;
     running
         .consensus
-        .inject_faults(fault.map(|(fault, _)| ByzantineConfig {
-            faults: alloc::vec![*fault],
+        .inject_faults(fault.map(|fault| ByzantineConfig {
+            faults: alloc::vec![fault],
             colluders: others,
             seed,
         }));
