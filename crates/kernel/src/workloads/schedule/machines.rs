@@ -67,11 +67,9 @@ impl MachineAgent {
                 };
                 *kill_at = kill_at.iter().copied().chain([now + grace_period]).min();
             }
-            statuses.extend(
-                guests
-                    .scheduled(name)
-                    .map(|it| (*id, status(now, it, self.migrated.contains(id)))),
-            );
+            if let Some((state, since)) = guests.scheduled(name) {
+                statuses.insert(*id, status(now, state, since, self.migrated.contains(id)));
+            }
             kill_at.is_none_or(|at| !guests.maybe_unschedule(name, now < at))
         });
         if let Some(active) = self
@@ -131,11 +129,7 @@ impl MachineAgent {
     }
 }
 
-fn status(
-    now: Instant,
-    (state, since): (MachineState<'_>, Instant),
-    was_ready: bool,
-) -> ReplicaStatus {
+fn status(now: Instant, state: MachineState<'_>, since: Instant, was_ready: bool) -> ReplicaStatus {
     match state {
         MachineState::Running if was_ready || now >= since + READY_AFTER => ReplicaStatus::Ready,
         MachineState::Running | MachineState::Changing => ReplicaStatus::Starting,
