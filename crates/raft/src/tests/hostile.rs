@@ -1,6 +1,6 @@
 //! Invalid messages from other nodes do not corrupt a node.
 
-use super::member;
+use super::{follower, member};
 use crate::*;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
@@ -8,19 +8,6 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::LogModel;
 use std::sync::Arc;
 use std::vec::Vec;
-
-fn follower() -> Raft {
-    let start = RaftStartup {
-        node: NodeId(1),
-        new_identity: member(1).identity,
-        seed: 1,
-        settings: RaftConfig::default(),
-    };
-    let token = LogModel::default().durable();
-    let mut raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, token).unwrap();
-    raft.bootstrap(&[1, 2, 3].map(member)).unwrap();
-    raft
-}
 
 fn number(prng: &mut Prng) -> u64 {
     match prng.below(8) {
@@ -96,7 +83,7 @@ fn body(prng: &mut Prng) -> RaftMessageBody {
 fn invalid_messages_never_undo_a_commit_for_any_seed() {
     for seed in seeds(0..2_000) {
         let mut prng = Prng::new(seed);
-        let (mut raft, mut log) = (follower(), LogModel::default());
+        let (mut raft, mut log) = (follower(3), LogModel::default());
         let (mut now, mut commit) = (Instant::ZERO, 0);
         for _ in 0..50 {
             let from = member(2 + prng.below(2) as u8);

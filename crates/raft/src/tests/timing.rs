@@ -1,22 +1,10 @@
 //! The election timeout adapts to measured round trips.
 
-use super::member;
-use crate::{NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup};
-use rayos_base::time::{Duration, Instant};
-use rayos_wal::LogModel;
-use std::vec::Vec;
+use super::follower;
+use rayos_base::time::Duration;
 
 fn timeout_ms(voters: u8, round_trip: impl Fn(u8) -> Option<u64>) -> u64 {
-    let start = RaftStartup {
-        node: NodeId(1),
-        new_identity: member(1).identity,
-        seed: 1,
-        settings: RaftConfig::default(),
-    };
-    let token = LogModel::default().durable();
-    let mut raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, token).unwrap();
-    let voters: Vec<_> = (1..=voters).map(member).collect();
-    raft.bootstrap(&voters).unwrap();
+    let mut raft = follower(voters);
     raft.update_timeout(|node| round_trip(node.0).map(Duration::from_millis));
     raft.timing.timeout().as_millis()
 }
