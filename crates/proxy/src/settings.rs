@@ -119,10 +119,7 @@ const SPAN: &str = "a time such as 10s, at most 1h";
 pub const COUNT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
-    "--algorithm" "roundrobin, leastconn, source or random" => {
-        let mut known = BalanceAlgorithm::ALL.into_iter();
-        settings.policy.algorithm = known.find(|it| it.name() == word)?;
-    };
+    "--algorithm" "roundrobin, leastconn, source or random" => settings.policy.algorithm = BalanceAlgorithm::parse(word)?;
     "--check" "tcp, none, or a path such as /health" => settings.policy.check = match word {
         "tcp" => HealthCheck::Connect,
         "none" => HealthCheck::None,

@@ -193,11 +193,11 @@ fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         "requests for {} come to port {MESH_PORT} of every node",
         call.excerpt(0)
     );
-    Ok(write(&field, Some(&options(call, 2).join(" ")), done))
+    write(&field, Some(&options(call, 2).join(" ")), done)
 }
 
 fn deregister(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    Ok(write(&instance(call)?, None, "deregistered".into()))
+    write(&instance(call)?, None, "deregistered".into())
 }
 
 fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -205,11 +205,11 @@ fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
     read(options, choices, &mut ProxySettings::of_service())?;
     let field = format!("service {name}");
-    Ok(write(
+    write(
         &field,
         Some(&options.join(" ")),
         format!("replaced all options of {name}"),
-    ))
+    )
 }
 
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -226,27 +226,19 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         return Err("too many routes; remove one with mesh unroute".into());
     }
     let field = format!("route {name}");
-    Ok(write(
-        &field,
-        Some(&options.join(" ")),
-        format!("added {name}"),
-    ))
+    write(&field, Some(&options.join(" ")), format!("added {name}"))
 }
 
 fn unroute(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name(call)?;
-    Ok(write(
-        &format!("route {name}"),
-        None,
-        format!("removed {name}"),
-    ))
+    write(&format!("route {name}"), None, format!("removed {name}"))
 }
 
 fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandResult {
     let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
     let field = format!("{kind} {name}");
     let Some(percent @ 1..) = call.number(2) else {
-        return Ok(write(&field, None, format!("removed the {kind} of {name}")));
+        return write(&field, None, format!("removed the {kind} of {name}"));
     };
     let registry = &cx.get::<Mesh>().gateway.registry;
     if let Some(unknown) = [&name, target]
@@ -259,7 +251,7 @@ fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandRes
         return Err(format_args!("a service cannot be its own {kind}").into());
     }
     let done = format!("{percent} % of the requests for {name} {verb} {target}");
-    Ok(write(&field, Some(&format!("{target} {percent}")), done))
+    write(&field, Some(&format!("{target} {percent}")), done)
 }
 
 fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
@@ -279,17 +271,17 @@ fn instance(call: &Call) -> Result<String, Failure> {
 }
 
 /// Sets or removes a field of the mesh's table in the replicated store.
-fn write(field: &str, value: Option<&str>, done: String) -> CommandOutcome {
+fn write(field: &str, value: Option<&str>, done: String) -> CommandResult {
     let update = TableUpdate::new(super::TABLE);
     let update = match value {
         Some(value) => update.put(field, value),
         None => update.require(field, FieldCondition::Present).delete(field),
     };
-    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !kv::update(&mut cx, update).await? {
             return Err("not found; see mesh services, mesh instances and mesh routes".into());
         }
         cx.print_line(format_args!("{done}"));
         Ok(())
-    })
+    }))
 }
