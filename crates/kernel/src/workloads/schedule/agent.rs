@@ -50,11 +50,7 @@ impl ContainerAgent {
         tcp: &Tcp,
         containers: &mut Containers,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {
-        let own: Vec<_> = plan
-            .replicas
-            .iter()
-            .filter(|it| it.is_on(node) && !it.needs.is_machine())
-            .collect();
+        let own: Vec<_> = plan.on(node).filter(|it| !it.needs.is_machine()).collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
             let Some(container) = containers.table.scheduled(&started.name) else {

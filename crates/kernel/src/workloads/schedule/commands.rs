@@ -185,11 +185,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             columns![node machines reserved_bytes allocatable_bytes],
         );
         for (node, node_report) in &state.reports {
-            let on_node = state
-                .plan
-                .replicas
-                .iter()
-                .filter(|it| it.is_on(*node) && it.needs.is_machine());
+            let on_node = state.plan.on(*node).filter(|it| it.needs.is_machine());
             let bytes: u64 = on_node
                 .clone()
                 .map(|it| it.needs.resources.memory_bytes)
@@ -210,11 +206,7 @@ fn explain_no_reports(state: &ScheduleState, report: &mut Report) {
 }
 
 fn reserved(state: &ScheduleState, node: NodeNumber) -> Resources {
-    let on_node = state
-        .plan
-        .replicas
-        .iter()
-        .filter(|it| it.is_on(node) && !it.needs.is_machine());
+    let on_node = state.plan.on(node).filter(|it| !it.needs.is_machine());
     on_node.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
 }
 

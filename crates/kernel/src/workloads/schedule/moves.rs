@@ -209,7 +209,7 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
 /// Number of this node's containers that are moving away or would fit on another node.
 pub fn movable_count(cx: &KernelContext) -> usize {
     let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
-    let here = state.plan.replicas.iter().filter(|it| it.is_on(node));
+    let here = state.plan.on(node);
     let is_movable = |it: &&Replica| {
         let wanted = state
             .desired

@@ -296,12 +296,7 @@ impl Planner {
 
     /// Starts with all lower-priority replicas, and spares each one that need not go, highest priority first.
     fn victims(&self, request: PlacementRequest<'_>, node: NodeNumber) -> Vec<Replica> {
-        let on_node = self
-            .state
-            .plan
-            .replicas
-            .iter()
-            .filter(|it| it.is_on(node) && !it.is_leaving());
+        let on_node = self.state.plan.on(node).filter(|it| !it.is_leaving());
         let mut preemptible: Vec<_> = on_node
             .filter(|it| it.needs.priority < request.needs.priority)
             .collect();

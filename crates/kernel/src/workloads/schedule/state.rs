@@ -284,6 +284,11 @@ impl Plan {
         self.replicas.iter().filter(move |it| it.service == service)
     }
 
+    /// The replicas that run on `node` or are migrating to it.
+    pub fn on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> + Clone {
+        self.replicas.iter().filter(move |it| it.is_on(node))
+    }
+
     pub fn template(&self, replica: &Replica) -> Option<&ServiceTemplate> {
         let mut templates = self.rollouts.get(&replica.service)?.templates();
         templates.find(|it| it.revision == replica.revision)
