@@ -106,9 +106,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         return Err(SubsystemLogs::NO_DISK.into());
     }
     let Some((_, name)) = logs(storage).find(|(_, name)| *name == wanted) else {
-        return Err(Failure::new(format_args!(
-            "no log \"{wanted}\"; see storage logs"
-        )));
+        return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
     };
     let mut code = None;
     visit_damaged(storage, name, &mut |log, damage, _| {
@@ -140,7 +138,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
 }
 
 fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
-    let columns = &["disk", "first_record", "last_record", "records", "changed"];
+    let columns = columns![disk first_record last_record records changed];
     let mut table = report.table("lost records", columns);
     visit_damaged(storage, name, &mut |log, damage, changed| {
         let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();
