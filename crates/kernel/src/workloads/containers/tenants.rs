@@ -8,6 +8,7 @@ use super::program::ProgramError;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
