@@ -34,9 +34,9 @@ impl Network {
         port: u16,
         timeout: Duration,
     ) -> Result<(), &'static str> {
-        let opened = services.listen_for_requests(&mut self.tcp, port, timeout);
-        opened.map_err(|_| NOT_OPENED)?;
-        self.stack.open_in_firewall(port)
+        self.stack.open_tcp_port(port, || {
+            services.listen_for_requests(&mut self.tcp, port, timeout)
+        })
     }
 
     /// Like `open_service`, but clients can be accepted before they send data; up to `backlog` may wait.
@@ -46,16 +46,14 @@ impl Network {
         port: u16,
         backlog: usize,
     ) -> Result<(), &'static str> {
-        let opened = services.listen(&mut self.tcp, port, backlog);
-        opened.map_err(|_| NOT_OPENED)?;
-        self.stack.open_in_firewall(port)
+        self.stack
+            .open_tcp_port(port, || services.listen(&mut self.tcp, port, backlog))
     }
 
     /// Listens for TLS connections. The port closes when the service that handles these connections closes.
     pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
-        let opened = self.tls.listen(&mut self.tcp, port, kind);
-        opened.map_err(|_| NOT_OPENED)?;
-        self.stack.open_in_firewall(port)
+        self.stack
+            .open_tcp_port(port, || self.tls.listen(&mut self.tcp, port, kind))
     }
 
     /// Stops listening and closes the port in the firewall. Accepted connections stay open.
@@ -235,10 +233,19 @@ impl Stack {
         offered.map(|()| socket).map_err(|Full| UdpError::Full)
     }
 
-    fn open_in_firewall(&mut self, port: u16) -> Result<(), &'static str> {
+    /// Opens a port in the firewall, and keeps it open only if `listen` succeeds.
+    fn open_tcp_port<E>(
+        &mut self,
+        port: u16,
+        listen: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), &'static str> {
         let firewall = &mut self.firewall;
-        let offered = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
-        offered.map_err(|_| NOT_OPENED)
+        let opened = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
+        opened.map_err(|_| NOT_OPENED)?;
+        listen().map_err(|_| {
+            firewall.close_port(Tenant::KERNEL, protocol::TCP, port);
+            NOT_OPENED
+        })
     }
 }
 

@@ -84,3 +84,12 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     assert_eq!(rig.network.tcp().readable(id), b"data");
     assert_eq!(rig.network.firewall().flows().used(), 1);
 }
+
+#[test]
+fn a_port_that_the_firewall_cannot_open_leaves_no_listener() {
+    let mut network = Rig::new().network;
+    let firewall = network.firewall_mut();
+    assert!((1..).any(|port| firewall.open_port(TENANT, 17, port).is_err()));
+    assert!(network.open_port(&mut Default::default(), 8080, 1).is_err());
+    assert!(network.tcp().listeners().all(|it| it.port != 8080));
+}
