@@ -408,6 +408,7 @@ impl BlockPool {
         self.open.reset();
         self.commit.reset(0);
         self.lost_blocks = Ring::new();
+        self.lost_pages = 0;
         self.live.iter_mut().for_each(|live| *live = None);
     }
 

@@ -46,7 +46,7 @@ pub struct ScrubProgress {
     pub started_at: Instant,
     pub ended_at: Option<Instant>,
     pub checked: u64,
-    /// Blocks with no intact copy.
+    /// Blocks of which no intact copy could be read.
     pub lost: u64,
     /// Blocks rewritten on a member.
     pub repaired: u64,
@@ -331,6 +331,10 @@ impl ScrubRun {
         let damage = pool.damage(block, at, member, kind);
         self.progress.lost += 1;
         self.is_root_intact = false;
+        // A reset or an unplugged disk fails this pass, but says nothing about the stored data.
+        if matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error()) {
+            return;
+        }
         let root = TreeRoot::at(self.root);
         let name = match root {
             Some(TreeRoot::Volume(slot)) => pool.table.volume(slot).map(|row| &row.name),

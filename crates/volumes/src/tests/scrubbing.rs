@@ -268,3 +268,25 @@ fn a_scrub_keeps_a_clone_degraded_while_a_shared_block_is_lost() {
     let copy = rig.live(1);
     assert_eq!(copy.state, VolumeState::Degraded);
 }
+
+#[test]
+fn a_disk_reset_during_a_scrub_does_not_mark_a_volume_as_damaged() {
+    let mut rig = populated(1);
+    rig.disks.images[0].is_gone = true;
+    assert!(scrub(&mut rig).lost > 0);
+    rig.disks.images[0].is_gone = false;
+    assert_eq!(rig.live(0).state, VolumeState::Available);
+    assert_eq!(scrub(&mut rig).lost, 0);
+}
+
+#[test]
+fn a_lost_map_page_is_not_reported_after_the_pool_is_unmounted() {
+    let mut rig = populated(1);
+    let root = rig.live(0).tree.root;
+    corrupt(&mut rig, 0, root.block);
+    let mut rig = rig.cut();
+    assert_eq!(rig.volumes.view().lost_pages, 1);
+    rig.volumes.unmount();
+    rig.run_until_idle();
+    assert_eq!(rig.volumes.view().lost_pages, 0);
+}
