@@ -19,14 +19,10 @@ fn flushes_that_come_while_one_runs_go_together_as_the_next() {
 #[test]
 fn a_flush_fails_if_a_reset_may_have_lost_its_writes() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
-    queue
-        .submit(at(0), request(DiskOperation::Write, 1, 8, 8))
-        .unwrap();
+    queue.submit(at(0), request(Write, 1, 8, 8)).unwrap();
     complete_all(&mut queue, &mut disk, at(0));
     // The write has completed; now the device is reset during a read, and recovers.
-    queue
-        .submit(at(1), request(DiskOperation::Read, 2, 8, 8))
-        .unwrap();
+    queue.submit(at(1), request(Read, 2, 8, 8)).unwrap();
     queue.step(at(1), Some(&mut disk));
     disk.is_reset = true;
     disk.complete(0);
@@ -35,23 +31,19 @@ fn a_flush_fails_if_a_reset_may_have_lost_its_writes() {
     queue.on_done(at(1), done);
     let read = complete_all(&mut queue, &mut disk, at(2));
     assert_eq!(read[0].result, Ok(()), "it is asked for again");
-    let result_of = |queue: &mut BlockQueue, disk: &mut FakeDisk, owner| {
-        queue.submit(at(3), flush(owner)).unwrap();
-        complete_all(queue, disk, at(3))[0].result
-    };
-    let gone = Err(IoError::Disk(DiskError::Gone));
-    assert_eq!(result_of(&mut queue, &mut disk, IoOwner::Log), Ok(()));
-    assert_eq!(result_of(&mut queue, &mut disk, IoOwner::Bench(None)), gone);
-    assert_eq!(
-        result_of(&mut queue, &mut disk, IoOwner::Bench(None)),
-        Ok(())
-    );
+    for (owner, expected) in [
+        (IoOwner::Log, Ok(())),
+        (IoOwner::Bench(None), GONE),
+        (IoOwner::Bench(None), Ok(())),
+    ] {
+        assert_eq!(result_of(&mut queue, &mut disk, flush(owner)), expected);
+    }
 }
 
 const GONE: Result<(), IoError> = Err(IoError::Disk(DiskError::Gone));
 
 fn write_of(owner: IoOwner, number: u64) -> IoRequest {
-    let mut write = request(DiskOperation::Write, number, 8, 8);
+    let mut write = request(Write, number, 8, 8);
     write.tag.owner = owner;
     write
 }

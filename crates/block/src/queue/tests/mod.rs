@@ -4,9 +4,10 @@ mod flushes;
 mod wakes;
 
 use super::*;
-use crate::schedulers::{FirstCome, IoPolicy};
+use crate::schedulers::{FirstCome, IoPolicy, WaitingIo, WaitingTable};
 use crate::{IoOwner, IoPriority, IoTag};
 use rayos_base::buffer::Buffer;
+use rayos_base::disk::DiskOperation::{Discard, Flush, Read, Write};
 use rayos_base::disk::{DiskRequest, DiskView, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use std::vec::Vec;
 const SECTORS: u64 = 4096;
 
 /// A disk whose completions and failures the test controls.
+#[derive(Default)]
 struct FakeDisk {
     sectors: Vec<u8>,
     waiting: VecDeque<DiskRequest>,
@@ -37,15 +39,10 @@ impl FakeDisk {
     fn new() -> Self {
         Self {
             sectors: vec![0; SECTORS as usize * SECTOR_BYTES],
-            waiting: VecDeque::new(),
-            done: VecDeque::new(),
             requests_max: 64,
-            bad: Vec::new(),
-            is_reset: false,
-            refuses: None,
             has_write_cache: true,
             starts: 1,
-            seen: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -60,6 +57,13 @@ impl FakeDisk {
         self.done.push_back(DiskCompletion { request, result });
     }
 
+    /// Hands the completed requests to the queue.
+    fn reap(&mut self, queue: &mut BlockQueue, now: Instant) {
+        while let Some(done) = self.completed() {
+            queue.on_done(now, done);
+        }
+    }
+
     fn execute(&mut self, request: &mut DiskRequest) -> Result<(), DiskError> {
         let span = request.sector..request.sector + request.sectors;
         if self.bad.iter().any(|bad| span.contains(bad)) {
@@ -69,11 +73,11 @@ impl FakeDisk {
         let mut at = request.sector as usize * SECTOR_BYTES;
         let total = request.sectors as usize * SECTOR_BYTES;
         match request.operation {
-            DiskOperation::Write => request.data.visit(total, &mut |buffer, bytes| {
+            Write => request.data.visit(total, &mut |buffer, bytes| {
                 self.sectors[at..at + bytes].copy_from_slice(&buffer.bytes()[..bytes]);
                 at += bytes;
             }),
-            DiskOperation::Read => request.data.visit_mut(total, &mut |bytes| {
+            Read => request.data.visit_mut(total, &mut |bytes| {
                 bytes.copy_from_slice(&self.sectors[at..at + bytes.len()]);
                 at += bytes.len();
             }),
@@ -136,7 +140,7 @@ fn at(millis: u64) -> Instant {
 }
 
 fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> IoRequest {
-    let has_data = matches!(operation, DiskOperation::Read | DiskOperation::Write);
+    let has_data = matches!(operation, Read | Write);
     let bytes = sectors as usize * SECTOR_BYTES;
     let data = has_data.then(|| Buffer::new(vec![number as u8; bytes].leak(), 0));
     IoRequest {
@@ -156,7 +160,7 @@ fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> 
 }
 
 fn flush(owner: IoOwner) -> IoRequest {
-    let mut flush = request(DiskOperation::Flush, 99, 0, 0);
+    let mut flush = request(Flush, 99, 0, 0);
     flush.tag.owner = owner;
     flush
 }
@@ -167,9 +171,7 @@ fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Ve
     for _ in 0..10_000 {
         queue.step(now, Some(disk));
         disk.complete(0);
-        while let Some(done) = disk.completed() {
-            queue.on_done(now, done);
-        }
+        disk.reap(queue, now);
         ended.extend(core::iter::from_fn(|| queue.take_done()));
         if queue.slots.used() == 0 {
             break;
@@ -182,14 +184,11 @@ fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Ve
 fn adjacent_requests_merge_and_each_gets_its_buffer_back() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for (number, sector) in [(1, 16), (2, 8), (3, 24), (4, 100)] {
-        let write = request(DiskOperation::Write, number, sector, 8);
+        let write = request(Write, number, sector, 8);
         queue.submit(at(0), write).unwrap();
     }
     let ended = complete_all(&mut queue, &mut disk, at(1));
-    let writes = [
-        (DiskOperation::Write, 8, 24),
-        (DiskOperation::Write, 100, 8),
-    ];
+    let writes = [(Write, 8, 24), (Write, 100, 8)];
     assert_eq!(disk.seen, writes);
     for done in &ended {
         let first = done.request.data.as_ref().unwrap().bytes()[0];
@@ -211,7 +210,7 @@ fn adjacent_requests_merge_and_each_gets_its_buffer_back() {
 fn a_transfer_grows_to_a_mebibyte_and_no_further() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for number in 0..24 {
-        let read = request(DiskOperation::Read, number, number * 128, 128);
+        let read = request(Read, number, number * 128, 128);
         queue.submit(at(0), read).unwrap();
     }
     complete_all(&mut queue, &mut disk, at(1));
@@ -224,7 +223,7 @@ fn a_failed_transfer_is_tried_in_parts_until_the_bad_sector_is_known() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.bad.push(17);
     for number in 0..4 {
-        let read = request(DiskOperation::Read, number, number * 8, 8);
+        let read = request(Read, number, number * 8, 8);
         queue.submit(at(0), read).unwrap();
     }
     let mut ended = complete_all(&mut queue, &mut disk, at(1));
@@ -245,7 +244,7 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
     let mut queue = queue();
     for number in 0..IO_REQUESTS_MAX as u64 {
         queue
-            .submit(at(0), request(DiskOperation::Write, number, number, 1))
+            .submit(at(0), request(Write, number, number, 1))
             .unwrap();
     }
     let (error, _) = queue.submit(at(0), flush(IoOwner::Log)).unwrap_err();
@@ -266,7 +265,7 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     let tenant = Tenant::new(2).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     let read = |number: u64, tenant| {
-        let mut read = request(DiskOperation::Read, number, number * 1024, 1024);
+        let mut read = request(Read, number, number * 1024, 1024);
         read.tenant = tenant;
         read
     };
@@ -296,18 +295,18 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
 struct LastCome(FirstCome);
 
 impl IoScheduler for LastCome {
-    fn add(&mut self, now: Instant, waiting: crate::schedulers::WaitingIo) {
+    fn add(&mut self, now: Instant, waiting: WaitingIo) {
         self.0.add(now, waiting);
     }
 
-    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<crate::schedulers::WaitingIo> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         let mut all: Vec<_> = core::iter::from_fn(|| self.0.next(now, disk)).collect();
         let last = all.pop();
         all.into_iter().for_each(|each| self.0.add(now, each));
         last
     }
 
-    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<crate::schedulers::WaitingIo> {
+    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         self.0.take(now, slot)
     }
 
@@ -315,7 +314,7 @@ impl IoScheduler for LastCome {
         false
     }
 
-    fn table(&self) -> &crate::schedulers::WaitingTable {
+    fn table(&self) -> &WaitingTable {
         self.0.table()
     }
 }
@@ -325,23 +324,15 @@ fn no_scheduler_can_starve_a_request_beyond_the_bound() {
     let mut queue = BlockQueue::new(Box::new(LastCome::default()));
     let mut disk = FakeDisk::new();
     queue.set_depth(1);
-    queue
-        .submit(at(0), request(DiskOperation::Read, 0, 0, 1))
-        .unwrap();
-    queue
-        .submit(at(0), request(DiskOperation::Read, 1, 9, 1))
-        .unwrap();
+    queue.submit(at(0), request(Read, 0, 0, 1)).unwrap();
+    queue.submit(at(0), request(Read, 1, 9, 1)).unwrap();
     let mut first_ended_at = None;
     for step in 1..1000 {
         let now = at(step * 10);
-        queue
-            .submit(now, request(DiskOperation::Read, step + 1, step, 1))
-            .unwrap();
+        queue.submit(now, request(Read, step + 1, step, 1)).unwrap();
         queue.step(now, Some(&mut disk));
         disk.complete(0);
-        while let Some(done) = disk.completed() {
-            queue.on_done(now, done);
-        }
+        disk.reap(&mut queue, now);
         while let Some(done) = queue.take_done() {
             if done.request.tag.number == 0 {
                 first_ended_at = Some(now);
@@ -367,14 +358,9 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
         for step in 0..600 {
             let now = at(step);
             for _ in 0..prng.below(4) {
-                let operation = [
-                    DiskOperation::Read,
-                    DiskOperation::Write,
-                    DiskOperation::Flush,
-                    DiskOperation::Discard,
-                ][prng.below(4) as usize];
+                let operation = [Read, Write, Flush, Discard][prng.below(4) as usize];
                 let (sector, sectors) = match operation {
-                    DiskOperation::Flush => (0, 0),
+                    Flush => (0, 0),
                     _ => (prng.below(260), 1 + prng.below(8)),
                 };
                 number += 1;
@@ -403,15 +389,10 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
                     disk.complete(prng.below(count) as usize);
                 }
             }
-            while let Some(done) = disk.completed() {
-                queue.on_done(now, done);
-            }
+            disk.reap(&mut queue, now);
             while let Some(done) = queue.take_done() {
                 assert!(out.remove(&done.request.tag.number), "seed {seed}");
-                let is_transfer = matches!(
-                    done.request.operation,
-                    DiskOperation::Read | DiskOperation::Write
-                );
+                let is_transfer = matches!(done.request.operation, Read | Write);
                 assert_eq!(done.request.data.is_some(), is_transfer, "seed {seed}");
             }
         }

@@ -1,12 +1,12 @@
 //! No request stalls while a disk is idle, and no wake-up is spurious.
 
 use super::*;
-use crate::schedulers::{FinishedIo, WaitingIo};
+use crate::schedulers::FinishedIo;
 
 #[test]
 fn a_rejected_request_completes_at_once() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
-    let beyond = request(DiskOperation::Read, 1, SECTORS, 1);
+    let beyond = request(Read, 1, SECTORS, 1);
     queue.submit(at(0), beyond).unwrap();
     queue.step(at(0), Some(&mut disk));
     // No disk completion will cause a tick.
@@ -23,7 +23,7 @@ fn without_a_disk_nothing_is_due() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1));
     for number in 0..3 {
-        let mut read = request(DiskOperation::Read, number, 0, 2048);
+        let mut read = request(Read, number, 0, 2048);
         read.tenant = tenant;
         queue.submit(at(0), read).unwrap();
     }
@@ -41,9 +41,7 @@ fn without_a_disk_nothing_is_due() {
 fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.refuses = Some(DiskError::Gone);
-    queue
-        .submit(at(0), request(DiskOperation::Read, 1, 8, 8))
-        .unwrap();
+    queue.submit(at(0), request(Read, 1, 8, 8)).unwrap();
     for millis in 0..500 {
         queue.step(at(millis), Some(&mut disk));
         let next = queue.next_deadline(at(millis)).expect("it is asked again");
@@ -60,7 +58,7 @@ fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
 fn an_out_of_range_request_does_not_fail_its_neighbour() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for (number, sector) in [(1, SECTORS - 8), (2, SECTORS)] {
-        let read = request(DiskOperation::Read, number, sector, 8);
+        let read = request(Read, number, sector, 8);
         queue.submit(at(0), read).unwrap();
     }
     let mut ended = complete_all(&mut queue, &mut disk, at(1));
@@ -73,7 +71,7 @@ fn an_out_of_range_request_does_not_fail_its_neighbour() {
 #[test]
 fn an_overflowing_sector_range_is_rejected_on_submit() {
     let mut queue = queue();
-    let mut read = request(DiskOperation::Read, 1, 0, 8);
+    let mut read = request(Read, 1, 0, 8);
     read.sector = u64::MAX;
     let (error, _) = queue.submit(at(0), read).unwrap_err();
     let sector = u64::MAX;
@@ -83,13 +81,13 @@ fn an_overflowing_sector_range_is_rejected_on_submit() {
 #[test]
 fn adjacent_reads_and_writes_are_not_merged() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
-    let (read, write) = (DiskOperation::Read, DiskOperation::Write);
-    for (number, operation) in [(0, read), (1, write), (2, read), (3, write)] {
+
+    for (number, operation) in [(0, Read), (1, Write), (2, Read), (3, Write)] {
         let one = request(operation, number, number * 8, 8);
         queue.submit(at(0), one).unwrap();
     }
     assert_eq!(complete_all(&mut queue, &mut disk, at(1)).len(), 4);
-    let expected = [(read, 0, 8), (write, 8, 8), (read, 16, 8), (write, 24, 8)];
+    let expected = [(Read, 0, 8), (Write, 8, 8), (Read, 16, 8), (Write, 24, 8)];
     assert_eq!(disk.seen, expected);
 }
 
@@ -102,7 +100,7 @@ fn throttling_does_not_make_a_request_overdue() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(128 << 10));
     for number in 0..3 {
-        let mut read = request(DiskOperation::Read, number, 64 + number * 1100, 1024);
+        let mut read = request(Read, number, 64 + number * 1100, 1024);
         read.tenant = tenant;
         queue.submit(at(0), read).unwrap();
     }
@@ -115,11 +113,11 @@ fn throttling_does_not_make_a_request_overdue() {
     disk.complete(0);
     queue.on_done(at(2), disk.done.pop_front().unwrap());
     let late = at(6_000);
-    let mut urgent = request(DiskOperation::Read, 9, 8, 8);
+    let mut urgent = request(Read, 9, 8, 8);
     urgent.priority = IoPriority::URGENT;
     queue.submit(late, urgent).unwrap();
     queue.step(late, Some(&mut disk));
-    assert_eq!(disk.seen.last(), Some(&(DiskOperation::Read, 8, 8)));
+    assert_eq!(disk.seen.last(), Some(&(Read, 8, 8)));
     assert_eq!(queue.view().counts.overdue, 0);
 }
 
@@ -129,11 +127,11 @@ fn a_tenant_is_not_charged_when_the_queue_is_full() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     for number in 0..IO_REQUESTS_MAX as u64 {
-        let read = request(DiskOperation::Read, number, number * 2, 1);
+        let read = request(Read, number, number * 2, 1);
         queue.submit(at(0), read).unwrap();
     }
     let read = || {
-        let mut read = request(DiskOperation::Read, 999, 0, 2048);
+        let mut read = request(Read, 999, 0, 2048);
         read.tenant = tenant;
         read
     };
@@ -173,7 +171,7 @@ impl IoScheduler for Recorder {
         Some(Instant::ZERO)
     }
 
-    fn table(&self) -> &crate::schedulers::WaitingTable {
+    fn table(&self) -> &WaitingTable {
         self.0.table()
     }
 }
@@ -185,9 +183,9 @@ fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
     let hours = 3_600_000;
     for number in 0..40 {
         let operation = match number % 3 {
-            0 => DiskOperation::Read,
-            1 => DiskOperation::Write,
-            _ => DiskOperation::Discard,
+            0 => Read,
+            1 => Write,
+            _ => Discard,
         };
         // Some requests are beyond the end of the disk and are rejected.
         let one = request(operation, number, SECTORS - 30 + number, 1);
@@ -206,7 +204,7 @@ fn merged_writes_count_once_against_the_depth() {
         for number in 0..64 {
             // Four runs of sixteen adjacent writes.
             let sector = number / 16 * 512 + number % 16;
-            let write = request(DiskOperation::Write, number, sector, 1);
+            let write = request(Write, number, sector, 1);
             queue.submit(at(0), write).unwrap();
         }
         queue.step(at(0), Some(&mut disk));
@@ -221,7 +219,7 @@ fn classes_that_wait_are_counted() {
         .into_iter()
         .enumerate()
     {
-        let mut read = request(DiskOperation::Read, number as u64, 0, 1);
+        let mut read = request(Read, number as u64, 0, 1);
         read.priority = priority;
         queue.submit(at(0), read).unwrap();
     }
@@ -238,7 +236,7 @@ fn classes_that_wait_are_counted() {
 fn a_failed_request_is_not_merged() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.bad.push(9);
-    let read = |number, sector| request(DiskOperation::Read, number, sector, 8);
+    let read = |number, sector| request(Read, number, sector, 8);
     queue.submit(at(0), read(1, 8)).unwrap();
     queue.step(at(0), Some(&mut disk));
     queue.submit(at(0), read(2, 0)).unwrap();
@@ -255,7 +253,7 @@ fn the_scheduler_deadline_is_ignored_while_the_disk_is_saturated() {
     let mut disk = FakeDisk::new();
     queue.set_depth(1);
     for number in 0..2 {
-        let read = request(DiskOperation::Read, number, number * 100, 1);
+        let read = request(Read, number, number * 100, 1);
         queue.submit(at(1), read).unwrap();
     }
     queue.step(at(1), Some(&mut disk));
@@ -269,7 +267,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {
-        let mut read = request(DiskOperation::Read, number, 64, sectors);
+        let mut read = request(Read, number, 64, sectors);
         read.tenant = tenant;
         queue.submit(at(0), read).unwrap();
     }
@@ -280,9 +278,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
     while ended.len() < 4 {
         queue.step(now, Some(&mut disk));
         disk.complete(0);
-        while let Some(done) = disk.completed() {
-            queue.on_done(now, done);
-        }
+        disk.reap(&mut queue, now);
         ended.extend(core::iter::from_fn(|| queue.take_done()).map(|it| it.request.tag.number));
         // Nothing else would cause a tick.
         match queue.next_deadline(now).filter(|next| *next > now) {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::IoPolicy;
+use DiskOperation::{Discard, Read, Write, WriteZeroes};
 use rayos_base::limits::TENANTS_MAX;
 use std::collections::BTreeMap;
 
@@ -30,13 +31,7 @@ impl Simulation {
 
     fn request(&mut self, slot: u16) -> WaitingIo {
         let prng = &mut self.prng;
-        let operations = [
-            DiskOperation::Read,
-            DiskOperation::Read,
-            DiskOperation::Write,
-            DiskOperation::Discard,
-            DiskOperation::WriteZeroes,
-        ];
+        let operations = [Read, Read, Write, Discard, WriteZeroes];
         let slack = Duration::from_millis(prng.below(1_000));
         // Some requests are beyond the end of the disk, as can happen after a disk shrinks.
         let sector = prng.below(DISK.sectors + 64);
