@@ -30,8 +30,7 @@ fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
 
 /// Some data of every kind, in two databases.
 fn filled() -> Rig {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let value = "x".repeat(5000);
     send(&mut rig, client, &[b"SET", b"long", value.as_bytes()]);
     rig.ask(
@@ -71,8 +70,7 @@ fn a_backup_replaces_the_data_of_another_cluster() {
 #[test]
 fn a_backup_that_cannot_be_read_changes_nothing() {
     let backup = snapshot(&mut filled().state, CHUNK);
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     rig.ask(client, "SET old 1");
     let mut damaged = backup.clone();
     damaged[100] ^= 1;
@@ -100,8 +98,7 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
 
 #[test]
 fn the_backup_of_a_full_store_fits_into_it_again() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     rig.quota = 44_500;
     for key in [b"a", b"b", b"c", b"d"] {
         send(&mut rig, client, &[b"SET", key, &[0; 10_000]]);
@@ -115,8 +112,7 @@ fn the_backup_of_a_full_store_fits_into_it_again() {
 #[test]
 fn an_abandoned_restore_releases_its_memory() {
     let backup = snapshot(&mut filled().state, CHUNK);
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     send(
         &mut rig,
         client,
@@ -172,8 +168,7 @@ fn a_snapshot_taken_during_a_restore_leads_to_the_same_state() {
 
 #[test]
 fn nodes_without_work_limits_stop_instead_of_diverging() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
     rig.ask(client, "SET a 1");
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();

@@ -71,8 +71,7 @@ fn request(prng: &mut Prng) -> Vec<u8> {
 fn random_requests_do_not_disturb_other_clients_for_any_seed() {
     for seed in seeds(0..3000) {
         let mut prng = Prng::new(seed);
-        let mut rig = Rig::new();
-        let steady = rig.connect();
+        let (mut rig, steady) = Rig::connected();
         let mut client = rig.connect();
         for _ in 0..40 {
             let bytes = request(&mut prng);
@@ -95,8 +94,7 @@ fn random_requests_do_not_disturb_other_clients_for_any_seed() {
 
 #[test]
 fn damaged_entries_and_backups_cause_no_panic() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let mut prng = Prng::new(1);
     for _ in 0..3000 {
         rig.send(client, &request(&mut prng));

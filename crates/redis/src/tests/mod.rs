@@ -10,6 +10,7 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 /// A cluster of one node: every entry is committed at once.
+#[derive(Default)]
 pub(crate) struct Rig {
     pub state: StoreState,
     pub clients: RedisClients,
@@ -50,15 +51,16 @@ mod snapshots;
 impl Rig {
     pub(crate) fn new() -> Self {
         Self {
-            state: StoreState::default(),
-            clients: RedisClients::default(),
-            sessions: BTreeMap::new(),
-            log: Vec::new(),
             now_ms: 1_700_000_000_000,
             quota: 64 << 20,
-            password: None,
-            next: 0,
+            ..Self::default()
         }
+    }
+
+    pub(crate) fn connected() -> (Self, ClientId) {
+        let mut rig = Self::new();
+        let client = rig.connect();
+        (rig, client)
     }
 
     pub(crate) fn connect(&mut self) -> ClientId {

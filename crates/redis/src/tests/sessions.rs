@@ -7,8 +7,7 @@ use rayos_base::token::Token;
 
 #[test]
 fn a_pipeline_is_one_entry_and_is_answered_in_order() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let reply = rig.ask(
         client,
         "SET a 1\r\nINCR a\r\nGET a\r\nPING\r\nnone\r\nGET a",
@@ -20,16 +19,14 @@ fn a_pipeline_is_one_entry_and_is_answered_in_order() {
 
 #[test]
 fn the_latest_expiry_time_can_be_read_in_seconds() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let reply = rig.ask(client, "SET a 1 PXAT 9223372036854775807\r\nEXPIRETIME a");
     assert_eq!(reply, "+OK :9223372036854775");
 }
 
 #[test]
 fn reads_bypass_the_log() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     assert_eq!(rig.ask(client, "GET a\r\nTTL a"), "$-1 :-2");
     assert_eq!(rig.log.len(), 0);
 }
@@ -75,8 +72,7 @@ fn a_transaction_fails_if_a_watched_key_has_changed() {
 
 #[test]
 fn a_transaction_with_a_refused_command_is_discarded() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let arity = "-ERR wrong number of arguments for 'get' command";
     assert_eq!(
         rig.ask(client, "MULTI\r\nSET a 1\r\nGET"),
@@ -135,8 +131,7 @@ fn a_subscriber_that_does_not_read_is_dropped() {
 
 #[test]
 fn every_command_of_a_lost_entry_gets_an_error() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let session = rig.sessions.get_mut(&client).unwrap();
     let node = node!(rig);
     session.step(b"SET a 1\r\nSET b 1\r\n", node, &mut rig.clients);
@@ -155,8 +150,7 @@ fn every_command_of_a_lost_entry_gets_an_error() {
 
 #[test]
 fn long_replies_are_batched_and_oversized_ones_are_rejected() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let value = "x".repeat(50_000);
     for index in 0..20 {
         rig.ask(

@@ -8,6 +8,7 @@ use crate::state::{RestoreError, SnapshotLoader, StoreState};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
 use rayos_base::prng::Prng;
 use std::format;
+use std::string::String;
 use std::vec::Vec;
 
 pub(crate) fn snapshot(state: &mut StoreState, bytes: usize) -> Vec<u8> {
@@ -25,7 +26,7 @@ pub(crate) fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreE
     restore.finish()
 }
 
-fn random_command(prng: &mut Prng) -> std::string::String {
+fn random_command(prng: &mut Prng) -> String {
     let (key, value) = (prng.below(60), prng.below(1000));
     match prng.below(12) {
         0 => format!("DEL {key}"),
@@ -39,12 +40,24 @@ fn random_command(prng: &mut Prng) -> std::string::String {
     }
 }
 
+/// Applies entries on a node where nobody waits for the replies.
+fn replay(state: &mut StoreState, log: &[Vec<u8>]) {
+    let mut clients = RedisClients::default();
+    for entry in log {
+        let _ = state.apply(entry, &mut clients, None).unwrap();
+    }
+}
+
+fn set_request(key: &str, value: &str) -> String {
+    let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
+    format!("*3\r\n{}", ["SET", key, value].map(bulk).concat())
+}
+
 #[test]
 fn a_snapshot_is_unaffected_by_concurrent_writes() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
-        let mut rig = Rig::new();
-        let client = rig.connect();
+        let (mut rig, client) = Rig::connected();
         for _ in 0..300 {
             rig.now_ms += 1000;
             rig.ask(client, &random_command(&mut prng));
@@ -68,8 +81,7 @@ fn a_snapshot_is_unaffected_by_concurrent_writes() {
 #[test]
 fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
     let mut prng = Prng::new(1);
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let mut halfway = StoreState::default();
     for round in 0..2000 {
         if round == 1000 {
@@ -79,20 +91,14 @@ fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
         rig.now_ms += 1000;
         rig.ask(client, &random_command(&mut prng));
     }
-    for entry in &rig.log {
-        // Nobody on that node waits for the replies.
-        let _ = halfway
-            .apply(entry, &mut RedisClients::default(), None)
-            .unwrap();
-    }
+    replay(&mut halfway, &rig.log);
     assert_eq!(halfway.bytes(), rig.state.bytes());
     assert!(snapshot(&mut halfway, 100) == snapshot(&mut rig.state, 100));
 }
 
 #[test]
 fn a_damaged_backup_is_refused() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     rig.ask(client, "SET a 1\r\nHSET h f v");
     let bytes = snapshot(&mut rig.state, 1 << 20);
     assert!(restore(&bytes, 1).is_ok());
@@ -106,9 +112,8 @@ fn a_damaged_backup_is_refused() {
 
 #[test]
 fn expired_keys_are_gone_at_once_and_deleted_soon() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
-    let sets: std::string::String = (0..1000)
+    let (mut rig, client) = Rig::connected();
+    let sets: String = (0..1000)
         .map(|key| format!("SET {key} 1 EX 10\r\n"))
         .collect();
     rig.send(client, sets.as_bytes());
@@ -120,15 +125,11 @@ fn expired_keys_are_gone_at_once_and_deleted_soon() {
     );
     for _ in 0..1000 / crate::STORE_EXPIRED_AN_ENTRY + 1 {
         let mut entry = crate::entry::expire();
-        let now_ms = rig.now_ms;
-        crate::entry::stamp(
-            &mut entry,
-            super::EntryStamp {
-                now_ms,
-                ..Default::default()
-            },
-        )
-        .unwrap();
+        let now = EntryStamp {
+            now_ms: rig.now_ms,
+            ..EntryStamp::default()
+        };
+        stamp(&mut entry, now).unwrap();
         let _ = rig.state.apply(&entry, &mut rig.clients, None).unwrap();
     }
     assert_eq!(rig.ask(client, "DBSIZE"), ":0");
@@ -161,10 +162,7 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     let mut rig = Rig::new();
     let (client, other) = (rig.connect(), rig.connect());
     let value = "0123456789".repeat(30_000);
-    let set = format!(
-        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n",
-        value.len()
-    );
+    let set = set_request("a", &value);
     rig.ask(other, "SET a short");
     assert_eq!(rig.send(client, set.as_bytes()), b"+OK\r\n");
     assert!(
@@ -181,13 +179,9 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     // Another node gets a snapshot while only some parts are there.
     for known in 1..rig.log.len() {
         let mut node = StoreState::default();
-        for entry in &rig.log[..known] {
-            let _ = node.apply(entry, &mut rig.clients, None).unwrap();
-        }
+        replay(&mut node, &rig.log[..known]);
         let mut node = restore(&snapshot(&mut node, 5000), 5000).unwrap();
-        for entry in &rig.log[known..] {
-            let _ = node.apply(entry, &mut rig.clients, None).unwrap();
-        }
+        replay(&mut node, &rig.log[known..]);
         assert!(
             snapshot(&mut node, 5000) == snapshot(&mut rig.state, 5000),
             "{known}"
@@ -199,10 +193,11 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
 fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
     let mut rig = Rig::new();
     let value = "x".repeat(900_000);
-    let set = format!(
-        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n",
-        value.len()
-    );
+    let set = set_request("a", &value);
+    let large_quota = EntryStamp {
+        quota: 4 * STORE_PARTS_BYTES_MAX as u64,
+        ..EntryStamp::default()
+    };
     let mut ends = Vec::new();
     for _ in 0..10 {
         // All parts but the last.
@@ -215,21 +210,12 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
                 break;
             }
             let mut part = part.to_vec();
-            let quota = 4 * STORE_PARTS_BYTES_MAX as u64;
-            let given = EntryStamp {
-                quota,
-                ..EntryStamp::default()
-            };
-            stamp(&mut part, given).unwrap();
+            stamp(&mut part, large_quota).unwrap();
             let executed = rig.state.apply(&part, &mut rig.clients, None).unwrap();
             session.executed(executed, node!(rig), &mut rig.clients);
         }
         assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
-    let large_quota = EntryStamp {
-        quota: 4 * STORE_PARTS_BYTES_MAX as u64,
-        ..EntryStamp::default()
-    };
     stamp(&mut ends[0].1, large_quota).unwrap();
     let mut replies = ends.iter().map(|(_, end)| {
         let mut reply = Vec::new();
@@ -256,17 +242,13 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
 
 #[test]
 fn long_replies_split_a_pipeline_identically_on_all_nodes() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     let value = "x".repeat(50_000);
     for key in 0..100 {
-        rig.send(
-            client,
-            format!("*3\r\n$3\r\nSET\r\n$2\r\n{key:02}\r\n$50000\r\n{value}\r\n").as_bytes(),
-        );
+        rig.send(client, set_request(&format!("{key:02}"), &value).as_bytes());
     }
     let before = rig.log.len();
-    let deletes: std::string::String = (0..100)
+    let deletes: String = (0..100)
         .map(|key| format!("GETDEL {key:02}\r\nPUBLISH a b\r\n"))
         .collect();
     assert_eq!(
@@ -275,20 +257,15 @@ fn long_replies_split_a_pipeline_identically_on_all_nodes() {
     );
     assert!(rig.log.len() > before + 2);
     let mut other = StoreState::default();
-    for entry in &rig.log {
-        let _ = other
-            .apply(entry, &mut RedisClients::default(), None)
-            .unwrap();
-    }
+    replay(&mut other, &rig.log);
     assert!(snapshot(&mut other, 1000) == snapshot(&mut rig.state, 1000));
     assert_eq!(other.bytes(), 0);
 }
 
 #[test]
 fn a_cleared_database_is_empty_at_once_and_freed_soon() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
-    let sets: std::string::String = (0..5000).map(|key| format!("SET {key} 1\r\n")).collect();
+    let (mut rig, client) = Rig::connected();
+    let sets: String = (0..5000).map(|key| format!("SET {key} 1\r\n")).collect();
     rig.send(client, sets.as_bytes());
     assert_eq!(rig.ask(client, "FLUSHALL\r\nDBSIZE"), "+OK :0");
     assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, Some(0)));
@@ -300,14 +277,10 @@ fn a_cleared_database_is_empty_at_once_and_freed_soon() {
 
 #[test]
 fn expensive_pipelines_are_split_and_expensive_transactions_stop_early() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (mut rig, client) = Rig::connected();
     for start in (0..20_000).step_by(500) {
         let members = (start..start + 500).map(|member| format!(" {member}"));
-        rig.ask(
-            client,
-            &format!("SADD s{}", members.collect::<std::string::String>()),
-        );
+        rig.ask(client, &format!("SADD s{}", members.collect::<String>()));
     }
     let before = rig.log.len();
     let unions = "SUNIONSTORE t s\r\n".repeat(100);
