@@ -83,19 +83,7 @@ impl Server {
 
     /// Acknowledges the last segment sent to the peer.
     fn send_ack(&mut self, remote: Endpoint, payload: &[u8]) {
-        let theirs = self.peers.0[&remote];
-        let length = theirs.sequence_length(0);
-        let header = Header {
-            sequence: theirs.acknowledgement,
-            acknowledgement: theirs.sequence + length,
-            flags: flags::ACK,
-            window: 0,
-            timestamps: theirs.timestamps.map(|it| Timestamps {
-                value: it.echo + 1,
-                echo: it.value,
-            }),
-            ..Header::default()
-        };
+        let header = timestamped_ack(&self.peers.0[&remote], 1);
         self.send(remote, &header, payload);
     }
 
@@ -141,6 +129,26 @@ fn syn(sequence: u32) -> Header {
     }
 }
 
+/// Acknowledges `length` sequence numbers of a segment, with a zero window.
+fn ack(theirs: &Header, length: usize) -> Header {
+    Header {
+        sequence: theirs.acknowledgement,
+        acknowledgement: theirs.sequence + length,
+        flags: flags::ACK,
+        ..Header::default()
+    }
+}
+
+fn timestamped_ack(theirs: &Header, ticks: u32) -> Header {
+    Header {
+        timestamps: theirs.timestamps.map(|it| Timestamps {
+            value: it.echo + ticks,
+            echo: it.value,
+        }),
+        ..ack(theirs, theirs.sequence_length(0))
+    }
+}
+
 /// An endpoint on the numbered test host.
 fn peer(host: u32, port: u16) -> Endpoint {
     Endpoint::new(
@@ -154,18 +162,9 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
     let mut server = Server::with_slots(16 * 1024);
     for index in 0..10_000_u16 {
         let remote = peer(u32::from(index % 7), index);
-        let syn_ack = {
-            let arrival = syn(5);
-            server.peers.0.clear();
-            deliver(&mut server, remote, &arrival, &[]);
-            server.peers.0[&remote]
-        };
-        let header = Header {
-            sequence: syn_ack.acknowledgement,
-            acknowledgement: syn_ack.sequence + 1,
-            flags: flags::ACK,
-            ..Header::default()
-        };
+        server.peers.0.clear();
+        deliver(&mut server, remote, &syn(5), &[]);
+        let header = ack(&server.peers.0[&remote], 1);
         deliver(&mut server, remote, &header, &[]);
     }
     server.tcp.assert_consistent();
@@ -317,13 +316,7 @@ fn forged_or_expired_cookies_are_rejected() {
     let (honest, forger) = (peer(1, 0), peer(1, 1));
     let syn_ack = server.send_syn(honest, &syn(5)).unwrap();
     for change in 0..1000 {
-        let forged = Header {
-            sequence: syn_ack.acknowledgement,
-            acknowledgement: syn_ack.sequence + 1 + change,
-            flags: flags::ACK,
-            ..Header::default()
-        };
-        deliver(&mut server, forger, &forged, &[]);
+        deliver(&mut server, forger, &ack(&syn_ack, 1 + change), &[]);
     }
     assert!(!server.is_open(forger) && server.was_reset(forger));
     server.peers.0.insert(honest, syn_ack);
@@ -356,17 +349,8 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     assert_ne!(first, again);
     assert_eq!(server.tcp.readable(again), b"GET /2");
     // A peer that closes without sending data is never accepted.
-    let last = server.peers.0[&brief];
-    let end = Header {
-        sequence: last.acknowledgement,
-        acknowledgement: last.sequence + last.sequence_length(0),
-        flags: flags::ACK | flags::FIN,
-        timestamps: last.timestamps.map(|it| Timestamps {
-            value: it.echo + 2,
-            echo: it.value,
-        }),
-        ..Header::default()
-    };
+    let mut end = timestamped_ack(&server.peers.0[&brief], 2);
+    end.flags |= flags::FIN;
     server.send(brief, &end, &[]);
     server.send_ack(brief, &[]);
     assert!(server.accept().is_none() && !server.is_open(brief));
