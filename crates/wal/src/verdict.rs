@@ -147,77 +147,32 @@ impl ChainBreak {
 mod tests {
     use super::*;
 
-    const NOTHING: BreakEvidence = BreakEvidence {
-        part: DamagedPart::Header,
-        was_durable: false,
-        has_later: false,
-        has_newer_epoch: false,
-    };
-
     #[test]
-    fn an_unwritten_position_is_the_end() {
-        assert_eq!(classify(&NOTHING), BreakVerdict::End);
-    }
-
-    #[test]
-    fn a_torn_batch_is_dropped() {
-        let torn = BreakEvidence {
-            part: DamagedPart::Records,
-            ..NOTHING
-        };
-        assert_eq!(classify(&torn), BreakVerdict::Dropped);
-    }
-
-    #[test]
-    fn a_missing_unacknowledged_batch_is_dropped_with_its_successors() {
-        let reordered = BreakEvidence {
-            has_later: true,
-            ..NOTHING
-        };
-        assert_eq!(classify(&reordered), BreakVerdict::Dropped);
-    }
-
-    #[test]
-    fn a_durable_batch_without_a_header_is_a_loss() {
-        let lost = BreakEvidence {
-            was_durable: true,
-            ..NOTHING
-        };
-        assert_eq!(classify(&lost), BreakVerdict::Damaged(DamagedPart::Header));
-    }
-
-    #[test]
-    fn a_durable_batch_with_bad_records_is_a_loss() {
-        let rotten = BreakEvidence {
-            part: DamagedPart::Records,
-            was_durable: true,
-            has_later: true,
-            ..NOTHING
-        };
-        assert_eq!(
-            classify(&rotten),
-            BreakVerdict::Damaged(DamagedPart::Records)
-        );
-    }
-
-    #[test]
-    fn a_stale_batch_instead_of_a_durable_one_is_a_loss() {
-        let stale = BreakEvidence {
-            part: DamagedPart::Link,
-            ..NOTHING
-        };
-        assert_eq!(classify(&stale), BreakVerdict::Damaged(DamagedPart::Link));
-    }
-
-    #[test]
-    fn batches_of_an_epoch_that_no_superblock_knows_are_a_loss() {
-        let stale = BreakEvidence {
-            has_newer_epoch: true,
-            ..NOTHING
-        };
-        assert_eq!(
-            classify(&stale),
-            BreakVerdict::Damaged(DamagedPart::Superblock)
-        );
+    fn a_break_is_classified_by_its_evidence() {
+        use BreakVerdict::{Damaged, Dropped, End};
+        use DamagedPart::{Header, Link, Records, Superblock};
+        for (part, was_durable, has_later, has_newer_epoch, verdict) in [
+            // An unwritten position.
+            (Header, false, false, false, End),
+            // A torn batch.
+            (Records, false, false, false, Dropped),
+            // A missing, unacknowledged batch with successors.
+            (Header, false, true, false, Dropped),
+            // A durable batch without a header, or with bad records.
+            (Header, true, false, false, Damaged(Header)),
+            (Records, true, true, false, Damaged(Records)),
+            // A stale batch instead of a durable one.
+            (Link, false, false, false, Damaged(Link)),
+            // Batches of an epoch that no superblock knows.
+            (Header, false, false, true, Damaged(Superblock)),
+        ] {
+            let evidence = BreakEvidence {
+                part,
+                was_durable,
+                has_later,
+                has_newer_epoch,
+            };
+            assert_eq!(classify(&evidence), verdict, "{evidence:?}");
+        }
     }
 }

@@ -124,6 +124,12 @@ impl Bench {
         panic!("the log stays busy: {:?}", self.log.view());
     }
 
+    pub(crate) fn with_batches(sectors: u64, count: u64) -> Self {
+        let mut bench = Self::new(sectors);
+        bench.append_each(count);
+        bench
+    }
+
     /// Appends records one by one, each in a batch of its own.
     pub(crate) fn append_each(&mut self, count: u64) {
         for _ in 0..count {

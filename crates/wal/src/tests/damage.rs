@@ -13,8 +13,7 @@ fn damage(bench: &Bench) -> crate::LogDamage {
 
 #[test]
 fn the_rest_of_a_torn_batch_is_dropped() {
-    let mut bench = Bench::new(200);
-    bench.append_each(3);
+    let mut bench = Bench::with_batches(200, 3);
     bench.wait_for_seal();
     let long = std::vec![9; 1500];
     bench.append(&long);
@@ -37,8 +36,7 @@ fn the_rest_of_a_torn_batch_is_dropped() {
 
 #[test]
 fn batches_after_a_missing_one_are_dropped() {
-    let mut bench = Bench::new(200);
-    bench.append_each(3);
+    let mut bench = Bench::with_batches(200, 3);
     for number in 4..=6 {
         bench.append(&record(number));
         bench.step();
@@ -63,8 +61,7 @@ fn batches_after_a_missing_one_are_dropped() {
 
 #[test]
 fn damage_to_acknowledged_records_is_reported() {
-    let mut bench = Bench::new(200);
-    bench.append_each(9);
+    let mut bench = Bench::with_batches(200, 9);
     bench.damage(4, |bytes| bytes[90] ^= 1);
     let mut bench = bench.reopened();
     let found = damage(&bench);
@@ -93,8 +90,7 @@ fn damage_to_acknowledged_records_is_reported() {
 
 #[test]
 fn a_missing_header_is_a_loss_if_a_later_batch_proves_it_durable() {
-    let mut bench = Bench::new(200);
-    bench.append_each(9);
+    let mut bench = Bench::with_batches(200, 9);
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
     let found = damage(&bench);
@@ -104,8 +100,7 @@ fn a_missing_header_is_a_loss_if_a_later_batch_proves_it_durable() {
 
 #[test]
 fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
-    let mut bench = Bench::new(200);
-    bench.append_each(3);
+    let mut bench = Bench::with_batches(200, 3);
     bench.wait_for_seal();
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
@@ -115,8 +110,7 @@ fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
 #[test]
 fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
     // This window is documented in docs/design/storage-log.md.
-    let mut bench = Bench::new(200);
-    bench.append_each(3);
+    let mut bench = Bench::with_batches(200, 3);
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
     assert_eq!(bench.state(), LogState::Open);
@@ -125,8 +119,7 @@ fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
 
 #[test]
 fn a_misdirected_write_is_detected() {
-    let mut bench = Bench::new(200);
-    bench.append_each(6);
+    let mut bench = Bench::with_batches(200, 6);
     let misdirected = bench.sector_mut(5).to_vec();
     bench.damage(5, |bytes| bytes.fill(0));
     bench.damage(2, |bytes| bytes.copy_from_slice(&misdirected));
@@ -156,8 +149,7 @@ fn a_lost_write_after_wrap_around_is_detected() {
 
 #[test]
 fn a_lost_write_over_a_truncated_batch_is_detected() {
-    let mut bench = Bench::new(200);
-    bench.append_each(6);
+    let mut bench = Bench::with_batches(200, 6);
     let old = bench.sector_mut(3).to_vec();
     bench.log.truncate(Lsn(3)).expect("it is in the log");
     for _ in 0..5 {
@@ -179,8 +171,7 @@ fn a_lost_write_over_a_truncated_batch_is_detected() {
 #[test]
 fn either_superblock_is_enough() {
     for slot in 0..2 {
-        let mut bench = Bench::new(200);
-        bench.append_each(6);
+        let mut bench = Bench::with_batches(200, 6);
         bench.log.checkpoint(Lsn(3)).expect("it is in the log");
         bench.wait_for_seal();
         let at = (FIRST + slot * 8) as usize * SECTOR_BYTES;
@@ -199,8 +190,7 @@ fn either_superblock_is_enough() {
 
 #[test]
 fn superblocks_that_are_older_than_the_batches_are_a_loss() {
-    let mut bench = Bench::new(200);
-    bench.append_each(6);
+    let mut bench = Bench::with_batches(200, 6);
     bench.run_until_idle();
     let at = FIRST as usize * SECTOR_BYTES;
     let old = bench.rig.disks[0][at..at + 16 * SECTOR_BYTES].to_vec();
@@ -213,8 +203,7 @@ fn superblocks_that_are_older_than_the_batches_are_a_loss() {
 
 #[test]
 fn an_unreadable_sector_is_damage_only_if_it_held_records() {
-    let mut bench = Bench::new(200);
-    bench.append_each(6);
+    let mut bench = Bench::with_batches(200, 6);
     let second = bench.log.area.sectors;
     let both = |sector| std::vec![FIRST + 16 + sector, FIRST + 16 + second + sector];
     bench.rig.bad_sectors = both(9);
@@ -231,8 +220,7 @@ fn an_unreadable_sector_is_damage_only_if_it_held_records() {
 
 #[test]
 fn the_remains_of_another_log_are_ignored() {
-    let mut bench = Bench::new(200);
-    bench.append_each(8);
+    let mut bench = Bench::with_batches(200, 8);
     let rig = core::mem::take(&mut bench.rig);
     let mut disks = rig.disks;
     let disk = &mut disks[0];
@@ -248,8 +236,7 @@ fn the_remains_of_another_log_are_ignored() {
 
 #[test]
 fn a_truncation_that_finds_damage_terminates_even_if_the_disk_is_removed() {
-    let mut bench = Bench::new(200);
-    bench.append_each(10);
+    let mut bench = Bench::with_batches(200, 10);
     bench.damage(3, |bytes| bytes.fill(0));
     bench.log.truncate(Lsn(4)).expect("it is in the log");
     for _ in 0..100 {
@@ -268,8 +255,7 @@ fn a_truncation_that_finds_damage_terminates_even_if_the_disk_is_removed() {
 
 #[test]
 fn damage_found_by_a_truncation_is_reported_after_reopening() {
-    let mut bench = Bench::new(200);
-    bench.append_each(10);
+    let mut bench = Bench::with_batches(200, 10);
     bench.damage(3, |bytes| bytes.fill(0));
     bench.log.truncate(Lsn(4)).expect("it is in the log");
     bench.run_until_idle();

@@ -7,8 +7,7 @@ use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 
 #[test]
 fn appended_records_are_recovered_in_order() {
-    let mut bench = Bench::new(200);
-    bench.append_each(20);
+    let mut bench = Bench::with_batches(200, 20);
     (21..=60).for_each(|number| assert_eq!(bench.append(&record(number)), number));
     bench.run_until_idle();
     assert!(bench.log.durable().covers(Lsn(60)) && !bench.log.durable().covers(Lsn(61)));
@@ -133,8 +132,7 @@ fn the_log_wraps_around_many_times() {
 
 #[test]
 fn truncated_records_never_reappear() {
-    let mut bench = Bench::new(400);
-    bench.append_each(10);
+    let mut bench = Bench::with_batches(400, 10);
     (11..=14).for_each(|number| assert_eq!(bench.append(&record(number)), number));
     bench.append_each(10);
     // In the middle of a batch, which is followed by others.
@@ -175,8 +173,7 @@ fn records_that_were_not_sent_are_truncated_in_memory() {
 
 #[test]
 fn overlapping_truncations_keep_the_shortest_prefix() {
-    let mut bench = Bench::new(400);
-    bench.append_each(12);
+    let mut bench = Bench::with_batches(400, 12);
     bench.log.truncate(Lsn(9)).expect("it is in the log");
     bench.append(b"lost");
     bench.step();
@@ -213,8 +210,7 @@ fn old_records_are_read_back() {
 
 #[test]
 fn a_read_ends_when_the_log_is_truncated() {
-    let mut bench = Bench::new(600);
-    bench.append_each(30);
+    let mut bench = Bench::with_batches(600, 30);
     bench.log.read(Lsn(1), Lsn(30)).expect("a read");
     assert_eq!(bench.log.read(Lsn(1), Lsn(30)), Err(LogError::Reading));
     bench.log.truncate(Lsn(7)).expect("it is in the log");
@@ -281,8 +277,7 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
 
 #[test]
 fn an_unsubmitted_read_reports_its_end_immediately() {
-    let mut bench = Bench::new(600);
-    bench.append_each(30);
+    let mut bench = Bench::with_batches(600, 30);
     bench.log.read(Lsn(1), Lsn(30)).expect("a read");
     assert!(!bench.log.is_read_ready());
     bench.log.truncate(Lsn(7)).expect("it is in the log");
@@ -316,8 +311,7 @@ fn a_full_log_is_busy_while_a_truncation_frees_space() {
 
 #[test]
 fn a_failed_write_fails_the_log_and_says_where() {
-    let mut bench = Bench::new(200);
-    bench.append_each(2);
+    let mut bench = Bench::with_batches(200, 2);
     let second = bench.log.area.sectors;
     let third = super::bench::FIRST + 16 + 2;
     bench.rig.bad_sectors = std::vec![third, third + second];

@@ -12,8 +12,7 @@ const SECTORS: u64 = 200;
 
 /// A log with five durable records, which failed to write a sixth.
 fn failed() -> Bench {
-    let mut bench = Bench::new(SECTORS);
-    bench.append_each(5);
+    let mut bench = Bench::with_batches(SECTORS, 5);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
     bench.append(&record(6));
     bench.run_until_idle();
@@ -77,8 +76,7 @@ fn a_strict_reopen_fails_on_an_unreadable_sector() {
 
 #[test]
 fn unreadable_superblocks_are_a_disk_error_not_a_missing_log() {
-    let mut bench = Bench::new(SECTORS);
-    bench.append_each(3);
+    let mut bench = Bench::with_batches(SECTORS, 3);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
     let mut bench = bench.reopened();
     assert!(bench.log.may_reopen(), "{:?}", bench.state());
@@ -89,8 +87,7 @@ fn unreadable_superblocks_are_a_disk_error_not_a_missing_log() {
 
 #[test]
 fn nothing_is_durable_if_the_recovery_flush_fails() {
-    let mut bench = Bench::new(SECTORS);
-    bench.append_each(3);
+    let bench = Bench::with_batches(SECTORS, 3);
     let rig = Rig {
         disks: bench.rig.disks,
         ..Rig::default()
@@ -168,8 +165,7 @@ fn the_head_never_moves_past_a_truncation() {
 
 #[test]
 fn a_read_error_during_truncation_fails_the_log() {
-    let mut bench = Bench::new(SECTORS);
-    bench.append_each(10);
+    let mut bench = Bench::with_batches(SECTORS, 10);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
     bench.log.truncate(Lsn(4)).expect("it is in the log");
     bench.run_until_idle();
