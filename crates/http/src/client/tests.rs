@@ -3,6 +3,9 @@
 use super::FetchContext;
 use super::{Fetch, FetchError, FetchSummary, PostBody, Url};
 use crate::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
+use FetchError::{
+    BadRedirect, BadStatus, Broken, NotConnected, NotHttp, NotSaved, TimedOut, TooManyRedirects,
+};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::Resolver;
@@ -86,6 +89,10 @@ impl Rig {
         )
     }
 
+    fn error(&mut self) -> FetchError {
+        self.result().unwrap().unwrap_err()
+    }
+
     fn result(&mut self) -> Option<Result<FetchSummary, FetchError>> {
         self.step();
         self.fetch.result().map(|result| result.cloned())
@@ -131,8 +138,7 @@ fn request_has_the_expected_wire_format() {
 /// Starts a POST of `body`.
 fn posting(body: &[u8]) -> Rig {
     let mut rig = Rig::new("http://192.0.2.1/a");
-    let url = Url::parse("http://192.0.2.1/a").unwrap();
-    rig.fetch = Fetch::new(Instant::ZERO, url).with_body(PostBody {
+    rig.fetch = rig.fetch.with_body(PostBody {
         content_type: "application/json",
         body: body.into(),
     });
@@ -253,17 +259,11 @@ fn redirects_are_followed_and_counted() {
         rig.step();
         rig.streams.release(server);
     }
-    assert_eq!(
-        rig.result().unwrap().unwrap_err(),
-        FetchError::TooManyRedirects
-    );
+    assert_eq!(rig.error(), TooManyRedirects);
     for bad in ["https://a@b/", "ftp://x/"] {
         let response = format!("HTTP/1.1 301 Moved\r\nLocation: {bad}\r\n\r\n");
         let (result, _) = fetch(&response, 1000, false);
-        assert!(
-            matches!(result, Some(Err(FetchError::BadRedirect(_)))),
-            "{bad}"
-        );
+        assert!(matches!(result, Some(Err(BadRedirect(_)))), "{bad}");
     }
 }
 
@@ -279,11 +279,7 @@ fn malformed_responses_are_reported() {
         "HTTP/1.1 200 OK\r\nContent-Length: +0\r\n\r\n",
     ] {
         let (result, _) = fetch(bad, 4000, false);
-        assert_eq!(
-            result.unwrap().unwrap_err(),
-            FetchError::NotHttp,
-            "{bad:.40}"
-        );
+        assert_eq!(result.unwrap().unwrap_err(), NotHttp, "{bad:.40}");
     }
     let long = "y".repeat(HTTP_HEADER_BYTES_MAX);
     let long = format!("HTTP/1.1 200 OK\r\nX: {long}");
@@ -296,27 +292,24 @@ fn malformed_responses_are_reported() {
         (&long, "the headers of the server's answer are too long"),
     ] {
         let (result, _) = fetch(half, 4000, true);
-        assert_eq!(result.unwrap().unwrap_err(), FetchError::Broken(reason));
+        assert_eq!(result.unwrap().unwrap_err(), Broken(reason));
     }
     let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx";
     let (result, _) = fetch(cut, 4000, true);
-    assert!(matches!(result, Some(Err(FetchError::Broken(_)))), "{cut}");
+    assert!(matches!(result, Some(Err(Broken(_)))), "{cut}");
 }
 
 #[test]
 fn unreachable_or_silent_server_fails_the_fetch() {
     let mut rig = Rig::new("http://192.0.2.1/");
     rig.streams.is_reachable = false;
-    assert_eq!(
-        rig.result().unwrap().unwrap_err(),
-        FetchError::NotConnected("network is unreachable")
-    );
+    assert_eq!(rig.error(), NotConnected("network is unreachable"));
     let mut rig = Rig::new("http://192.0.2.1/");
     let (server, _) = rig.accept(80);
     rig.now = rig.now + Duration::from_secs(14);
     assert!(rig.result().is_none());
     rig.now = rig.now + Duration::from_secs(1);
-    assert_eq!(rig.result().unwrap().unwrap_err(), FetchError::TimedOut);
+    assert_eq!(rig.error(), TimedOut);
     rig.streams.release(server);
     assert_eq!(rig.streams.in_use(), 0);
 }
@@ -372,8 +365,7 @@ fn a_query_may_contain_a_url() {
 /// Starts a fetch into a file and queues the response.
 fn saving(response: &str) -> (Rig, StreamId) {
     let mut rig = Rig::new("http://10.0.0.1/x");
-    rig.fetch =
-        Fetch::new(Instant::ZERO, Url::parse("http://10.0.0.1/x").unwrap()).into_file(FileId(1));
+    rig.fetch = rig.fetch.into_file(FileId(1));
     let (stream, _) = rig.accept(80);
     rig.streams.write(stream, response.as_bytes());
     (rig, stream)
@@ -421,33 +413,25 @@ fn a_slow_disk_is_not_taken_for_a_silent_server() {
 #[test]
 fn bad_status_or_write_error_aborts_a_download() {
     let (mut rig, _) = saving("HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\n0123");
-    assert_eq!(
-        rig.result().map(|result| result.err()),
-        Some(Some(FetchError::BadStatus(404)))
-    );
+    assert_eq!(rig.error(), BadStatus(404));
     assert!(rig.files.is_aborted && rig.files.bytes.is_empty());
     let (mut rig, _) = saving("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n0123");
     rig.files.outcome = Some(Err(SinkError::truncated("the disk is full")));
-    assert_eq!(
-        rig.result().map(|result| result.err()),
-        Some(Some(FetchError::NotSaved))
-    );
+    assert_eq!(rig.error(), NotSaved);
     assert_eq!(rig.fetch.file_error(), Some("the disk is full"));
 }
 
 #[test]
 fn file_error_is_reported_before_the_server_responds() {
     let file_error = || Some(Err(SinkError::truncated("there is no such file; see ls")));
-    let not_saved = Some(Some(FetchError::NotSaved));
     let (mut rig, _) = saving("");
     assert!(rig.result().is_none());
     rig.files.outcome = file_error();
-    assert_eq!(rig.result().map(|result| result.err()), not_saved);
+    assert_eq!(rig.error(), NotSaved);
     // Fails even before connecting.
     let mut rig = Rig::new("http://10.0.0.1/x");
-    let url = Url::parse("http://10.0.0.1/x").unwrap();
-    rig.fetch = Fetch::new(Instant::ZERO, url).into_file(FileId(1));
+    rig.fetch = rig.fetch.into_file(FileId(1));
     rig.files.outcome = file_error();
-    assert_eq!(rig.result().map(|result| result.err()), not_saved);
+    assert_eq!(rig.error(), NotSaved);
     assert!(rig.files.is_aborted);
 }

@@ -291,26 +291,15 @@ fn a_later_minor_version_is_answered_as_1_1_and_another_major_one_is_refused() {
 #[test]
 fn absolute_form_and_bare_line_feeds_are_accepted() {
     let mut rig = Rig::new();
-    assert_eq!(
-        rig.round_trip(b"GET http://y/ HTTP/1.1\r\nHost: x\r\n\r\n"),
-        HELLO
-    );
-    assert_eq!(
-        rig.round_trip(b"GET https://y/ HTTP/1.1\r\nHost: x\r\n\r\n"),
-        HELLO
-    );
-    assert_eq!(
-        rig.round_trip(b"GET HTTP://y HTTP/1.1\r\nHost: x\r\n\r\n"),
-        HELLO
-    );
-    assert_eq!(
-        rig.round_trip(b"\r\n\r\nGET / HTTP/1.1\nHost: x\n\n"),
-        HELLO
-    );
-    assert_eq!(
-        rig.round_trip(b"GET /?a=b HTTP/1.1\r\nHost: x\r\n\r\n"),
-        HELLO
-    );
+    for request in [
+        "GET http://y/ HTTP/1.1\r\nHost: x\r\n\r\n",
+        "GET https://y/ HTTP/1.1\r\nHost: x\r\n\r\n",
+        "GET HTTP://y HTTP/1.1\r\nHost: x\r\n\r\n",
+        "\r\n\r\nGET / HTTP/1.1\nHost: x\n\n",
+        "GET /?a=b HTTP/1.1\r\nHost: x\r\n\r\n",
+    ] {
+        assert_eq!(rig.round_trip(request.as_bytes()), HELLO, "{request}");
+    }
 }
 
 #[test]
