@@ -11,6 +11,14 @@ use std::string::String;
 
 const SECTORS: u64 = 16_384;
 const STATE: DiskState = DiskState::Known(DiskContents::Blank);
+const READ_ONLY: DiskBenchConfig = DiskBenchConfig {
+    disk: 0,
+    seconds: 1,
+    load: None,
+    depth: None,
+    permission: None,
+    compared_with: None,
+};
 
 /// A disk that can be unplugged, and whose queue can be made to appear full.
 struct FakeIo {
@@ -50,17 +58,18 @@ struct Fixture {
 
 impl Fixture {
     fn new(load: &'static str, depth: usize) -> Self {
-        let mut rig = Rig::new(&[SECTORS]);
-        let mut benchmark = DiskBenchmark::default();
-        let (reply, answer) = channel();
-        let config = DiskBenchConfig {
-            disk: 0,
-            seconds: 1,
+        Self::start(DiskBenchConfig {
             load: Some(load),
             depth: Some(depth),
             permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
-            compared_with: None,
-        };
+            ..READ_ONLY
+        })
+    }
+
+    fn start(config: DiskBenchConfig) -> Self {
+        let mut rig = Rig::new(&[SECTORS]);
+        let mut benchmark = DiskBenchmark::default();
+        let (reply, answer) = channel();
         let memory = &mut Rig::default();
         benchmark.start(reply, config, STATE, &rig, memory).unwrap();
         rig.done.clear();
@@ -87,6 +96,15 @@ impl Fixture {
     /// Completes the oldest request.
     fn answer(&mut self) {
         if let Some(done) = self.io.rig.complete_next() {
+            self.benchmark.on_done(self.now, done);
+        }
+    }
+
+    /// Advances by 100 ms and completes all requests.
+    fn step_and_drain(&mut self) {
+        self.now = self.now + Duration::from_millis(100);
+        self.benchmark.step(self.now, &mut self.io, &|_| STATE);
+        while let Some(done) = self.io.rig.complete_next() {
             self.benchmark.on_done(self.now, done);
         }
     }
@@ -138,33 +156,15 @@ const DEPTH: usize = MEASURE_DEPTH_MAX;
 /// Even a disk that looks blank may hold a file system.
 #[test]
 fn without_permission_a_benchmark_only_reads() {
-    let mut rig = Rig::new(&[SECTORS]);
-    let mut benchmark = DiskBenchmark::default();
-    let (reply, answer) = channel();
-    let config = DiskBenchConfig {
-        disk: 0,
-        seconds: 1,
-        load: None,
-        depth: None,
-        permission: None,
-        compared_with: None,
-    };
-    let memory = &mut Rig::default();
-    benchmark.start(reply, config, STATE, &rig, memory).unwrap();
-    let mut now = Instant::from_nanos(1);
-    let run = loop {
-        if let Some(run) = answer.try_recv() {
-            break run.expect("it was not cancelled");
+    let mut fixture = Fixture::start(READ_ONLY);
+    let result = loop {
+        if let Some(result) = fixture.report() {
+            break result;
         }
-        now = now + Duration::from_millis(100);
-        benchmark.step(now, &mut rig, &|_| STATE);
-        while let Some(done) = rig.complete_next() {
-            benchmark.on_done(now, done);
-        }
+        fixture.step_and_drain();
     };
-    let mut report = Report::new();
-    run.report(&mut report);
-    assert_eq!(report.error(), None);
+    assert_eq!(result, Ok(()));
+    let rig = fixture.io.rig;
     assert!(!rig.done.is_empty());
     let mut operations = rig.done.iter().map(|(operation, _, _)| *operation);
     assert!(operations.all(|operation| operation == DiskOperation::Read));
@@ -179,12 +179,8 @@ fn a_rayos_disk_is_not_written_to_even_with_force() {
     });
     let (reply, _) = channel();
     let config = DiskBenchConfig {
-        disk: 0,
-        seconds: 1,
-        load: None,
-        depth: None,
         permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
-        compared_with: None,
+        ..READ_ONLY
     };
     let rig = Rig::new(&[65_536]);
     let started = DiskBenchmark::default().start(reply, config, state, &rig, &mut Rig::default());
@@ -256,39 +252,28 @@ fn cancelling_leaves_no_request_in_flight() {
 
 /// Runs a comparison; returns the schedulers applied, in order.
 fn compare(cancelled_after: usize) -> std::vec::Vec<IoPolicy> {
-    let mut rig = Rig::new(&[SECTORS]);
-    let mut benchmark = DiskBenchmark::default();
-    let (reply, answer) = channel();
-    let config = DiskBenchConfig {
-        disk: 0,
-        seconds: 1,
+    let mut fixture = Fixture::start(DiskBenchConfig {
         load: Some("randread-4k"),
         depth: Some(DEPTH),
-        permission: None,
         compared_with: Some(IoPolicy::Bfq),
-    };
-    let memory = &mut Rig::default();
-    benchmark.start(reply, config, STATE, &rig, memory).unwrap();
-    let (mut now, mut report) = (Instant::from_nanos(1), Report::new());
-    let mut answer = Some(answer);
+        ..READ_ONLY
+    });
+    let mut report = Report::new();
     let mut changes = std::vec::Vec::new();
     for _ in 0..1_000 {
-        now = now + Duration::from_millis(100);
-        changes.extend(benchmark.take_scheduler_change().map(|(_, policy)| policy));
-        benchmark.step(now, &mut rig, &|_| STATE);
-        while let Some(done) = rig.complete_next() {
-            benchmark.on_done(now, done);
-        }
+        let change = fixture.benchmark.take_scheduler_change();
+        changes.extend(change.map(|(_, policy)| policy));
+        fixture.step_and_drain();
         if changes.len() == cancelled_after {
-            answer = None;
+            fixture.answer = None;
         }
-        if let Some(Ok(run)) = answer.as_ref().and_then(Receiver::try_recv) {
+        if let Some(Ok(run)) = fixture.answer.as_ref().and_then(Receiver::try_recv) {
             run.report(&mut report);
             let rows = report.block(1).unwrap().row_count();
             assert_eq!(rows, IoPolicy::ALL.len());
         }
     }
-    assert!(benchmark.run.is_none() && benchmark.buffers.is_full());
+    assert!(fixture.benchmark.run.is_none() && fixture.benchmark.buffers.is_full());
     changes
 }
 
@@ -298,26 +283,15 @@ fn a_comparison_runs_each_scheduler_and_restores_the_original() {
     assert_eq!(changes[..IoPolicy::ALL.len()], IoPolicy::ALL);
     assert_eq!(changes[IoPolicy::ALL.len()..], [IoPolicy::Bfq]);
     let cancelled = compare(3);
-    assert_eq!(
-        cancelled,
-        [
-            IoPolicy::ALL[0],
-            IoPolicy::ALL[1],
-            IoPolicy::ALL[2],
-            IoPolicy::Bfq
-        ]
-    );
+    assert_eq!(cancelled[..3], IoPolicy::ALL[..3]);
+    assert_eq!(cancelled[3..], [IoPolicy::Bfq]);
 }
 
 #[test]
 fn a_depth_at_which_no_load_runs_is_rejected() {
     let config = DiskBenchConfig {
-        disk: 0,
-        seconds: 1,
-        load: None,
         depth: Some(2),
-        permission: None,
-        compared_with: None,
+        ..READ_ONLY
     };
     let (rig, memory) = (Rig::new(&[SECTORS]), &mut Rig::default());
     let result = DiskBenchmark::default().start(channel().0, config, STATE, &rig, memory);
