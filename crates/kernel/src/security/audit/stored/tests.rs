@@ -6,6 +6,9 @@ use super::{
     encode_entry, encode_start,
 };
 use crate::security::audit::{AuditTrail, TrailEvent};
+use StoredTrailFinding::{
+    Changed, Discontinuous, JoinMismatch, Malformed, MemoryMismatch, Missing,
+};
 use rayos_base::digest::sha256;
 use rayos_base::time::Instant;
 use std::vec::Vec;
@@ -14,8 +17,7 @@ type Records = Vec<Vec<u8>>;
 
 /// Appends the records of a boot with `entries` entries.
 fn boot(records: &mut Records, entries: u64) -> AuditTrail {
-    let mut summary = StoredTrailSummary::default();
-    records.iter().for_each(|record| summary.replay(record));
+    let summary = summarize(records);
     let number = summary.last.map_or(0, |last| last.boot) + 1;
     let mut trail = AuditTrail::new(&number.to_le_bytes());
     for index in 0..entries {
@@ -77,12 +79,17 @@ fn texts(record: &[u8]) -> EntryBytes<'_> {
     }
 }
 
+fn summarize(records: &[Vec<u8>]) -> StoredTrailSummary {
+    let mut summary = StoredTrailSummary::default();
+    records.iter().for_each(|record| summary.replay(record));
+    summary
+}
+
 #[test]
 fn three_boots_verify_from_any_record() {
     let (mut records, trail) = three_boots();
     assert_eq!(check(&records, &trail), Ok((12, 3)));
-    let mut summary = StoredTrailSummary::default();
-    records.iter().for_each(|record| summary.replay(record));
+    let summary = summarize(&records);
     assert_eq!((summary.entries, summary.boots), (12, 3));
     assert_eq!(summary.last.map(|last| last.link), Some(trail.head()));
     // The log drops the oldest records first.
@@ -98,24 +105,18 @@ fn a_boot_whose_start_was_dropped_still_links_to_the_next() {
     // Entries of the third boot remain, but its number is lost.
     records.drain(..records.len() - 2);
     let trail = boot(&mut records, 2);
-    let mut summary = StoredTrailSummary::default();
-    records.iter().for_each(|record| summary.replay(record));
+    let summary = summarize(&records);
     assert_eq!(summary.boots, 2);
     assert_eq!(check(&records, &trail), Ok((5, 2)));
-    let last = records[1].len() - 1;
-    records[1][last] ^= 1;
+    *records[1].last_mut().unwrap() ^= 1;
     rehash(&mut records, 1);
-    assert_eq!(
-        check(&records, &trail),
-        Err(StoredTrailFinding::Discontinuous { boot: 1 })
-    );
+    assert_eq!(check(&records, &trail), Err(Discontinuous { boot: 1 }));
 }
 
 #[test]
 fn a_repeated_boot_number_starts_no_new_boot() {
     let (records, trail) = three_boots();
-    let mut summary = StoredTrailSummary::default();
-    records.iter().for_each(|record| summary.replay(record));
+    let summary = summarize(&records);
     let here = summary.last.expect("three boots");
     let again = encode_start(&here, Some(&here)).to_vec();
     // Append the repeated start record to the full trail, and to a truncated trail in which no other record has the
@@ -123,8 +124,7 @@ fn a_repeated_boot_number_starts_no_new_boot() {
     for dropped in [0, records.len() - 2] {
         let mut records = records[dropped..].to_vec();
         records.push(again.clone());
-        let mut summary = StoredTrailSummary::default();
-        records.iter().for_each(|record| summary.replay(record));
+        let summary = summarize(&records);
         let (entries, boots) = check(&records, &trail).expect("nothing was changed");
         assert_eq!((summary.entries, summary.boots), (entries, boots));
         assert_eq!(boots, if dropped == 0 { 3 } else { 1 });
@@ -135,12 +135,8 @@ fn a_repeated_boot_number_starts_no_new_boot() {
 #[test]
 fn an_entry_that_was_changed_is_named() {
     let (mut records, trail) = three_boots();
-    let last = records[2].len() - 1;
-    records[2][last] ^= 1;
-    assert_eq!(
-        check(&records, &trail),
-        Err(StoredTrailFinding::Changed { boot: 1, number: 1 })
-    );
+    *records[2].last_mut().unwrap() ^= 1;
+    assert_eq!(check(&records, &trail), Err(Changed { boot: 1, number: 1 }));
 }
 
 #[test]
@@ -151,55 +147,41 @@ fn an_entry_that_is_missing_is_named() {
         records.remove(index);
         let finding = check(&records, &trail).expect_err("one is missing");
         let boot = if index < 5 { 1 } else { 2 };
-        assert_eq!(finding, StoredTrailFinding::Missing { boot, number });
+        assert_eq!(finding, Missing { boot, number });
     }
 }
 
 #[test]
 fn a_rehashed_boot_does_not_link_to_the_next() {
     let (mut records, trail) = three_boots();
-    let last = records[2].len() - 1;
-    records[2][last] ^= 1;
+    *records[2].last_mut().unwrap() ^= 1;
     rehash(&mut records, 2);
-    assert_eq!(
-        check(&records, &trail),
-        Err(StoredTrailFinding::Discontinuous { boot: 2 })
-    );
+    assert_eq!(check(&records, &trail), Err(Discontinuous { boot: 2 }));
     // Even with a forged start record, the next boot's `join` entry has the true hash.
-    let mut summary = StoredTrailSummary::default();
-    records[..5]
-        .iter()
-        .for_each(|record| summary.replay(record));
+    let summary = summarize(&records[..5]);
     let Some(TrailRecord::Start { from, .. }) = TrailRecord::parse(&records[5]) else {
         panic!("a boot begins there");
     };
     records[5] = encode_start(&from, summary.last.as_ref()).to_vec();
-    assert_eq!(
-        check(&records, &trail),
-        Err(StoredTrailFinding::JoinMismatch { boot: 2 })
-    );
+    assert_eq!(check(&records, &trail), Err(JoinMismatch { boot: 2 }));
 }
 
 #[test]
 fn the_newest_entries_of_an_earlier_boot_cannot_be_cut_off() {
     let (mut records, trail) = three_boots();
     records.remove(4);
-    assert_eq!(
-        check(&records, &trail),
-        Err(StoredTrailFinding::Discontinuous { boot: 2 })
-    );
+    assert_eq!(check(&records, &trail), Err(Discontinuous { boot: 2 }));
 }
 
 #[test]
 fn a_changed_entry_of_this_boot_differs_from_memory() {
     let (mut records, trail) = three_boots();
     let index = records.len() - 2;
-    let last = records[index].len() - 1;
-    records[index][last] ^= 1;
+    *records[index].last_mut().unwrap() ^= 1;
     rehash(&mut records, index);
     let finding = check(&records, &trail).expect_err("it is another");
     assert!(
-        matches!(finding, StoredTrailFinding::MemoryMismatch { boot: 3, .. }),
+        matches!(finding, MemoryMismatch { boot: 3, .. }),
         "{finding}"
     );
 }
@@ -210,10 +192,7 @@ fn a_truncated_record_is_reported_as_malformed() {
     for record in &records {
         for cut in 0..record.len() {
             let cut = std::vec![record[..cut].to_vec()];
-            assert_eq!(
-                check(&cut, &trail),
-                Err(StoredTrailFinding::Malformed { record: 1 })
-            );
+            assert_eq!(check(&cut, &trail), Err(Malformed { record: 1 }));
         }
     }
 }
