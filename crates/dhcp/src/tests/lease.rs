@@ -1,6 +1,7 @@
 //! Lease validation and the routes derived from a lease.
 
 use crate::*;
+use DhcpError::{Address, Mask, ServerAddress};
 use rayos_base::time::{Duration, Instant};
 use std::vec::Vec;
 
@@ -53,20 +54,12 @@ fn invalid_addresses_and_masks_are_rejected() {
         ([10, 0, 0, 9], [255, 255, 255, 0], None),
         ([10, 0, 0, 9], [255, 255, 255, 255], None),
         ([10, 0, 0, 8], [255, 255, 255, 254], None),
-        (
-            [10, 0, 0, 8],
-            [255, 255, 255, 252],
-            Some(DhcpError::Address),
-        ),
-        (
-            [10, 0, 0, 11],
-            [255, 255, 255, 252],
-            Some(DhcpError::Address),
-        ),
-        ([0, 0, 0, 9], [255, 255, 255, 0], Some(DhcpError::Address)),
-        ([240, 0, 0, 9], [255, 255, 255, 0], Some(DhcpError::Address)),
-        ([10, 0, 0, 9], [0, 0, 0, 0], Some(DhcpError::Mask)),
-        ([10, 0, 0, 9], [255, 0, 255, 0], Some(DhcpError::Mask)),
+        ([10, 0, 0, 8], [255, 255, 255, 252], Some(Address)),
+        ([10, 0, 0, 11], [255, 255, 255, 252], Some(Address)),
+        ([0, 0, 0, 9], [255, 255, 255, 0], Some(Address)),
+        ([240, 0, 0, 9], [255, 255, 255, 0], Some(Address)),
+        ([10, 0, 0, 9], [0, 0, 0, 0], Some(Mask)),
+        ([10, 0, 0, 9], [255, 0, 255, 0], Some(Mask)),
     ] {
         assert_eq!(
             accept(&ack(address, mask)).err(),
@@ -119,8 +112,5 @@ fn the_leased_address_is_not_accepted_as_a_router() {
         .unwrap();
     let mut errors = DhcpErrorCounts::default();
     let lease = Lease::accept(&message, Instant::ZERO, &mut errors).unwrap();
-    assert_eq!(
-        (lease.gateway(), errors.of(DhcpError::ServerAddress)),
-        (None, 1)
-    );
+    assert_eq!((lease.gateway(), errors.of(ServerAddress)), (None, 1));
 }

@@ -98,6 +98,7 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
 mod tests {
     use super::ApiAccess::{Read, Write};
     use super::*;
+    use ApiAuthError::{Missing, NoToken, RateLimited, Wrong};
     use core::net::Ipv4Addr;
     use rayos_base::time::Duration;
 
@@ -117,24 +118,18 @@ mod tests {
             credentials.authenticate(Instant::ZERO, peer, presented, access)
         };
         assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
-        assert_eq!(authenticate(HOST, None, Write), Err(ApiAuthError::Missing));
+        assert_eq!(authenticate(HOST, None, Write), Err(Missing));
         for peer in [HOST, OTHER] {
             for access in [Read, Write] {
                 assert_eq!(authenticate(peer, Some(GOOD), access), Ok(Subject::Api));
-                assert_eq!(
-                    authenticate(peer, Some(BAD), access),
-                    Err(ApiAuthError::Wrong)
-                );
+                assert_eq!(authenticate(peer, Some(BAD), access), Err(Wrong));
             }
         }
         assert_eq!(
             authenticate(HOST, Some(b"bearer  correct-horse "), Write),
             Ok(Subject::Api)
         );
-        assert_eq!(
-            authenticate(HOST, Some(b"Basic abc"), Write),
-            Err(ApiAuthError::Wrong)
-        );
+        assert_eq!(authenticate(HOST, Some(b"Basic abc"), Write), Err(Wrong));
     }
 
     #[test]
@@ -145,10 +140,7 @@ mod tests {
         };
         assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
         assert_eq!(authenticate(HOST, Some(GOOD), Read), Ok(Subject::Anonymous));
-        assert_eq!(
-            authenticate(HOST, Some(GOOD), Write),
-            Err(ApiAuthError::NoToken)
-        );
+        assert_eq!(authenticate(HOST, Some(GOOD), Write), Err(NoToken));
     }
 
     #[test]
@@ -157,11 +149,7 @@ mod tests {
         let mut now = Instant::ZERO;
         for count in 0..20 {
             let result = credentials.authenticate(now, OTHER, Some(BAD), Write);
-            let expected = if count < 5 {
-                ApiAuthError::Wrong
-            } else {
-                ApiAuthError::RateLimited
-            };
+            let expected = if count < 5 { Wrong } else { RateLimited };
             assert_eq!(result, Err(expected));
             now = credentials.next_try(now, OTHER, Some(GOOD)).unwrap_or(now);
         }

@@ -98,6 +98,7 @@ fn is_plain(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ApiLineError::{ControlCharacter, Escape, NotText, TooLong};
 
     fn line(path: &str, body: &str) -> Result<std::string::String, ApiLineError> {
         build(path, body.as_bytes()).map(|line| line.trim_end().into())
@@ -128,23 +129,17 @@ mod tests {
 
     #[test]
     fn invalid_or_overlong_text_is_rejected() {
-        assert_eq!(line("echo/%4", ""), Err(ApiLineError::Escape));
-        assert_eq!(line("echo/%zz", ""), Err(ApiLineError::Escape));
-        assert_eq!(line("echo/%ff", ""), Err(ApiLineError::NotText));
+        assert_eq!(line("echo/%4", ""), Err(Escape));
+        assert_eq!(line("echo/%zz", ""), Err(Escape));
+        assert_eq!(line("echo/%ff", ""), Err(NotText));
         for control in ["%00", "%03", "%0a", "%0d", "%1b", "%7f", "%c2%9b"] {
             assert_eq!(
                 line(&std::format!("echo/{control}"), ""),
-                Err(ApiLineError::ControlCharacter)
+                Err(ControlCharacter)
             );
         }
-        assert_eq!(line("echo", "a\rb"), Err(ApiLineError::ControlCharacter));
-        assert_eq!(
-            line(&"a".repeat(LINE_MAX + 1), ""),
-            Err(ApiLineError::TooLong)
-        );
-        assert_eq!(
-            line("echo", &"'".repeat(LINE_MAX / 2)),
-            Err(ApiLineError::TooLong)
-        );
+        assert_eq!(line("echo", "a\rb"), Err(ControlCharacter));
+        assert_eq!(line(&"a".repeat(LINE_MAX + 1), ""), Err(TooLong));
+        assert_eq!(line("echo", &"'".repeat(LINE_MAX / 2)), Err(TooLong));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::rig::*;
 use crate::*;
+use SensitivityLevel::{Internal, Private, Public};
 use rayos_base::digest::Digest;
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
@@ -41,15 +42,11 @@ fn only_the_order_of_rules_affects_the_digest() {
     let build = |names: [&str; 2], is_reversed: bool| {
         let mut policy = Policy::default();
         for name in names {
-            create(
-                &mut policy,
-                new_context(name, SensitivityLevel::Private, 7, 1),
-            )
-            .unwrap();
+            create(&mut policy, new_context(name, Private, 7, 1)).unwrap();
         }
         for name in names {
             let file = std::format!("file:{name}");
-            set_label(&mut policy, &file, SensitivityLevel::Public, "1:2", "644").unwrap();
+            set_label(&mut policy, &file, Public, "1:2", "644").unwrap();
             policy
                 .apply(PolicyChange::AddTransition {
                     from: Name::truncated("tenant-1"),
@@ -79,20 +76,15 @@ fn every_bit_of_a_context_counts_the_reserved_capabilities_included() {
         assert_eq!(policy.context(id).unwrap().capabilities, spec.capabilities);
         *policy.digest()
     };
-    let plain = || new_context("made", SensitivityLevel::Private, 7, 1);
+    let plain = || new_context("made", Private, 7, 1);
     let mut digests = std::vec![build(plain())];
     assert_eq!(build(plain()), digests[0]);
     for bit in 1..64 {
-        digests.push(build(new_context(
-            "made",
-            SensitivityLevel::Private,
-            7,
-            1 | 1 << bit,
-        )));
+        digests.push(build(new_context("made", Private, 7, 1 | 1 << bit)));
     }
-    digests.push(build(new_context("made", SensitivityLevel::Internal, 7, 1)));
-    digests.push(build(new_context("made", SensitivityLevel::Private, 8, 1)));
-    digests.push(build(new_context("made2", SensitivityLevel::Private, 7, 1)));
+    digests.push(build(new_context("made", Internal, 7, 1)));
+    digests.push(build(new_context("made", Private, 8, 1)));
+    digests.push(build(new_context("made2", Private, 7, 1)));
     let mut other_group = plain();
     other_group.owner.gid = 8;
     digests.push(build(other_group));

@@ -2,6 +2,7 @@
 
 use super::rig::*;
 use crate::*;
+use SensitivityLevel::{Internal, Isolated, Private, Public};
 use rayos_base::prng::Prng;
 use std::vec::Vec;
 
@@ -45,11 +46,7 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
 fn a_subject_may_only_read_down_and_write_up() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "allow * * file:*", Some(1)).unwrap();
-    let levels = [
-        SensitivityLevel::Public,
-        SensitivityLevel::Internal,
-        SensitivityLevel::Private,
-    ];
+    let levels = [Public, Internal, Private];
     for own in levels {
         let name = std::format!("of-{own}");
         let id = create(&mut policy, new_context(&name, own, 7, u64::MAX)).unwrap();
@@ -75,14 +72,7 @@ fn a_subject_may_only_read_down_and_write_up() {
 fn isolated_objects_admit_only_their_owner_and_trusted_contexts() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "allow * * key:*", Some(1)).unwrap();
-    set_label(
-        &mut policy,
-        "key:a",
-        SensitivityLevel::Isolated,
-        "1001:1001",
-        "rwxrwxrwx",
-    )
-    .unwrap();
+    set_label(&mut policy, "key:a", Isolated, "1001:1001", "rwxrwxrwx").unwrap();
     let key = object("key:a");
     for (who, expected) in [
         ("tenant-1", true),
@@ -97,11 +87,7 @@ fn isolated_objects_admit_only_their_owner_and_trusted_contexts() {
         assert_eq!(is_of_levels, !expected, "{who}");
     }
     // Even a context at the isolated level cannot read another owner's isolated object.
-    let id = create(
-        &mut policy,
-        new_context("high", SensitivityLevel::Isolated, 7, u64::MAX),
-    )
-    .unwrap();
+    let id = create(&mut policy, new_context("high", Isolated, 7, u64::MAX)).unwrap();
     let decision = policy.check_in(id, Verb::Read, &key.as_object());
     assert_eq!(decision.reason, DecisionReason::Isolated);
 }
@@ -109,14 +95,7 @@ fn isolated_objects_admit_only_their_owner_and_trusted_contexts() {
 #[test]
 fn the_mode_applies_to_trusted_contexts_too() {
     let mut policy = Policy::default();
-    set_label(
-        &mut policy,
-        "file:a",
-        SensitivityLevel::Private,
-        "1001:1001",
-        "rwx------",
-    )
-    .unwrap();
+    set_label(&mut policy, "file:a", Private, "1001:1001", "rwx------").unwrap();
     for who in ["kernel", "serial", "api"] {
         let decision = policy.check(subject(who), Verb::Read, &object("file:a").as_object());
         assert_eq!(

@@ -2,6 +2,11 @@
 
 use super::rig::*;
 use crate::*;
+use PolicyError::{
+    ContextInUse, ContextIsBuiltin, ContextIsReferenced, NoSuchContext, TransitionChangesLevel,
+    TransitionGainsCapabilities, TransitionGainsTrust,
+};
+use SensitivityLevel::{Internal, Isolated, Private, Public};
 use rayos_base::capability::{Capability, CapabilitySet};
 use std::vec::Vec;
 
@@ -19,65 +24,33 @@ fn add(policy: &mut Policy, from: &str, name: &str, to: &str) -> Result<(), Poli
 fn no_transition_gains_anything() {
     let mut policy = Policy::default();
     for (name, level, bits) in [
-        ("same", SensitivityLevel::Private, DEVICES),
-        ("less", SensitivityLevel::Private, 1),
-        ("more", SensitivityLevel::Private, DEVICES | 1 << 7),
-        ("reserved", SensitivityLevel::Private, DEVICES | 1 << 40),
-        ("lower", SensitivityLevel::Internal, DEVICES),
-        ("higher", SensitivityLevel::Isolated, DEVICES),
-        ("public", SensitivityLevel::Public, 0),
+        ("same", Private, DEVICES),
+        ("less", Private, 1),
+        ("more", Private, DEVICES | 1 << 7),
+        ("reserved", Private, DEVICES | 1 << 40),
+        ("lower", Internal, DEVICES),
+        ("higher", Isolated, DEVICES),
+        ("public", Public, 0),
     ] {
         create(&mut policy, new_context(name, level, 7, bits)).unwrap();
     }
     let cases = [
         ("tenant-1", "same", Ok(())),
         ("tenant-1", "less", Ok(())),
-        (
-            "tenant-1",
-            "more",
-            Err(PolicyError::TransitionGainsCapabilities),
-        ),
-        (
-            "tenant-1",
-            "reserved",
-            Err(PolicyError::TransitionGainsCapabilities),
-        ),
-        (
-            "tenant-1",
-            "lower",
-            Err(PolicyError::TransitionChangesLevel),
-        ),
-        (
-            "tenant-1",
-            "higher",
-            Err(PolicyError::TransitionChangesLevel),
-        ),
-        (
-            "tenant-1",
-            "operator",
-            Err(PolicyError::TransitionGainsTrust),
-        ),
-        (
-            "less",
-            "same",
-            Err(PolicyError::TransitionGainsCapabilities),
-        ),
-        (
-            "visitor",
-            "public",
-            Err(PolicyError::TransitionChangesLevel),
-        ),
+        ("tenant-1", "more", Err(TransitionGainsCapabilities)),
+        ("tenant-1", "reserved", Err(TransitionGainsCapabilities)),
+        ("tenant-1", "lower", Err(TransitionChangesLevel)),
+        ("tenant-1", "higher", Err(TransitionChangesLevel)),
+        ("tenant-1", "operator", Err(TransitionGainsTrust)),
+        ("less", "same", Err(TransitionGainsCapabilities)),
+        ("visitor", "public", Err(TransitionChangesLevel)),
         ("operator", "same", Ok(())),
         ("operator", "public", Ok(())),
         ("operator", "higher", Ok(())),
-        (
-            "operator",
-            "reserved",
-            Err(PolicyError::TransitionGainsCapabilities),
-        ),
+        ("operator", "reserved", Err(TransitionGainsCapabilities)),
         ("operator", "api", Ok(())),
-        ("tenant-1", "nobody", Err(PolicyError::NoSuchContext)),
-        ("nobody", "same", Err(PolicyError::NoSuchContext)),
+        ("tenant-1", "nobody", Err(NoSuchContext)),
+        ("nobody", "same", Err(NoSuchContext)),
     ];
     for (number, (from, to, expected)) in cases.into_iter().enumerate() {
         let name = std::format!("file:f{number}");
@@ -112,14 +85,7 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
             .apply(PolicyChange::RemoveRule { number: 4 })
             .unwrap();
     }
-    set_label(
-        &mut policy,
-        "file:load",
-        SensitivityLevel::Internal,
-        "0:0",
-        "rwxrwx---",
-    )
-    .unwrap();
+    set_label(&mut policy, "file:load", Internal, "0:0", "rwxrwx---").unwrap();
     assert_eq!(policy.transition(initial, &program), None);
 }
 
@@ -153,35 +119,21 @@ fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
 #[test]
 fn a_context_in_use_or_referenced_cannot_be_removed() {
     let mut policy = Policy::default();
-    let made = create(
-        &mut policy,
-        new_context("made", SensitivityLevel::Private, 7, 0),
-    )
-    .unwrap();
+    let made = create(&mut policy, new_context("made", Private, 7, 0)).unwrap();
     add(&mut policy, "tenant-1", "file:made", "made").unwrap();
     add_rule(&mut policy, "allow tenant-1 execute file:made", None).unwrap();
-    set_label(
-        &mut policy,
-        "file:made",
-        SensitivityLevel::Private,
-        "1001:1001",
-        "rwx------",
-    )
-    .unwrap();
+    set_label(&mut policy, "file:made", Private, "1001:1001", "rwx------").unwrap();
     let remove = || PolicyChange::RemoveContext {
         name: Name::truncated("made"),
     };
-    assert_eq!(
-        policy.apply(remove()),
-        Err(PolicyError::ContextIsReferenced)
-    );
+    assert_eq!(policy.apply(remove()), Err(ContextIsReferenced));
     policy.execute(subject("tenant-1"), &object("file:made").as_object());
     let removal = PolicyChange::RemoveTransition {
         from: Name::truncated("tenant-1"),
         object: object("file:made"),
     };
     policy.apply(removal).unwrap();
-    assert_eq!(policy.apply(remove()), Err(PolicyError::ContextInUse));
+    assert_eq!(policy.apply(remove()), Err(ContextInUse));
     policy.leave(subject("tenant-1"));
     assert_eq!(policy.apply(remove()), Ok(()));
     // A check with the ID of a removed context is always denied.
@@ -190,6 +142,6 @@ fn a_context_in_use_or_referenced_cannot_be_removed() {
     let shipped: Vec<Name> = policy.contexts().map(|(_, own)| own.name.clone()).collect();
     for name in shipped {
         let change = PolicyChange::RemoveContext { name };
-        assert_eq!(policy.apply(change), Err(PolicyError::ContextIsBuiltin));
+        assert_eq!(policy.apply(change), Err(ContextIsBuiltin));
     }
 }

@@ -1,5 +1,6 @@
 //! The basic behaviour of file commands.
 
+use super::super::FileAction::{List, MakeDirectory, Remove, Show};
 use super::super::{FileAction, FileRequest};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
@@ -16,23 +17,23 @@ const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
 fn a_written_file_can_be_shown_and_listed() {
     for kind in KINDS {
         let mut bench = Bench::new(kind);
-        assert_eq!(bench.run("", FileAction::List).unwrap(), "");
+        assert_eq!(bench.run("", List).unwrap(), "");
         assert_eq!(
             bench.put("NOTE.TXT", "hello\n").unwrap(),
             "wrote 6 bytes to NOTE.TXT"
         );
         bench.put("a longer name.text", "two\nlines\n").unwrap();
-        assert_eq!(bench.run("note.txt", FileAction::Show).unwrap(), "hello");
+        assert_eq!(bench.run("note.txt", Show).unwrap(), "hello");
         assert_eq!(
-            bench.run("/A Longer Name.TEXT", FileAction::Show).unwrap(),
+            bench.run("/A Longer Name.TEXT", Show).unwrap(),
             "two\nlines"
         );
         assert_eq!(
-            bench.run("", FileAction::List).unwrap(),
+            bench.run("", List).unwrap(),
             "NOTE.TXT 6 file 1980-01-01 00:00\na longer name.text 10 file 1980-01-01 00:00"
         );
         assert_eq!(
-            bench.run("note.txt", FileAction::List).unwrap(),
+            bench.run("note.txt", List).unwrap(),
             "NOTE.TXT 6 file 1980-01-01 00:00"
         );
         expect(
@@ -54,9 +55,9 @@ fn overwriting_a_file_frees_its_old_clusters() {
         bench.put("big", "small").unwrap();
         assert!(bench.free() > free + 40);
         expect(&bench, &[("big", b"small")]);
-        bench.run("big", FileAction::Remove).unwrap();
+        bench.run("big", Remove).unwrap();
         assert_eq!(
-            bench.run("big", FileAction::Show),
+            bench.run("big", Show),
             Err("big: no such file or directory".into())
         );
         expect(&bench, &[]);
@@ -101,10 +102,8 @@ fn a_large_file_streamed_in_chunks_is_intact() {
 fn directories_hold_more_than_fits_a_cluster() {
     for kind in KINDS {
         let mut bench = Bench::new(kind);
-        bench.run("sub", FileAction::MakeDirectory).unwrap();
-        bench
-            .run("sub/Deeper one", FileAction::MakeDirectory)
-            .unwrap();
+        bench.run("sub", MakeDirectory).unwrap();
+        bench.run("sub/Deeper one", MakeDirectory).unwrap();
         let mut expected = vec![
             (String::from("sub/"), vec![]),
             ("sub/Deeper one/".into(), vec![]),
@@ -122,23 +121,19 @@ fn directories_hold_more_than_fits_a_cluster() {
             .collect();
         expect(&bench, &expected);
         assert_eq!(
-            bench
-                .run("sub/deeper one", FileAction::List)
-                .unwrap()
-                .lines()
-                .count(),
+            bench.run("sub/deeper one", List).unwrap().lines().count(),
             70
         );
         assert_eq!(
-            bench.run("sub", FileAction::Remove),
+            bench.run("sub", Remove),
             Err("sub: directory not empty".into())
         );
         for count in 0..70 {
             let path = format!("sub/Deeper one/a name that is long {count}.txt");
-            bench.run(&path, FileAction::Remove).unwrap();
+            bench.run(&path, Remove).unwrap();
         }
-        bench.run("sub/Deeper one", FileAction::Remove).unwrap();
-        bench.run("sub", FileAction::Remove).unwrap();
+        bench.run("sub/Deeper one", Remove).unwrap();
+        bench.run("sub", Remove).unwrap();
         expect(&bench, &[]);
     }
 }
@@ -151,7 +146,7 @@ fn free_directory_slots_are_reused() {
             .put(&format!("a temporary file {round}"), "x")
             .unwrap();
         bench
-            .run(&format!("A Temporary File {round}"), FileAction::Remove)
+            .run(&format!("A Temporary File {round}"), Remove)
             .unwrap();
     }
     bench.put("last", "x").unwrap();
@@ -168,21 +163,14 @@ fn names_that_begin_alike_get_short_names_of_their_own() {
     }
     let contents = check(bench.volume()).unwrap();
     assert_eq!(contents.files.len(), 60);
-    assert_eq!(
-        bench
-            .run("MEASUR~1.CSV", FileAction::List)
-            .unwrap()
-            .lines()
-            .count(),
-        1
-    );
+    assert_eq!(bench.run("MEASUR~1.CSV", List).unwrap().lines().count(), 1);
 }
 
 #[test]
 fn a_directory_may_have_thousands_of_names_that_begin_alike() {
     const COUNT: usize = 1500;
     let mut bench = Bench::new(FatType::Fat32);
-    bench.run("many", FileAction::MakeDirectory).unwrap();
+    bench.run("many", MakeDirectory).unwrap();
     for count in 0..COUNT {
         bench
             .put(&format!("many/measurement {count}.csv"), "")
@@ -191,8 +179,8 @@ fn a_directory_may_have_thousands_of_names_that_begin_alike() {
     let contents = check(bench.volume()).unwrap();
     assert_eq!(contents.files.len(), COUNT + 1);
     let last = format!("many/MEASUREMENT {}.CSV", COUNT - 1);
-    assert_eq!(bench.run(&last, FileAction::Show).unwrap(), "");
-    let listed = bench.run("many", FileAction::List).unwrap();
+    assert_eq!(bench.run(&last, Show).unwrap(), "");
+    let listed = bench.run("many", List).unwrap();
     assert!(listed.lines().count() < COUNT);
     assert!(bench.is_idle());
 }
@@ -202,11 +190,11 @@ fn a_name_may_have_letters_of_any_language() {
     let mut bench = Bench::new(FatType::Fat16);
     for name in ["Grüße an Ömer.txt", "日本語", "😀.md", "ÀÉ"] {
         bench.put(name, name).unwrap();
-        assert_eq!(bench.run(name, FileAction::Show).unwrap(), name);
+        assert_eq!(bench.run(name, Show).unwrap(), name);
     }
-    assert!(bench.run("grüsse", FileAction::Show).is_err());
+    assert!(bench.run("grüsse", Show).is_err());
     assert_eq!(
-        bench.run("GRÜßE AN öMER.TXT", FileAction::Show).unwrap(),
+        bench.run("GRÜßE AN öMER.TXT", Show).unwrap(),
         "Grüße an Ömer.txt"
     );
     assert_eq!(check(bench.volume()).unwrap().files.len(), 4);
@@ -222,7 +210,7 @@ fn operations_run_concurrently_up_to_the_limit() {
         let request = FileRequest::new(path, FileAction::Put { text }).unwrap();
         ids.push(bench.files.start(request, None).unwrap());
     }
-    let request = FileRequest::new("big", FileAction::Show).unwrap();
+    let request = FileRequest::new("big", Show).unwrap();
     assert_eq!(
         bench.files.start(request, None),
         Err(super::super::Files::BUSY)
@@ -278,14 +266,11 @@ fn a_cancelled_write_leaks_no_clusters() {
 fn texts_are_shown_whole_and_binary_files_as_bytes() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.receive("binary", &noise(5000)).unwrap();
-    let shown = bench.run("binary", FileAction::Show).unwrap();
+    let shown = bench.run("binary", Show).unwrap();
     assert!(shown.starts_with("binary file; the first 256 of 5000 bytes:"));
     let long = "twenty bytes a line\n".repeat(2000);
     bench.receive("long", long.as_bytes()).unwrap();
-    assert_eq!(
-        bench.run("long", FileAction::Show).unwrap(),
-        long.trim_end()
-    );
+    assert_eq!(bench.run("long", Show).unwrap(), long.trim_end());
     let error = bench.run("long", FileAction::Script).unwrap_err();
     assert_eq!(
         error,
@@ -293,11 +278,11 @@ fn texts_are_shown_whole_and_binary_files_as_bytes() {
     );
     // Output stops when the report is full.
     bench.receive("longer", long.repeat(4).as_bytes()).unwrap();
-    let shown = bench.run("longer", FileAction::Show).unwrap();
+    let shown = bench.run("longer", Show).unwrap();
     assert!(shown.len() > 50_000 && long.repeat(4).starts_with(&shown));
     let mixed = [long.as_bytes(), &noise(3000)].concat();
     bench.receive("mixed", &mixed).unwrap();
-    let shown = bench.run("mixed", FileAction::Show).unwrap();
+    let shown = bench.run("mixed", Show).unwrap();
     assert!(shown.ends_with("twenty bytes a line\n... the rest is binary"));
     assert!(bench.run("binary", FileAction::Script).is_err());
 }
@@ -318,9 +303,9 @@ fn case_folding_matches_windows() {
     for name in ["isi.txt", "ısı.txt", "İsi.txt", "Kelvin", "\u{212a}elvin"] {
         bench.put(name, name).unwrap();
     }
-    bench.run("ısı.txt", FileAction::Remove).unwrap();
-    assert_eq!(bench.run("ISI.TXT", FileAction::Show).unwrap(), "isi.txt");
-    assert_eq!(bench.run("kelvin", FileAction::Show).unwrap(), "Kelvin");
+    bench.run("ısı.txt", Remove).unwrap();
+    assert_eq!(bench.run("ISI.TXT", Show).unwrap(), "isi.txt");
+    assert_eq!(bench.run("kelvin", Show).unwrap(), "Kelvin");
     bench.put("ΛΌΓΟΣ", "x").unwrap();
-    assert_eq!(bench.run("λόγος", FileAction::Show).unwrap(), "x");
+    assert_eq!(bench.run("λόγος", Show).unwrap(), "x");
 }

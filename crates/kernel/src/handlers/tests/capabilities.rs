@@ -1,6 +1,7 @@
 //! The device handlers check capabilities.
 
 use super::*;
+use Capability::{ConsoleWrite, DiskRead, DiskWrite, Gpu, Input, Net};
 use core::num::{NonZeroU32, NonZeroU64};
 use rayos_base::capability::{
     Capability, CapabilityDenial, CapabilitySet, Constraints, GrantRequest, PortRange,
@@ -35,24 +36,21 @@ fn forbidden(error: Option<AdmitError>) -> Option<CapabilityDenial> {
 #[test]
 fn operations_are_allowed_only_while_granted() {
     let operations = [
-        (Operation::GpuAllocate { bytes: 1 }, Capability::Gpu),
-        (Operation::GpuRender, Capability::Gpu),
-        (Operation::NetworkReceive { bytes: 60 }, Capability::Net),
-        (Operation::NetworkSend { bytes: 60 }, Capability::Net),
-        (READ, Capability::DiskRead),
+        (Operation::GpuAllocate { bytes: 1 }, Gpu),
+        (Operation::GpuRender, Gpu),
+        (Operation::NetworkReceive { bytes: 60 }, Net),
+        (Operation::NetworkSend { bytes: 60 }, Net),
+        (READ, DiskRead),
         (
             Operation::BlockWrite {
                 sector: 0,
                 sectors: 1,
             },
-            Capability::DiskWrite,
+            DiskWrite,
         ),
-        (Operation::BlockFlush, Capability::DiskWrite),
-        (Operation::Input(InputKind::Touch), Capability::Input),
-        (
-            Operation::ConsoleWrite { bytes: 9 },
-            Capability::ConsoleWrite,
-        ),
+        (Operation::BlockFlush, DiskWrite),
+        (Operation::Input(InputKind::Touch), Input),
+        (Operation::ConsoleWrite { bytes: 9 }, ConsoleWrite),
     ];
     for (operation, capability) in operations {
         let mut handlers = DeviceHandlers::new();
@@ -109,7 +107,7 @@ fn a_denial_suggests_a_remedy_and_is_audited() {
     }
     let times = handlers.audit().map(|record| match record.event {
         AuditEvent::Forbidden {
-            capability: Capability::DiskRead,
+            capability: DiskRead,
             reason: CapabilityDenial::NotHeld,
             times,
         } => times,
@@ -125,7 +123,7 @@ fn the_concurrency_constraint_counts_unreleased_operations() {
         concurrency: NonZeroU32::new(2),
         ..Constraints::NONE
     };
-    grant(&mut handlers, at_ms(0), request(Capability::DiskRead, two));
+    grant(&mut handlers, at_ms(0), request(DiskRead, two));
     let first = handlers.admit(at_ms(1), FIRST, READ).unwrap();
     let second = handlers.admit(at_ms(1), FIRST, READ).unwrap();
     assert!(first.is_some() && second.is_some());
@@ -137,7 +135,7 @@ fn the_concurrency_constraint_counts_unreleased_operations() {
         handlers.release(FIRST, READ, ticket);
     }
     // Instant operations never wait for a release.
-    let net = request(Capability::Net, two);
+    let net = request(Net, two);
     grant(&mut handlers, at_ms(1), net);
     for _ in 0..9 {
         let sent = handlers.admit(at_ms(1), FIRST, Operation::NetworkSend { bytes: 60 });
@@ -153,11 +151,7 @@ fn a_quota_denial_is_not_charged_to_constraints() {
         concurrency: NonZeroU32::new(1),
         ..Constraints::NONE
     };
-    grant(
-        &mut handlers,
-        at_ms(0),
-        request(Capability::DiskRead, tight),
-    );
+    grant(&mut handlers, at_ms(0), request(DiskRead, tight));
     handlers.set_quota(at_ms(0), FIRST, Resource::BlockSpace, Some(0));
     for _ in 0..100 {
         over_quota(&mut handlers, at_ms(1), FIRST, READ);
@@ -180,7 +174,7 @@ fn a_frame_is_parsed_only_for_a_port_constraint() {
         ports: PortRange::new(80, 443),
         ..Constraints::NONE
     };
-    let number = grant(&mut handlers, at_ms(0), request(Capability::Net, web));
+    let number = grant(&mut handlers, at_ms(0), request(Net, web));
     let to = |handlers: &mut DeviceHandlers, port| {
         forbidden(handlers.admit_frame(at_ms(1), FIRST, send, || port).err())
     };
@@ -189,11 +183,7 @@ fn a_frame_is_parsed_only_for_a_port_constraint() {
     for port in [0, 79, 444, u16::MAX] {
         assert_eq!(to(&mut handlers, Some(port)), Some(CapabilityDenial::Port));
     }
-    grant(
-        &mut handlers,
-        at_ms(1),
-        request(Capability::Net, Constraints::NONE),
-    );
+    grant(&mut handlers, at_ms(1), request(Net, Constraints::NONE));
     let sent = handlers.admit_frame(at_ms(1), FIRST, send, || panic!("nobody asked"));
     assert_eq!(sent, Ok(None));
     let grants = handlers.grants_mut();

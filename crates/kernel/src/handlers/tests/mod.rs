@@ -4,6 +4,9 @@ mod capabilities;
 
 use super::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use super::*;
+use Resource::{
+    BlockRequests, BlockSpace, BlockWrites, GpuMemory, GpuQueue, InputQueue, NetworkOut,
+};
 use rayos_base::capability::CapabilitySet;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -48,14 +51,10 @@ fn quota(handlers: &DeviceHandlers, tenant: Tenant, resource: Resource) -> Quota
 #[test]
 fn held_resources_are_limited_and_released() {
     let cases = [
-        (
-            Operation::GpuAllocate { bytes: 32 << 20 },
-            4,
-            Resource::GpuMemory,
-        ),
-        (Operation::GpuRender, 32, Resource::GpuQueue),
-        (Operation::Input(InputKind::Key), 64, Resource::InputQueue),
-        (Operation::BlockFlush, 16, Resource::BlockRequests),
+        (Operation::GpuAllocate { bytes: 32 << 20 }, 4, GpuMemory),
+        (Operation::GpuRender, 32, GpuQueue),
+        (Operation::Input(InputKind::Key), 64, InputQueue),
+        (Operation::BlockFlush, 16, BlockRequests),
     ];
     for (operation, limit, resource) in cases {
         let mut handlers = handlers();
@@ -118,21 +117,18 @@ fn denies_disk_access_beyond_the_space_quota() {
         (0, u64::MAX),
     ] {
         let error = over_quota(&mut handlers, at_ms(0), FIRST, read(sector, sectors));
-        assert_eq!(error.resource, Resource::BlockSpace);
+        assert_eq!(error.resource, BlockSpace);
         let write = Operation::BlockWrite { sector, sectors };
         assert!(handlers.admit(at_ms(0), FIRST, write).is_err());
     }
     // Denied operations hold no resources.
-    assert_eq!(
-        quota(&handlers, FIRST, Resource::BlockRequests).used,
-        Some(1)
-    );
+    assert_eq!(quota(&handlers, FIRST, BlockRequests).used, Some(1));
 }
 
 #[test]
 fn an_exhausted_rate_reports_when_to_retry() {
     let mut handlers = handlers();
-    handlers.set_quota(at_ms(0), FIRST, Resource::BlockWrites, Some(10));
+    handlers.set_quota(at_ms(0), FIRST, BlockWrites, Some(10));
     let write = Operation::BlockWrite {
         sector: 0,
         sectors: 8,
@@ -148,8 +144,8 @@ fn an_exhausted_rate_reports_when_to_retry() {
          raise it with device quota set 1 block-writes LIMIT"
     );
     assert_eq!(handlers.admit(at_ms(1_100), FIRST, write), Ok(None));
-    handlers.set_quota(now, FIRST, Resource::BlockWrites, None);
-    handlers.set_quota(now, FIRST, Resource::BlockRequests, None);
+    handlers.set_quota(now, FIRST, BlockWrites, None);
+    handlers.set_quota(now, FIRST, BlockRequests, None);
     for _ in 0..1_000 {
         assert_eq!(handlers.admit(at_ms(1_100), FIRST, write), Ok(None));
     }
@@ -158,12 +154,7 @@ fn an_exhausted_rate_reports_when_to_retry() {
 #[test]
 fn the_kernel_can_be_limited_too() {
     let mut handlers = handlers();
-    handlers.set_quota(
-        at_ms(0),
-        Tenant::KERNEL,
-        Resource::NetworkOut,
-        Some(1_000_000),
-    );
+    handlers.set_quota(at_ms(0), Tenant::KERNEL, NetworkOut, Some(1_000_000));
     let send = Operation::NetworkSend { bytes: 64 * 1024 };
     let now = at_ms(0);
     assert_eq!(handlers.admit(now, Tenant::KERNEL, send), Ok(None));
@@ -176,13 +167,13 @@ fn a_lower_limit_keeps_existing_usage_but_denies_more() {
     let mut handlers = handlers();
     let (now, half) = (at_ms(0), Operation::GpuAllocate { bytes: 64 << 20 });
     assert_eq!(handlers.admit(now, FIRST, half), Ok(None));
-    handlers.set_quota(now, FIRST, Resource::GpuMemory, Some(1 << 20));
+    handlers.set_quota(now, FIRST, GpuMemory, Some(1 << 20));
     let byte = Operation::GpuAllocate { bytes: 1 };
     assert!(handlers.admit(now, FIRST, byte).is_err());
     handlers.release(FIRST, half, None);
     assert_eq!(handlers.admit(now, FIRST, byte), Ok(None));
     let all = Operation::GpuAllocate { bytes: u64::MAX };
-    handlers.set_quota(now, FIRST, Resource::GpuMemory, None);
+    handlers.set_quota(now, FIRST, GpuMemory, None);
     assert!(handlers.admit(now, FIRST, all).is_err());
 }
 

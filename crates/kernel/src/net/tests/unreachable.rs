@@ -3,6 +3,7 @@
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
 use crate::net::ping::{PingRequest, PingView};
 use crate::net::unreachable::Unreachable;
+use Unreachable::{Filtered, Host, Network, NoRoute, Port, TimeExceeded};
 use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
@@ -44,7 +45,7 @@ fn neighbour_resolution_fails_after_three_solicitations() {
     let mut rig = Rig::new();
     let dead = [10, 0, 0, 9];
     let view = ping(&mut rig, dead, Duration::from_millis(3100));
-    assert_eq!((view.is_done, view.error), (true, Some(Unreachable::Host)));
+    assert_eq!((view.is_done, view.error), (true, Some(Host)));
     let end = connect(&mut rig, dead, Duration::from_millis(3100));
     assert_eq!(end, Some(TcpCloseReason::HostUnreachable));
 }
@@ -52,21 +53,11 @@ fn neighbour_resolution_fails_after_three_solicitations() {
 #[test]
 fn an_icmp_error_ends_pings_and_connection_attempts() {
     for (kind, code, reason, end) in [
-        (3, 0, Unreachable::Network, TcpCloseReason::Unreachable),
-        (3, 1, Unreachable::Host, TcpCloseReason::HostUnreachable),
-        (3, 3, Unreachable::Port, TcpCloseReason::Refused),
-        (
-            3,
-            13,
-            Unreachable::Filtered,
-            TcpCloseReason::HostUnreachable,
-        ),
-        (
-            11,
-            0,
-            Unreachable::TimeExceeded,
-            TcpCloseReason::HostUnreachable,
-        ),
+        (3, 0, Network, TcpCloseReason::Unreachable),
+        (3, 1, Host, TcpCloseReason::HostUnreachable),
+        (3, 3, Port, TcpCloseReason::Refused),
+        (3, 13, Filtered, TcpCloseReason::HostUnreachable),
+        (11, 0, TimeExceeded, TcpCloseReason::HostUnreachable),
     ] {
         let mut rig = Rig::with_peer();
         let far = [192, 0, 2, 1];
@@ -94,8 +85,5 @@ fn a_ping_without_a_route_fails_at_once() {
         .routes
         .remove(|route| route.gateway.is_some());
     let view = ping(&mut rig, [192, 0, 2, 1], Duration::from_millis(1));
-    assert_eq!(
-        (view.is_done, view.error),
-        (true, Some(Unreachable::NoRoute))
-    );
+    assert_eq!((view.is_done, view.error), (true, Some(NoRoute)));
 }

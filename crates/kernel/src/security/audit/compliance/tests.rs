@@ -1,6 +1,7 @@
 //! Each requirement is met, violated or unknown according to its facts.
 
 use super::*;
+use ComplianceStatus::{Met, Unknown, Violated};
 use std::vec::Vec;
 
 fn at(seconds: u64) -> Instant {
@@ -101,7 +102,7 @@ const BAD: [(Requirement, Mutation); 15] = [
 fn every_requirement_is_met_by_good_facts_and_violated_by_bad_ones_alone() {
     let now = at(10_000);
     for requirement in Requirement::ALL {
-        assert_eq!(requirement.evaluate(now, &good(now)), ComplianceStatus::Met);
+        assert_eq!(requirement.evaluate(now, &good(now)), Met);
         assert!(BAD.iter().any(|(bad, _)| *bad == requirement));
     }
     for (bad, mutate) in BAD {
@@ -109,7 +110,7 @@ fn every_requirement_is_met_by_good_facts_and_violated_by_bad_ones_alone() {
         mutate(&mut facts);
         for requirement in Requirement::ALL {
             let status = requirement.evaluate(now, &facts);
-            let is_violated = matches!(status, ComplianceStatus::Violated(_));
+            let is_violated = matches!(status, Violated(_));
             assert_eq!(is_violated, requirement == bad, "{requirement:?}");
         }
     }
@@ -119,10 +120,7 @@ fn every_requirement_is_met_by_good_facts_and_violated_by_bad_ones_alone() {
 fn unknown_facts_never_meet_a_requirement() {
     let facts = ComplianceFacts::default();
     for requirement in Requirement::ALL {
-        assert_eq!(
-            requirement.evaluate(at(10_000), &facts),
-            ComplianceStatus::Unknown
-        );
+        assert_eq!(requirement.evaluate(at(10_000), &facts), Unknown);
     }
     let mut facts = good(at(10));
     facts.defaults.as_mut().unwrap().tried = 0;
@@ -135,10 +133,7 @@ fn unknown_facts_never_meet_a_requirement() {
         Requirement::TenantsDeniedByDefault,
         Requirement::TrailAnchored,
     ] {
-        assert_eq!(
-            requirement.evaluate(at(10), &facts),
-            ComplianceStatus::Unknown
-        );
+        assert_eq!(requirement.evaluate(at(10), &facts), Unknown);
     }
 }
 
@@ -163,10 +158,7 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
         .collect();
     assert_eq!(spans, [(at(2), Some(at(6))), (at(7), Some(at(8)))]);
     let row = compliance.rows()[Requirement::TenantsUnprivileged as usize];
-    assert_eq!(
-        (row.status, row.since),
-        (ComplianceStatus::Unknown, Some(at(8)))
-    );
+    assert_eq!((row.status, row.since), (Unknown, Some(at(8))));
     assert_eq!((row.violations, row.last_violation), (2, Some(at(7))));
     let entries = trail.chain().iter().map(|sealed| sealed.entry);
     let outcomes: Vec<_> = entries.map(|entry| (entry.verb, entry.outcome)).collect();
