@@ -26,7 +26,7 @@ pub const ROWS: CommandTable = &[
     extend_command(
         "debug",
         actions! {
-            "heap" [] "misuse the heap in the ways that heap-debug=check finds", ADMINISTER, change(provoke);
+            "heap" [] "misuse the heap in the ways that heap-debug=check finds", ADMINISTER, change(inject_errors);
         },
     ),
 ];
@@ -106,7 +106,7 @@ fn trace(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn provoke(_: &Call, _: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn inject_errors(_: &Call, _: &mut KernelContext, report: &mut Report) -> CommandResult {
     (control()?.inject_errors)().ok_or(UNCHECKED)?;
     report
         .text("")
