@@ -12,11 +12,8 @@ pub struct DiskFaults {
     pub lost_one_in: u64,
     /// Writes that go to another sector.
     pub misdirected_one_in: u64,
-    /// Writes and reads with one flipped bit.
+    /// Writes with one flipped bit.
     pub rotten_write_one_in: u64,
-    pub rotten_read_one_in: u64,
-    /// Flushes that are acknowledged but dropped.
-    pub lying_flush_one_in: u64,
     /// Requests that touch these sectors fail.
     pub bad_sectors: Vec<u64>,
     /// Requests that touch these sectors are delayed by `slower_by`.
@@ -88,10 +85,6 @@ impl Faults {
         let bits = count * SECTOR_BYTES as u64 * 8;
         let mut happens = |one_in: u64| one_in > 0 && self.prng.one_in(one_in);
         match operation {
-            DiskOperation::Read if happens(faults.rotten_read_one_in) => {
-                let bit = self.prng.below(bits);
-                FaultEffect::BitFlip { bit }
-            }
             DiskOperation::Write if happens(faults.lost_one_in) => FaultEffect::Lost,
             DiskOperation::Write if happens(faults.misdirected_one_in) => {
                 let sector = self.prng.below(sectors_max - count + 1);
@@ -101,7 +94,6 @@ impl Faults {
                 let bit = self.prng.below(bits);
                 FaultEffect::BitFlip { bit }
             }
-            DiskOperation::Flush if happens(faults.lying_flush_one_in) => FaultEffect::Lost,
             _ => FaultEffect::Normal,
         }
     }

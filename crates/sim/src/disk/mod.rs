@@ -4,17 +4,15 @@
 //! survives.
 
 mod faults;
-mod latency;
 mod model;
 mod settings;
 mod store;
 
 pub use faults::DiskFaults;
-pub use model::{Access, Model, ModelKind};
-pub use settings::{DiskModel, DiskSettings};
+pub use model::{DiskModel, ModelKind};
+pub use settings::DiskSettings;
 
 use faults::{FaultEffect, Faults};
-use latency::Timer;
 use rayos_base::disk::{
     Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
@@ -36,7 +34,7 @@ pub struct SimDisk {
     settings: DiskSettings,
     store: Store,
     faults: Faults,
-    timer: Timer,
+    model: DiskModel,
     mode: DiskMode,
     now: Instant,
     /// Requests in submission order, with their completion times.
@@ -64,7 +62,7 @@ impl SimDisk {
             name: names[index],
             store: Store::new(settings.sectors),
             faults: Faults::new(settings.faults.clone(), seed),
-            timer: Timer::new(settings.model),
+            model: settings.model.clone(),
             mode: DiskMode::Healthy,
             now: Instant::ZERO,
             in_flight: Vec::new(),
@@ -186,10 +184,7 @@ impl SimDisk {
             }
             FaultEffect::BitFlip { bit } => {
                 self.apply(request);
-                match request.operation {
-                    DiskOperation::Read => flip(request, bit),
-                    _ => self.store.flip(request, bit),
-                }
+                self.store.flip(request, bit);
             }
             FaultEffect::Fails { sector } => {
                 self.view.failed += 1;
@@ -204,9 +199,6 @@ impl SimDisk {
             DiskOperation::Read => self.store.read(request),
             DiskOperation::Flush => self.store.flush(),
             _ => self.store.write(request),
-        }
-        if !self.settings.has_write_cache {
-            self.store.flush();
         }
         self.count(request);
     }
@@ -232,25 +224,13 @@ const fn changes(operation: DiskOperation) -> bool {
     !matches!(operation, DiskOperation::Read | DiskOperation::Flush)
 }
 
-/// Flips a bit in the data read.
-fn flip(request: &mut DiskRequest, bit: u64) {
-    let total = request.sectors as usize * SECTOR_BYTES;
-    let mut at = (bit / 8) as usize;
-    request.data.visit_mut(total, &mut |bytes| {
-        if let Some(byte) = bytes.get_mut(at) {
-            *byte ^= 1 << (bit % 8);
-        }
-        at = at.wrapping_sub(bytes.len());
-    });
-}
-
 impl Disk for SimDisk {
     fn info(&self) -> DiskInfo {
         DiskInfo {
             name: self.name,
             sectors: self.settings.sectors,
             is_read_only: false,
-            has_write_cache: self.settings.has_write_cache,
+            has_write_cache: true,
             can_discard: true,
             can_write_zeroes: true,
             requests_max: self.settings.requests_max,
@@ -269,7 +249,7 @@ impl Disk for SimDisk {
         } else {
             let slow = self.faults.extra_delay(sector..sector + request.sectors);
             let jitter = self.faults.jitter(self.settings.jitter);
-            let at = self.timer.completion_time(self.now, &request);
+            let at = self.model.service(self.now, &request);
             self.in_flight.push((at + slow + jitter, request));
             let in_flight = self.in_flight.len();
             self.view.in_flight_high_water = self.view.in_flight_high_water.max(in_flight);

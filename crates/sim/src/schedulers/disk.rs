@@ -1,9 +1,8 @@
 //! A simulated disk that models latency but stores no data.
 
-use crate::disk::{Access, Model, ModelKind};
+use crate::disk::{DiskModel, ModelKind};
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView};
-use rayos_base::fixed::Vec;
-use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_PIECES_MAX};
+use rayos_base::limits::IO_PIECES_MAX;
 use rayos_base::time::Instant;
 use rayos_block::limits::IO_MERGED_BYTES_MAX;
 
@@ -11,10 +10,10 @@ use rayos_block::limits::IO_MERGED_BYTES_MAX;
 pub const SECTORS: u64 = 1 << 28;
 
 pub struct ModelDisk {
-    model: Model,
+    model: DiskModel,
     now: Instant,
     /// Requests with their completion times.
-    in_flight: Vec<(Instant, DiskRequest), BLOCK_REQUESTS_MAX>,
+    in_flight: Vec<(Instant, DiskRequest)>,
 }
 
 impl ModelDisk {
@@ -56,14 +55,8 @@ impl Disk for ModelDisk {
         if self.in_flight.len() >= self.model.requests_max() {
             return Err((DiskError::Busy, request));
         }
-        let access = Access {
-            operation: request.operation,
-            sector: request.sector,
-            sectors: request.sectors,
-        };
-        let end = self.model.service(self.now, &access);
-        let pushed = self.in_flight.push((end, request));
-        rayos_base::invariant!(pushed.is_ok(), "a model takes more than a queue sends");
+        let end = self.model.service(self.now, &request);
+        self.in_flight.push((end, request));
         Ok(())
     }
 
@@ -76,7 +69,7 @@ impl Disk for ModelDisk {
         if *end > self.now {
             return None;
         }
-        let (_, request) = self.in_flight.remove(index)?;
+        let (_, request) = self.in_flight.remove(index);
         let result = Ok(());
         Some(DiskCompletion { request, result })
     }

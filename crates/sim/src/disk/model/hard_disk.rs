@@ -38,15 +38,6 @@ impl HardDisk {
     /// Requests are served one at a time, in order.
     pub const REQUESTS_MAX: usize = 1;
 
-    /// Creates a disk with the head on the first track.
-    pub const fn new() -> Self {
-        Self {
-            track: 0,
-            free_at: Instant::ZERO,
-            read_to: None,
-        }
-    }
-
     pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
         let begin = now.max(self.free_at);
         self.free_at = match access.operation {
@@ -133,7 +124,7 @@ mod tests {
     }
 
     fn average(requests: u64, mut next: impl FnMut(&mut HardDisk, Instant) -> Instant) -> Duration {
-        let mut disk = HardDisk::new();
+        let mut disk = HardDisk::default();
         let mut now = Instant::ZERO;
         for _ in 0..requests {
             now = next(&mut disk, now);
@@ -163,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_slightly_late_sequential_read_does_not_wait_for_a_rotation() {
-        let mut disk = HardDisk::new();
+        let mut disk = HardDisk::default();
         let mut now = disk.service(Instant::ZERO, &read(0, 64));
         let begin = now;
         for chunk in 1..200 {
@@ -192,7 +183,7 @@ mod tests {
 
     #[test]
     fn rereading_a_sector_takes_one_rotation() {
-        let mut disk = HardDisk::new();
+        let mut disk = HardDisk::default();
         let first = disk.service(Instant::ZERO, &read(100, 8));
         let again = disk.service(first, &read(100, 8));
         assert_eq!(again.since(first).as_micros(), ROTATION_NANOS / 1_000);
@@ -200,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_far_seek_takes_longer_and_two_requests_do_not_overlap() {
-        let disk = HardDisk::new();
+        let disk = HardDisk::default();
         let seeks = [1, 10, 1_000, 100_000].map(|track| disk.seek(track).as_nanos());
         assert!(seeks.is_sorted() && seeks[0] > SETTLE.as_nanos());
         assert!(disk.seek(u64::MAX).as_nanos() <= SEEK_NANOS_MAX + SETTLE.as_nanos());

@@ -9,8 +9,8 @@ mod solid_state;
 pub use hard_disk::HardDisk;
 pub use solid_state::SolidState;
 
-use rayos_base::disk::DiskOperation;
-use rayos_base::time::Instant;
+use rayos_base::disk::{DiskOperation, DiskRequest};
+use rayos_base::time::{Duration, Instant};
 
 /// The parts of a request that affect its latency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,26 +29,35 @@ rayos_base::named_enum! {
     }
 }
 
+/// How long requests take.
 #[derive(Clone, Debug)]
-pub enum Model {
+pub enum DiskModel {
+    /// Every request takes this long.
+    Fixed(Duration),
     Hdd(HardDisk),
     Ssd(SolidState),
 }
 
 impl ModelKind {
     /// An idle model of this kind.
-    pub const fn model(self) -> Model {
+    pub fn model(self) -> DiskModel {
         match self {
-            Self::Hdd => Model::Hdd(HardDisk::new()),
-            Self::Ssd => Model::Ssd(SolidState::new()),
+            Self::Hdd => DiskModel::Hdd(HardDisk::default()),
+            Self::Ssd => DiskModel::Ssd(SolidState::default()),
         }
     }
 }
 
-impl Model {
+impl DiskModel {
     /// The completion time of a request submitted at `now`, which must never decrease.
-    pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
+    pub fn service(&mut self, now: Instant, request: &DiskRequest) -> Instant {
+        let access = &Access {
+            operation: request.operation,
+            sector: request.sector,
+            sectors: request.sectors,
+        };
         match self {
+            Self::Fixed(latency) => now + *latency,
             Self::Hdd(disk) => disk.service(now, access),
             Self::Ssd(disk) => disk.service(now, access),
         }
@@ -57,6 +66,7 @@ impl Model {
     /// The queue depth.
     pub const fn requests_max(&self) -> usize {
         match self {
+            Self::Fixed(_) => usize::MAX,
             Self::Hdd(_) => HardDisk::REQUESTS_MAX,
             Self::Ssd(_) => SolidState::REQUESTS_MAX,
         }

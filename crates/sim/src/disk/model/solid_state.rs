@@ -21,7 +21,7 @@ const SECTOR_NANOS: u64 = SECTOR_BYTES as u64 / 2;
 /// Pages per request that are modelled individually; the rest cost only link time.
 const PAGES_MAX: u64 = 1 << 16;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct SolidState {
     channels: [Instant; CHANNELS],
     link: Instant,
@@ -29,13 +29,6 @@ pub struct SolidState {
 
 impl SolidState {
     pub const REQUESTS_MAX: usize = 32;
-
-    pub const fn new() -> Self {
-        Self {
-            channels: [Instant::ZERO; CHANNELS],
-            link: Instant::ZERO,
-        }
-    }
 
     pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
         match access.operation {
@@ -66,12 +59,6 @@ impl SolidState {
     }
 }
 
-impl Default for SolidState {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,7 +72,7 @@ mod tests {
     }
 
     fn took(requests: &[Access]) -> u64 {
-        let mut disk = SolidState::new();
+        let mut disk = SolidState::default();
         let ends = requests
             .iter()
             .map(|request| disk.service(Instant::ZERO, request));
