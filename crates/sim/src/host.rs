@@ -2,6 +2,7 @@
 
 use crate::world::World;
 use rayos_base::time::{Duration, Instant};
+use std::collections::BTreeMap;
 
 pub trait Host {
     /// Processes received frames and due timers.
@@ -9,6 +10,16 @@ pub trait Host {
 
     /// When `poll` has something to do next.
     fn next_event(&mut self) -> Option<Instant>;
+}
+
+impl<K, H: Host> Host for BTreeMap<K, H> {
+    fn poll(&mut self, now: Instant) {
+        self.values_mut().for_each(|host| host.poll(now));
+    }
+
+    fn next_event(&mut self) -> Option<Instant> {
+        self.values_mut().filter_map(H::next_event).min()
+    }
 }
 
 impl World {

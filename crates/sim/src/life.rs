@@ -100,17 +100,10 @@ impl State {
     pub fn difference(&self, seen: &State) -> String {
         let mut text = String::new();
         for (own, seen) in [(&self.files, &seen.files), (&self.objects, &seen.objects)] {
-            for (name, content) in own
-                .iter()
-                .filter(|(name, content)| seen.get(*name) != Some(content))
-            {
-                text += &format!("\n  - {name}: {content:?}");
-            }
-            for (name, content) in seen
-                .iter()
-                .filter(|(name, content)| own.get(*name) != Some(content))
-            {
-                text += &format!("\n  + {name}: {content:?}");
+            for (sign, one, other) in [('-', own, seen), ('+', seen, own)] {
+                for (name, content) in one.iter().filter(|it| other.get(it.0) != Some(it.1)) {
+                    text += &format!("\n  {sign} {name}: {content:?}");
+                }
             }
         }
         let names = |state: &State| {

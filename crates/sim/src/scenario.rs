@@ -123,58 +123,40 @@ impl Target for SimTarget {
                 let now = self.world.now();
                 let log = self.world.machine(0).log();
                 log.write(now, level, "world", format_args!("{text}"));
-                Ok(())
             }
-            ["at", node] => {
-                self.at = self.node(node)?;
-                Ok(())
-            }
+            ["at", node] => self.at = self.node(node)?,
             ["cut", one, other] => {
                 let (one, other) = (self.node(one)?, self.node(other)?);
                 self.lan.cut(one, other);
                 self.lan.cut(other, one);
-                Ok(())
             }
             ["cut", direction] => {
                 let (from, to) = direction.split_once('>').ok_or("a cut is 1 2 or 1>2")?;
                 self.lan.cut(self.node(from)?, self.node(to)?);
-                Ok(())
             }
-            ["heal"] => {
-                self.lan.heal();
-                Ok(())
-            }
+            ["heal"] => self.lan.heal(),
             ["delay", millis] => {
                 let millis = millis.parse().map_err(|_| "a delay is a number of ms")?;
                 self.lan.set_faults(Faults {
                     delay: Duration::from_millis(millis),
                     ..Faults::default()
                 });
-                Ok(())
             }
-            ["crash", node] => {
-                self.world.crash(self.node(node)?);
-                Ok(())
-            }
-            ["restart", node] => {
-                self.world.restart(self.node(node)?);
-                Ok(())
-            }
+            ["crash", node] => self.world.crash(self.node(node)?),
+            ["restart", node] => self.world.restart(self.node(node)?),
             ["unplug"] => {
                 self.unplugged.extend(self.world.machine(0).disks.pop());
                 self.world.wake(0);
-                Ok(())
             }
             ["plug"] => {
                 let disk = self.unplugged.pop().ok_or("no disk was unplugged")?;
                 self.world.machine(0).disks.push(disk);
                 self.world.wake(0);
-                Ok(())
             }
             ["program", name] => {
                 let program = programs::compile(name)?;
                 self.world
-                    .put_file(self.at, &format!("{name}.wasm"), &program)
+                    .put_file(self.at, &format!("{name}.wasm"), &program)?;
             }
             ["disk", mode] => {
                 let mode = match mode {
@@ -184,9 +166,9 @@ impl Target for SimTarget {
                     _ => return Err(format!("no disk is ever {mode}")),
                 };
                 self.world.machine(0).disks[0].set_mode(mode);
-                Ok(())
             }
-            _ => Err(format!("a simulated machine cannot \"{action}\"")),
+            _ => return Err(format!("a simulated machine cannot \"{action}\"")),
         }
+        Ok(())
     }
 }

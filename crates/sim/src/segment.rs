@@ -66,9 +66,6 @@ impl Default for NicFeatures {
 pub struct SegmentCounters {
     pub frames: u64,
     pub lost: u64,
-    pub duplicated: u64,
-    pub corrupted: u64,
-    pub reordered: u64,
 }
 
 struct Arrival {
@@ -199,7 +196,6 @@ impl Wire {
                 continue;
             }
             let copies = 1 + usize::from(self.is_hit(faults.duplicate_one_in));
-            self.counters.duplicated += copies as u64 - 1;
             for _ in 0..copies {
                 self.deliver(to, bytes.to_vec());
             }
@@ -209,13 +205,11 @@ impl Wire {
     fn deliver(&mut self, to: usize, mut bytes: Vec<u8>) {
         let faults = self.faults;
         if self.is_hit(faults.corrupt_one_in) {
-            self.counters.corrupted += 1;
             let bit = self.prng.below(bytes.len() as u64 * 8) as usize;
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
         let mut at = self.now + faults.delay;
         if self.is_hit(faults.reorder_one_in) {
-            self.counters.reordered += 1;
             at = at + Duration::from_nanos(self.prng.below(faults.reorder_by.as_nanos()));
         }
         let arrivals = &mut self.ports[to].arrivals;

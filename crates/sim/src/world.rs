@@ -162,13 +162,9 @@ impl World {
             return false;
         };
         let now = next.max(self.now);
-        let mut due = Vec::new();
-        for (index, node) in self.nodes.iter().enumerate() {
-            // Check before advancing the devices, which clears their events.
-            if node.next().is_some_and(|at| at <= now) {
-                due.push(index);
-            }
-        }
+        // Check before advancing the devices, which clears their events.
+        let is_due = |index: &usize| self.nodes[*index].next().is_some_and(|at| at <= now);
+        let due: Vec<_> = (0..self.nodes.len()).filter(is_due).collect();
         self.move_clock(now);
         for index in due {
             let node = &mut self.nodes[index];

@@ -7,6 +7,7 @@ use crate::cluster::s3::{Key, signed_head};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
+use rayos_redis::resp::encode_request;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Heap, Host, Settings, World, programs};
@@ -19,7 +20,6 @@ const NODE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const TOKEN: &str = "correct-horse";
 const PASSWORD: &str = "battery-staple";
 const SSH_KEY: &str = "SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg";
-const SECOND: Duration = Duration::from_secs(1);
 const FREE_BYTES: usize = 32 << 20;
 const ROUNDS: usize = 150;
 const CLIENTS_MAX: usize = 300;
@@ -58,13 +58,8 @@ fn http2(streams: u32) -> Vec<u8> {
 }
 
 fn redis(args: &[&str]) -> Vec<u8> {
-    let bulks = args.iter().map(|it| format!("${}\r\n{it}\r\n", it.len()));
-    format!(
-        "AUTH {PASSWORD}\r\n*{}\r\n{}",
-        args.len(),
-        bulks.collect::<String>()
-    )
-    .into()
+    let args: Vec<_> = args.iter().map(|it| it.as_bytes()).collect();
+    [format!("AUTH {PASSWORD}\r\n").into(), encode_request(&args)].concat()
 }
 
 fn s3(method: &str, secret: &str, body: &[u8]) -> Vec<u8> {
@@ -190,10 +185,7 @@ impl Testbed {
             segments: vec![Segment::new(node), lan.clone()],
             ..Settings::default()
         };
-        let mut world = World::new(vec![machine(1), machine(2)]);
-        world.run_for(SECOND);
-        (0..2).for_each(|node| world.format_disk(node, "disk0"));
-        world.run_for(Duration::from_secs(3));
+        let mut world = World::formatted(vec![machine(1), machine(2)], Duration::from_secs(3));
         let program = programs::compile("cgi").unwrap();
         for node in 0..2 {
             world.put_file(node, "cgi.wasm", &program).unwrap();
@@ -212,8 +204,7 @@ impl Testbed {
         world.run_for(Duration::from_secs(5));
         let heap = world.machine(0).heap;
         heap.set_free_bytes(FREE_BYTES);
-        let address = Ipv4Addr::new(10, 77, 0, 99).into();
-        let peer = Peer::new(&lan, seed, &[(address, 24)], 1500);
+        let peer = Peer::on_lan(&lan, seed, 99);
         (
             Self {
                 world,

@@ -37,8 +37,6 @@ enum State {
 #[derive(Default)]
 pub struct Decoder {
     state: State,
-    /// Everything outside of frames.
-    pub boot_log: Vec<u8>,
 }
 
 impl Decoder {
@@ -61,10 +59,7 @@ impl Decoder {
             State::Outside => match byte {
                 ENQ => (State::Outside, Some(Event::Ready)),
                 STX => (State::Answer(Vec::new()), None),
-                _ => {
-                    self.boot_log.push(byte);
-                    (State::Outside, None)
-                }
+                _ => (State::Outside, None),
             },
             State::Answer(text) if byte == ETX => (State::Status(text), None),
             State::Answer(mut text) => {

@@ -34,21 +34,10 @@ pub struct Stage {
     pub prng: Prng,
     /// When the attack began.
     pub began: Instant,
-    hosts: Hosts,
+    /// By the last byte of their address.
+    hosts: BTreeMap<u8, Peer>,
     /// Sends packets with spoofed sources; never receives.
     forger: SegmentPort,
-}
-
-struct Hosts(BTreeMap<u8, Peer>);
-
-impl Host for Hosts {
-    fn poll(&mut self, now: Instant) {
-        self.0.values_mut().for_each(|peer| peer.poll(now));
-    }
-
-    fn next_event(&mut self) -> Option<Instant> {
-        self.0.values_mut().filter_map(Peer::next_event).min()
-    }
 }
 
 impl Stage {
@@ -72,7 +61,7 @@ impl Stage {
             began: world.now(),
             world,
             prng: Prng::new(seed),
-            hosts: Hosts(BTreeMap::new()),
+            hosts: BTreeMap::new(),
             forger: segment.join("forger"),
             segment,
         }
@@ -155,8 +144,8 @@ impl Stage {
     /// Begins a real connection from a host.
     pub fn connect(&mut self, from: u8, port: u16) -> SocketHandle {
         let seed = self.prng.next_u64();
-        let new = || Peer::new(&self.segment, seed, &[(host(from).into(), 24)], 1500);
-        let peer = self.hosts.0.entry(from).or_insert_with(new);
+        let new = || Peer::on_lan(&self.segment, seed, from);
+        let peer = self.hosts.entry(from).or_insert_with(new);
         peer.poll(self.world.now());
         let buffer = |bytes| SocketBuffer::new(vec![0; bytes]);
         let socket = Socket::new(buffer(1024), buffer(256));
@@ -169,7 +158,7 @@ impl Stage {
         let (mut is_sent, mut answer) = (false, None);
         self.world
             .run_with(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
-                let Some(socket) = hosts.0.get_mut(&from).map(|it| it.socket(handle)) else {
+                let Some(socket) = hosts.get_mut(&from).map(|it| it.socket(handle)) else {
                     return true;
                 };
                 is_sent = is_sent || socket.send_slice(text.as_bytes()).is_ok();
@@ -181,7 +170,7 @@ impl Stage {
                 }
                 answer.is_some() || !socket.is_open()
             });
-        let peer = self.hosts.0.get_mut(&from)?;
+        let peer = self.hosts.get_mut(&from)?;
         peer.socket(handle).abort();
         peer.poll(self.world.now());
         peer.remove(handle);

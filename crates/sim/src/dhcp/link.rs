@@ -15,7 +15,7 @@ const LATENCY: Duration = Duration::from_micros(100);
 
 /// A host that uses an address without a lease.
 #[derive(Clone, Copy, Debug)]
-pub struct StaticHost {
+struct StaticHost {
     pub hardware_address: [u8; 6],
     pub address: Ipv4Addr,
 }
@@ -237,10 +237,8 @@ impl Link {
     }
 
     fn deliver(&mut self, answer: DhcpReply, sender: DhcpSource) {
-        let times = match self.duplicate_one_in > 0 && self.prng.one_in(self.duplicate_one_in) {
-            true => 2,
-            false => 1,
-        };
+        let times =
+            1 + usize::from(self.duplicate_one_in > 0 && self.prng.one_in(self.duplicate_one_in));
         for _ in 0..times {
             if self.is_lost() {
                 continue;

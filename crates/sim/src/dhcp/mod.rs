@@ -9,5 +9,5 @@ mod server;
 pub use checker::Checker;
 pub use faults::Fault;
 pub use host::DhcpHost;
-pub use link::{Link, StaticHost};
+pub use link::Link;
 pub use server::{Binding, DhcpReply, DhcpServer};

@@ -1,6 +1,6 @@
 //! Owner authorisation of a simulated TPM, by password or HMAC session.
 
-use super::{Body, plain, sized, with_session};
+use super::{Body, plain, sized, with_password, with_session};
 use rayos_base::digest::{Digest, sha256};
 use rayos_tpm::codec::codes::{CommandCode, handle};
 use rayos_tpm::codec::response_code::ResponseCode;
@@ -86,13 +86,7 @@ impl Owner {
     /// An authenticated success response without parameters.
     pub fn sign(&mut self, code: CommandCode, proof: &Proof, random: u64) -> Vec<u8> {
         let Proof::Session { handle, attributes } = *proof else {
-            let area = AuthArea {
-                handle: 0,
-                nonce: &[],
-                attributes: CONTINUE,
-                hmac: &[],
-            };
-            return with_session(&[], &area);
+            return with_password(&[]);
         };
         let nonce = fresh_nonce(random);
         let hash = response_hash(code, &[]);

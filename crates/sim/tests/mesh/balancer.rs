@@ -5,8 +5,7 @@ use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 use smoltcp::iface::SocketHandle;
-use smoltcp::socket::tcp::{Socket, SocketBuffer};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 
 const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 const BALANCER_PORT: u16 = 8080;
@@ -55,11 +54,10 @@ impl Load {
             world.format_disk(0, "disk0");
             world.run_for(Duration::from_secs(1));
         }
-        let client = Ipv4Addr::new(10, 77, 0, 99);
         let mut load = Self {
             port,
             world,
-            peer: Peer::new(&segment, 1, &[(client.into(), 24)], 1500),
+            peer: Peer::on_lan(&segment, 1, 99),
             clients: Vec::new(),
             closing: Vec::new(),
             answered: 0,
@@ -125,9 +123,8 @@ impl Load {
 
 impl Client {
     fn new(now: Instant, port: u16, peer: &mut Peer) -> Self {
-        let buffer = || SocketBuffer::new(vec![0; 4096]);
         Self {
-            socket: peer.connect(Socket::new(buffer(), buffer()), SocketAddr::new(NODE, port)),
+            socket: peer.dial((NODE, port), 4096),
             begun: now,
             has_sent: false,
             answer: Vec::new(),

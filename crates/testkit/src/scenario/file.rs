@@ -47,6 +47,7 @@ impl Item {
     }
 }
 
+#[derive(Default)]
 pub struct Scenario {
     /// The file name, for messages.
     pub name: String,
@@ -64,11 +65,7 @@ impl Scenario {
     pub fn parse(name: &str, text: &str) -> Result<Self, String> {
         let mut scenario = Self {
             name: name.to_string(),
-            only: None,
-            command_line: String::new(),
-            disks_mebibytes: Vec::new(),
-            nodes: None,
-            items: Vec::new(),
+            ..Self::default()
         };
         let mut lines = text.lines().enumerate().peekable();
         while let Some((index, line)) = lines.next() {

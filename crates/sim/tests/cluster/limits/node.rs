@@ -1,12 +1,13 @@
 //! A whole node, with clients over TCP.
 
 use super::{encode, numbered};
-use rayos_base::time::{Duration, Instant};
+use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Host, Settings, World};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::Socket;
+use std::collections::BTreeMap;
 
 const AUTH: &str = "AUTH correct-horse";
 const HONEST: usize = 0;
@@ -14,21 +15,9 @@ const HOSTILE: usize = 1;
 
 type Connection = (usize, SocketHandle);
 
-struct Hosts([Peer; 2]);
-
-impl Host for Hosts {
-    fn poll(&mut self, now: Instant) {
-        self.0.iter_mut().for_each(|peer| peer.poll(now));
-    }
-
-    fn next_event(&mut self) -> Option<Instant> {
-        self.0.iter_mut().filter_map(Peer::next_event).min()
-    }
-}
-
 struct Lab {
     world: World,
-    hosts: Hosts,
+    hosts: BTreeMap<usize, Peer>,
 }
 
 impl Lab {
@@ -45,7 +34,7 @@ impl Lab {
         world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(3));
         let peer = |host: u8| Peer::on_lan(&segment, host.into(), host);
-        let mut hosts = Hosts([10, 11].map(peer));
+        let mut hosts = BTreeMap::from([(HONEST, peer(10)), (HOSTILE, peer(11))]);
         hosts.poll(world.now());
         Self { world, hosts }
     }
@@ -59,11 +48,12 @@ impl Lab {
     }
 
     fn socket(&mut self, (host, handle): Connection) -> &mut Socket<'static> {
-        self.hosts.0[host].socket(handle)
+        self.hosts.get_mut(&host).unwrap().socket(handle)
     }
 
     fn connect(&mut self, host: usize) -> Connection {
-        let handle = self.hosts.0[host].dial(([10, 77, 0, 2], 6379), 128 << 10);
+        let peer = self.hosts.get_mut(&host).unwrap();
+        let handle = peer.dial(([10, 77, 0, 2], 6379), 128 << 10);
         while !self.socket((host, handle)).may_send() {
             self.wait(1);
         }

@@ -316,30 +316,19 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
 #[test]
 fn impossible_admin_requests_are_refused() {
     let mut world = cluster(3, 16).into_inner();
-    assert_eq!(
-        world.request(ShardAdminRequest::Split(1)),
-        Err(ShardError::TooMany)
-    );
-    assert_eq!(
-        world.request(ShardAdminRequest::Split(99)),
-        Err(ShardError::NoShard(99))
-    );
-    assert_eq!(
-        world.request(ShardAdminRequest::Move {
-            shard: 1,
-            from: 9,
-            to: 2
-        }),
-        Err(ShardError::NoReplica(9))
-    );
-    assert_eq!(
-        world.request(ShardAdminRequest::Move {
-            shard: 1,
-            from: 1,
-            to: 2
-        }),
-        Err(ShardError::Ineligible(2))
-    );
+    let move_from = |from| ShardAdminRequest::Move {
+        shard: 1,
+        from,
+        to: 2,
+    };
+    for (request, error) in [
+        (ShardAdminRequest::Split(1), ShardError::TooMany),
+        (ShardAdminRequest::Split(99), ShardError::NoShard(99)),
+        (move_from(9), ShardError::NoReplica(9)),
+        (move_from(1), ShardError::Ineligible(2)),
+    ] {
+        assert_eq!(world.request(request), Err(error));
+    }
     world.request(ShardAdminRequest::Resize(1)).unwrap();
     assert_eq!(
         (0..9).find_map(|_| world.request(ShardAdminRequest::Split(0)).err()),
