@@ -4,43 +4,25 @@ use rayos_base::digest::{self, Hex};
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Bank {
-    Sha1,
-    Sha256,
-    Sha384,
-    Sha512,
+rayos_base::named_enum! {
+    /// A hash algorithm, named as in tpm2-tools.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Bank {
+        Sha1 = 0x0004 => "sha1",
+        Sha256 = 0x000b => "sha256",
+        Sha384 = 0x000c => "sha384",
+        Sha512 = 0x000d => "sha512",
+    }
 }
 
 impl Bank {
-    pub const ALL: [Bank; 4] = [Bank::Sha1, Bank::Sha256, Bank::Sha384, Bank::Sha512];
-
     /// The number of the algorithm in the TCG's registry.
     pub fn number(self) -> u16 {
-        match self {
-            Bank::Sha1 => 0x0004,
-            Bank::Sha256 => 0x000b,
-            Bank::Sha384 => 0x000c,
-            Bank::Sha512 => 0x000d,
-        }
+        self as u16
     }
 
     pub fn of_number(number: u16) -> Option<Bank> {
         Bank::ALL.into_iter().find(|bank| bank.number() == number)
-    }
-
-    /// The name used by tpm2-tools.
-    pub fn name(self) -> &'static str {
-        match self {
-            Bank::Sha1 => "sha1",
-            Bank::Sha256 => "sha256",
-            Bank::Sha384 => "sha384",
-            Bank::Sha512 => "sha512",
-        }
-    }
-
-    pub fn of_name(name: &str) -> Option<Bank> {
-        Bank::ALL.into_iter().find(|bank| bank.name() == name)
     }
 
     pub fn digest_bytes(self) -> usize {
@@ -91,7 +73,7 @@ mod tests {
         for bank in Bank::ALL {
             assert_eq!(bank.hash(&[b"abc"]).len(), bank.digest_bytes());
             assert_eq!(Bank::of_number(bank.number()), Some(bank));
-            assert_eq!(Bank::of_name(bank.name()), Some(bank));
+            assert_eq!(Bank::parse(bank.name()), Some(bank));
         }
         assert_eq!(Bank::of_number(0x12), None);
     }

@@ -32,7 +32,7 @@ pub struct Event<'a> {
     pub data: &'a [u8],
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct EventLog<'a> {
     pub banks: Vec<Bank>,
     pub events: Vec<Event<'a>>,

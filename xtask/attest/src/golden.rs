@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use xtask::image::{self, config, files};
 use xtask::kernel_digests;
 use xtask::qemu::Boot;
@@ -75,16 +74,9 @@ impl Golden {
         let kernel = fs::read(&inputs.kernel)
             .with_context(|| format!("cannot read the kernel {}", inputs.kernel.display()))?;
         let kernel = kernel_digests::of(&kernel)?;
-        add(
-            "kernel-code",
-            8,
-            segments(&kernel.code.digest, kernel.code.bytes),
-        );
-        add(
-            "kernel-data",
-            8,
-            segments(&kernel.data.digest, kernel.data.bytes),
-        );
+        for (name, part) in [("kernel-code", kernel.code), ("kernel-data", kernel.data)] {
+            add(name, 8, segments(&part.digest, part.bytes));
+        }
         let (command_line, ramdisk) = match inputs.boot {
             Boot::Pvh => {
                 let initrd = match &inputs.initrd {
@@ -170,7 +162,7 @@ fn segments(digest: &[u8; 32], bytes: u64) -> String {
 }
 
 fn content(bytes: &[u8]) -> String {
-    format!("sha256={} bytes={}", hex(&sha256(bytes)), bytes.len())
+    segments(&sha256(bytes), bytes.len() as u64)
 }
 
 /// Settings as the kernel measures them: the values of secrets are replaced.
@@ -206,11 +198,7 @@ fn token(settings: &str) -> String {
         Some(token) => {
             let first = sha256(&[b"rayos token", token.as_bytes()].concat());
             let last = (0..TOKEN_ROUNDS).fold(first, |digest, _| {
-                Sha256::new()
-                    .chain_update(digest)
-                    .chain_update(token)
-                    .finalize()
-                    .into()
+                sha256(&[&digest, token.as_bytes()].concat())
             });
             format!("fingerprint={}", hex(&last))
         }

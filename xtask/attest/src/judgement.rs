@@ -49,58 +49,20 @@ const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
 impl Judgement {
     pub fn of(evidence: &Evidence, files: &Files, golden: &Golden) -> anyhow::Result<Judgement> {
-        let mut checks = vec![
-            Check {
-                name: "signature",
-                problem: signature_problem(evidence, files)?,
-            },
-            Check {
-                name: "key",
-                problem: key_problem(evidence),
-            },
-            Check {
-                name: "quote",
-                problem: quote_problem(evidence),
-            },
-        ];
-        let log = match EventLog::parse(&evidence.log) {
-            Ok(log) => log,
-            Err(error) => {
-                let problem = Some(format!("{error:#}"));
-                checks.push(Check {
-                    name: "event log",
-                    problem,
-                });
-                let empty = EventLog {
-                    banks: Vec::new(),
-                    events: Vec::new(),
-                };
-                return Ok(Judgement {
-                    checks,
-                    items: items(&empty, golden),
-                });
-            }
-        };
-        checks.push(Check {
-            name: "event log",
-            problem: None,
-        });
-        checks.push(Check {
-            name: "texts",
-            problem: text_problem(&log),
-        });
-        checks.push(Check {
-            name: "registers",
-            problem: register_problem(&log, evidence),
-        });
-        checks.push(Check {
-            name: "tpm2_eventlog",
-            problem: reader_problem(&log, files),
-        });
-        Ok(Judgement {
-            checks,
-            items: items(&log, golden),
-        })
+        let mut checks = Vec::new();
+        let mut check = |name, problem| checks.push(Check { name, problem });
+        check("signature", signature_problem(evidence, files)?);
+        check("key", key_problem(evidence));
+        check("quote", quote_problem(evidence));
+        let log = EventLog::parse(&evidence.log);
+        check("event log", log.as_ref().err().map(|it| format!("{it:#}")));
+        if let Ok(log) = &log {
+            check("texts", text_problem(log));
+            check("registers", register_problem(log, evidence));
+            check("tpm2_eventlog", reader_problem(log, files));
+        }
+        let items = items(&log.unwrap_or_default(), golden);
+        Ok(Judgement { checks, items })
     }
 
     pub fn holds(&self) -> bool {

@@ -35,9 +35,6 @@ pub type Registers = Vec<(usize, [u8; 32])>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote<'a> {
     pub nonce: &'a [u8],
-    /// The TPM's reset count, and its restart count since the last reset.
-    pub resets: u32,
-    pub restarts: u32,
     /// The algorithm ID of each bank, with its selected PCRs.
     pub selection: Vec<(u16, Vec<usize>)>,
     /// Hash of the concatenated selected PCRs.
@@ -56,7 +53,7 @@ impl<'a> Quote<'a> {
         let nonce = tpm2b(&mut reader).context("the nonce")?;
         // The TPM's clock.
         reader.u64()?;
-        let (resets, restarts) = (reader.u32()?, reader.u32()?);
+        reader.bytes(8)?; // resetCount and restartCount
         // Whether the clock never went backwards, and the firmware's version.
         reader.u8()?;
         reader.u64()?;
@@ -82,8 +79,6 @@ impl<'a> Quote<'a> {
         ensure!(reader.is_empty(), "there are bytes behind the quote");
         Ok(Quote {
             nonce,
-            resets,
-            restarts,
             selection,
             digest,
         })

@@ -75,7 +75,7 @@ fn parse_registers(text: &str) -> anyhow::Result<ReplayedPcrs> {
             .with_context(|| format!("no key: {line}"))?;
         let (key, value) = (key.trim(), value.trim());
         if value.is_empty() {
-            bank = Bank::of_name(key);
+            bank = Bank::parse(key);
             continue;
         }
         // Skip unknown banks.
