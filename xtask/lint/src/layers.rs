@@ -10,47 +10,21 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "layers";
 
 /// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
-const LAYERS: [Layer; 10] = [
-    Layer::closed("1", &["config", "sched", "handlers"]),
-    Layer::closed("2", &["subsystem"]),
-    Layer::closed("3", &["net", "storage", "security"]),
-    Layer::closed("4", &["clients", "cluster"]),
-    Layer::closed(
+const LAYERS: [(&str, &[&str]); 10] = [
+    ("1", &["config", "sched", "handlers"]),
+    ("2", &["subsystem"]),
+    ("3", &["net", "storage", "security"]),
+    ("4", &["clients", "cluster"]),
+    (
         "5",
         &["workloads", "mesh", "persist", "update", "certificates"],
     ),
-    Layer::closed("6", &["observe", "threats", "foresight"]),
-    Layer::closed("7", &["api", "system"]),
-    Layer::closed("7b", &["registry"]),
-    Layer::closed("7c", &["shell"]),
-    Layer::open("8", &["kernel", "boot", "failure", "main", "lib"]),
+    ("6", &["observe", "threats", "foresight"]),
+    ("7", &["api", "system"]),
+    ("7b", &["registry"]),
+    ("7c", &["shell"]),
+    ("8", &["kernel", "boot", "failure", "main", "lib"]),
 ];
-
-struct Layer {
-    /// The layer's number in `docs/design/architecture.md`.
-    name: &'static str,
-    modules: &'static [&'static str],
-    /// Whether its modules may use each other: only on the top layer.
-    is_open: bool,
-}
-
-impl Layer {
-    const fn open(name: &'static str, modules: &'static [&'static str]) -> Self {
-        Self {
-            name,
-            modules,
-            is_open: true,
-        }
-    }
-
-    const fn closed(name: &'static str, modules: &'static [&'static str]) -> Self {
-        Self {
-            name,
-            modules,
-            is_open: false,
-        }
-    }
-}
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let kernel = tree
@@ -94,7 +68,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
 fn layer_of(module: &str) -> Option<usize> {
     LAYERS
         .iter()
-        .position(|layer| layer.modules.contains(&module))
+        .position(|(_, modules)| modules.contains(&module))
 }
 
 fn check_use(
@@ -117,14 +91,15 @@ fn check_use(
             "import it from the module that defines it, or add a new module to LAYERS in xtask/lint/src/layers.rs",
         );
     };
-    if target_layer < layer || (target_layer == layer && LAYERS[layer].is_open) {
+    // Only the modules of the top layer may use each other.
+    if target_layer < layer || layer == LAYERS.len() - 1 {
         return None;
     }
     if target_layer == layer {
         return finding(
             format!(
                 "`{owner}` uses `{target}` on its own layer {}",
-                LAYERS[layer].name
+                LAYERS[layer].0
             ),
             "move what both need to a lower layer, or have a higher one pass it in",
         );
@@ -132,7 +107,7 @@ fn check_use(
     finding(
         format!(
             "`{owner}` on layer {} uses `{target}` on layer {}",
-            LAYERS[layer].name, LAYERS[target_layer].name
+            LAYERS[layer].0, LAYERS[target_layer].0
         ),
         "define the type it needs on its own layer or below, and have the higher layer provide the data",
     )

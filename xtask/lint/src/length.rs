@@ -1,8 +1,9 @@
 //! Rule `length`: a file has at most 1,000 lines without its `mod tests`.
 
 use super::finding::Finding;
+use super::paths::group_end;
 use super::source::Tree;
-use super::tokens::{Kind, Token, matches_at};
+use super::tokens::{Token, matches_at};
 
 pub const NAME: &str = "length";
 
@@ -29,14 +30,8 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
 fn test_module_lines(tokens: &[Token]) -> usize {
     const HEADER: [&str; 10] = ["#", "[", "cfg", "(", "test", ")", "]", "mod", "tests", "{"];
     let starts = (0..tokens.len()).filter(|at| matches_at(tokens, *at, &HEADER));
-    let lengths = starts.filter_map(|at| {
-        let mut depth = 1;
-        let end = tokens[at + HEADER.len()..].iter().find(|token| {
-            depth += i32::from(token.kind == Kind::Open) - i32::from(token.kind == Kind::Close);
-            depth == 0
-        })?;
-        Some(end.line - tokens[at].line + 1)
-    });
+    let end = |at| group_end(tokens, at + HEADER.len() - 1);
+    let lengths = starts.map(|at| tokens[end(at)].line - tokens[at].line + 1);
     lengths.sum()
 }
 

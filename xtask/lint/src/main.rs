@@ -36,51 +36,25 @@ use xtask::workspace;
 #[command(name = "cargo xtask lint", bin_name = "cargo xtask lint")]
 struct Arguments {
     /// Check only this rule (repeatable)
-    #[arg(long = "rule", value_name = "NAME", value_parser = PossibleValuesParser::new(RULES.map(|rule| rule.name)))]
+    #[arg(long = "rule", value_name = "NAME", value_parser = PossibleValuesParser::new(RULES.map(|rule| rule.0)))]
     rules: Vec<String>,
 }
 
-#[derive(Clone, Copy)]
-struct Rule {
-    name: &'static str,
-    check: fn(&Tree) -> anyhow::Result<Vec<Finding>>,
-    /// Whether the rule runs external programs, which may be missing.
-    needs_tools: bool,
-}
-
-impl Rule {
-    const fn builtin(name: &'static str, check: fn(&Tree) -> anyhow::Result<Vec<Finding>>) -> Self {
-        Self {
-            name,
-            check,
-            needs_tools: false,
-        }
-    }
-
-    const fn external(
-        name: &'static str,
-        check: fn(&Tree) -> anyhow::Result<Vec<Finding>>,
-    ) -> Self {
-        Self {
-            name,
-            check,
-            needs_tools: true,
-        }
-    }
-}
+/// A rule's name and its check.
+type Rule = (&'static str, fn(&Tree) -> anyhow::Result<Vec<Finding>>);
 
 /// Fast rules first, rules that compile last.
 const RULES: [Rule; 10] = [
-    Rule::builtin(layers::NAME, layers::check),
-    Rule::builtin(unsafe_code::NAME, unsafe_code::check),
-    Rule::builtin(shortcuts::NAME, shortcuts::check),
-    Rule::builtin(habits::NAME, habits::check),
-    Rule::builtin(length::NAME, length::check),
-    Rule::builtin(first_line::NAME, first_line::check),
-    Rule::builtin(names::NAME, names::check),
-    Rule::builtin(orphans::NAME, orphans::check),
-    Rule::external(format::NAME, format::check),
-    Rule::external(clippy::NAME, clippy::check),
+    (layers::NAME, layers::check),
+    (unsafe_code::NAME, unsafe_code::check),
+    (shortcuts::NAME, shortcuts::check),
+    (habits::NAME, habits::check),
+    (length::NAME, length::check),
+    (first_line::NAME, first_line::check),
+    (names::NAME, names::check),
+    (orphans::NAME, orphans::check),
+    (format::NAME, format::check),
+    (clippy::NAME, clippy::check),
 ];
 
 fn main() -> ExitCode {
@@ -90,18 +64,18 @@ fn main() -> ExitCode {
 /// Prints each rule's findings as it finishes, then a summary. Fails if there are any.
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let is_chosen = |rule: &Rule| {
-        arguments.rules.is_empty() || arguments.rules.iter().any(|name| name == rule.name)
+        arguments.rules.is_empty() || arguments.rules.iter().any(|name| name == rule.0)
     };
     let chosen = RULES.into_iter().filter(is_chosen).collect::<Vec<_>>();
-    if chosen.iter().any(|rule| rule.needs_tools) {
+    let needs_tools = |(name, _): &Rule| matches!(*name, format::NAME | clippy::NAME);
+    if chosen.iter().any(needs_tools) {
         doctor::provide(&[Purpose::Lint])?;
     }
     let tree = Tree::read(&workspace::root())?;
     let mut output = io::stdout().lock();
     let mut finding_count = 0;
-    for rule in &chosen {
-        let findings = (rule.check)(&tree)
-            .with_context(|| format!("cannot check the rule `{}`", rule.name))?;
+    for (name, check) in &chosen {
+        let findings = check(&tree).with_context(|| format!("cannot check the rule `{name}`"))?;
         for finding in &findings {
             writeln!(output, "{finding}")?;
         }

@@ -23,7 +23,7 @@ pub fn findings(result: anyhow::Result<Vec<Finding>>) -> Vec<String> {
 
 #[test]
 fn every_rule_has_a_name_of_its_own() {
-    let mut names = RULES.map(|rule| rule.name);
+    let mut names = RULES.map(|rule| rule.0);
     names.sort_unstable();
     assert!(names.is_sorted_by(|one, other| one < other), "{names:?}");
 }
