@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::bail;
+use clap::ValueEnum;
 use serde_json::{Value, json};
 
 pub use needs::Purpose;
@@ -42,7 +43,7 @@ pub struct Options {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let purposes = if options.purposes.is_empty() {
-        Purpose::ALL
+        Purpose::value_variants()
     } else {
         &options.purposes
     };

@@ -1,5 +1,7 @@
 //! The table of required tools, and how to detect each.
 
+use clap::ValueEnum;
+
 use super::probe::{bare_metal_clippy, cargo_component, version};
 use super::remedy::{Remedy, System};
 use crate::image;
@@ -9,7 +11,7 @@ use crate::qemu;
 use crate::toolchain::{self, CoreOrigin, Search};
 
 /// An activity that requires tools.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Purpose {
     Build,
     Run,
@@ -24,32 +26,9 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    pub const ALL: &[Purpose] = &[
-        Purpose::Build,
-        Purpose::Run,
-        Purpose::Images,
-        Purpose::Programs,
-        Purpose::HostTests,
-        Purpose::Tests,
-        Purpose::Interop,
-        Purpose::Lint,
-        Purpose::Benchmarks,
-        Purpose::Debugging,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Purpose::Build => "build",
-            Purpose::Run => "run",
-            Purpose::Images => "images",
-            Purpose::Programs => "programs",
-            Purpose::HostTests => "host-tests",
-            Purpose::Tests => "tests",
-            Purpose::Interop => "interop",
-            Purpose::Lint => "lint",
-            Purpose::Benchmarks => "benchmarks",
-            Purpose::Debugging => "debugging",
-        }
+    pub fn name(self) -> String {
+        let value = self.to_possible_value();
+        value.map_or_else(String::new, |it| it.get_name().into())
     }
 }
 
@@ -110,17 +89,24 @@ pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
     })
 }
 
-/// A program that is checked for presence only.
+/// A need that packages meet. Without a probe, the program is checked for presence only.
 macro_rules! program {
-    ($name:literal from $package:literal, $purpose:ident: $serves:literal) => {
+    ($name:literal from $($package:literal)+, $($purpose:ident)|+: $serves:literal) => {
+        program! { $name from $($package)+, $($purpose)|+: $serves, path($name) }
+    };
+    ($name:literal from $($package:literal)+, $($purpose:ident)|+: $serves:literal, $probe:expr) => {
         Need {
             name: $name,
-            purposes: &[Purpose::$purpose],
+            purposes: &[$(Purpose::$purpose),+],
             serves: $serves,
-            probe: || process::find_program($name).map(|path| path.display().to_string()),
-            remedy: |system| system.packages(&[$package]),
+            probe: || $probe,
+            remedy: |system| system.packages(&[$($package),+]),
         }
     };
+}
+
+fn path(program: &str) -> Option<String> {
+    process::find_program(program).map(|path| path.display().to_string())
 }
 
 /// A module of the system's Python that tests need.
@@ -169,19 +155,13 @@ pub static NEEDS: &[Need] = &[
         probe: toolchain::wasi::available,
         remedy: System::wasi_toolchain,
     },
-    Need {
-        name: "QEMU",
-        purposes: &[Purpose::Run, Purpose::Tests, Purpose::Benchmarks],
-        serves: "runs the kernel",
-        probe: || version(qemu::PROGRAM, "--version", "version "),
-        remedy: |system| system.packages(&["qemu-system-x86"]),
+    program! {
+        "QEMU" from "qemu-system-x86", Run | Tests | Benchmarks: "runs the kernel",
+        version(qemu::PROGRAM, "--version", "version ")
     },
-    Need {
-        name: "UEFI firmware",
-        purposes: &[Purpose::Images, Purpose::Interop],
-        serves: "boots the UEFI image",
-        probe: || qemu::firmware().map(|(code, _)| code.display().to_string()),
-        remedy: |system| system.packages(&["ovmf"]),
+    program! {
+        "UEFI firmware" from "ovmf", Images | Interop: "boots the UEFI image",
+        qemu::firmware().map(|(code, _)| code.display().to_string())
     },
     Need {
         name: "boot loader's compiler",
@@ -190,33 +170,21 @@ pub static NEEDS: &[Need] = &[
         probe: image::boot_loader_compiler,
         remedy: System::boot_loader_compiler,
     },
-    Need {
-        name: "mtools",
-        purposes: &[Purpose::Images, Purpose::Interop],
-        serves: "looks into images",
-        probe: || version("mtools", "--version", "(GNU mtools) "),
-        remedy: |system| system.packages(&["mtools"]),
+    program! {
+        "mtools" from "mtools", Images | Interop: "looks into images",
+        version("mtools", "--version", "(GNU mtools) ")
     },
-    Need {
-        name: "dosfstools",
-        purposes: &[Purpose::Interop],
-        serves: "makes and checks FAT file systems",
-        probe: || process::find_program("fsck.fat").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["dosfstools"]),
+    program! {
+        "dosfstools" from "dosfstools", Interop: "makes and checks FAT file systems",
+        path("fsck.fat")
     },
-    Need {
-        name: "sfdisk",
-        purposes: &[Purpose::Interop],
-        serves: "checks partition tables",
-        probe: || version("sfdisk", "--version", "util-linux "),
-        remedy: |system| system.packages(&["fdisk"]),
+    program! {
+        "sfdisk" from "fdisk", Interop: "checks partition tables",
+        version("sfdisk", "--version", "util-linux ")
     },
-    Need {
-        name: "sgdisk",
-        purposes: &[Purpose::Interop],
-        serves: "checks partition tables, independently of sfdisk",
-        probe: || version("sgdisk", "--version", "version "),
-        remedy: |system| system.packages(&["gdisk"]),
+    program! {
+        "sgdisk" from "gdisk", Interop: "checks partition tables, independently of sfdisk",
+        version("sgdisk", "--version", "version ")
     },
     Need {
         name: "rustfmt",
@@ -244,31 +212,19 @@ pub static NEEDS: &[Need] = &[
             _ => system.component("clippy"),
         },
     },
-    Need {
-        name: "iproute2",
-        purposes: &[Purpose::Tests, Purpose::Benchmarks],
-        serves: "makes networks of their own for tests",
-        probe: || version("ip", "-V", "iproute2-"),
-        remedy: |system| system.packages(&["iproute2"]),
+    program! {
+        "iproute2" from "iproute2", Tests | Benchmarks: "makes networks of their own for tests",
+        version("ip", "-V", "iproute2-")
     },
-    Need {
-        name: "util-linux",
-        purposes: &[Purpose::Tests, Purpose::Benchmarks],
-        serves: "runs programs in those networks",
-        probe: || version("nsenter", "--version", "util-linux "),
-        remedy: |system| system.packages(&["util-linux"]),
+    program! {
+        "util-linux" from "util-linux", Tests | Benchmarks: "runs programs in those networks",
+        version("nsenter", "--version", "util-linux ")
     },
-    Need {
-        name: "dnsmasq",
-        purposes: &[Purpose::Tests],
-        serves: "gives addresses and names to the kernel",
-        probe: || version("dnsmasq", "--version", "Dnsmasq version "),
-        remedy: |system| system.packages(&["dnsmasq-base"]),
+    program! {
+        "dnsmasq" from "dnsmasq-base", Tests: "gives addresses and names to the kernel",
+        version("dnsmasq", "--version", "Dnsmasq version ")
     },
-    Need {
-        remedy: |system| system.packages(&["bochs", "bochsbios", "vgabios"]),
-        ..program! { "bochs-bin" from "bochs", Interop: "emulates processors more strictly than QEMU" }
-    },
+    program! { "bochs-bin" from "bochs" "bochsbios" "vgabios", Interop: "emulates processors more strictly than QEMU" },
     program! { "time" from "time", Interop: "runs a command of the documentation" },
     program! { "iperf3" from "iperf3", Interop: "sends streams through virtual networks" },
     program! { "nmap" from "nmap", Interop: "scans the kernel's ports" },
@@ -280,89 +236,53 @@ pub static NEEDS: &[Need] = &[
     program! { "nft" from "nftables", Benchmarks: "sets up the Linux guest's flowtable" },
     program! { "llvm-mc" from "llvm", Benchmarks: "assembles the Linux guest's XDP program" },
     program! { "udhcpd" from "udhcpd", Interop: "gives addresses, independently of dnsmasq" },
-    Need {
-        name: "chronyd",
-        purposes: &[Purpose::Interop],
-        serves: "tells the kernel the time",
-        probe: || version("chronyd", "--version", "version "),
-        remedy: |system| system.packages(&["chrony"]),
+    program! {
+        "chronyd" from "chrony", Interop: "tells the kernel the time",
+        version("chronyd", "--version", "version ")
     },
     program! { "gtlsclient" from "ngtcp2-client", Interop: "is an independent client of HTTP/3" },
     program! { "gtlsserver" from "ngtcp2-server", Interop: "is an independent server of HTTP/3" },
     program! { "unbound" from "unbound", Interop: "answers DNS over TLS" },
     program! { "docker-registry" from "docker-registry", Interop: "holds images that the kernel pulls" },
-    Need {
-        name: "curl",
-        purposes: &[Purpose::Tests],
-        serves: "asks the kernel's web server",
-        probe: || version("curl", "--version", "curl "),
-        remedy: |system| system.packages(&["curl"]),
+    program! {
+        "curl" from "curl", Tests: "asks the kernel's web server",
+        version("curl", "--version", "curl ")
     },
-    Need {
-        name: "OpenSSL",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "makes certificates, and is a TLS client",
-        probe: || version("openssl", "version", "OpenSSL "),
-        remedy: |system| system.packages(&["openssl"]),
+    program! {
+        "OpenSSL" from "openssl", Interop | Benchmarks: "makes certificates, and is a TLS client",
+        version("openssl", "version", "OpenSSL ")
     },
     program! { "ssh" from "openssh-client", Interop: "logs in to a node, and copies files" },
     program! { "certutil" from "libnss3-tools", Interop: "makes Chromium trust a node's authority" },
-    Need {
-        name: "Redis",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "is asked the same as the store",
-        probe: || version("redis-server", "--version", "v="),
-        remedy: |system| system.packages(&["redis-server"]),
+    program! {
+        "Redis" from "redis-server", Interop | Benchmarks: "is asked the same as the store",
+        version("redis-server", "--version", "v=")
     },
-    Need {
-        name: "Prometheus",
-        purposes: &[Purpose::Interop],
-        serves: "collects and checks what the kernel measures",
-        probe: || version("prometheus", "--version", "version "),
-        remedy: |system| system.packages(&["prometheus"]),
+    program! {
+        "Prometheus" from "prometheus", Interop: "collects and checks what the kernel measures",
+        version("prometheus", "--version", "version ")
     },
-    Need {
-        name: "Chromium",
-        purposes: &[Purpose::Interop],
-        serves: "opens the dashboard",
-        probe: || version("chromium", "--version", "Chromium "),
-        remedy: |system| system.packages(&["chromium"]),
+    program! {
+        "Chromium" from "chromium", Interop: "opens the dashboard",
+        version("chromium", "--version", "Chromium ")
     },
-    Need {
-        name: "npm",
-        purposes: &[Purpose::Interop],
-        serves: "installs what drives Chromium",
-        probe: || version("npm", "--version", ""),
-        remedy: |system| system.packages(&["npm"]),
+    program! {
+        "npm" from "npm", Interop: "installs what drives Chromium",
+        version("npm", "--version", "")
     },
-    Need {
-        name: "swtpm",
-        purposes: &[Purpose::Tests],
-        serves: "is the TPM of a machine",
-        probe: || version("swtpm", "--version", "version "),
-        remedy: |system| system.packages(&["swtpm", "swtpm-tools"]),
+    program! {
+        "swtpm" from "swtpm" "swtpm-tools", Tests: "is the TPM of a machine",
+        version("swtpm", "--version", "version ")
     },
-    Need {
-        name: "tpm2-tools",
-        purposes: &[Purpose::Interop],
-        serves: "checks quotes and event logs, independently of the kernel",
-        probe: || version("tpm2_checkquote", "--version", "version=\""),
-        remedy: |system| system.packages(&["tpm2-tools"]),
+    program! {
+        "tpm2-tools" from "tpm2-tools", Interop: "checks quotes and event logs, independently of the kernel",
+        version("tpm2_checkquote", "--version", "version=\"")
     },
-    Need {
-        name: "nginx",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "is a server behind the mesh, and the Linux guest's web server",
-        probe: || process::find_program("nginx").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["nginx"]),
-    },
+    program! { "nginx" from "nginx", Interop | Benchmarks: "is a server behind the mesh, and the Linux guest's web server" },
     program! { "haproxy" from "haproxy", Benchmarks: "is what the load balancer is compared with" },
-    Need {
-        name: "h2load",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "sends HTTP/2 requests through the mesh",
-        probe: || version("h2load", "--version", "nghttp2/"),
-        remedy: |system| system.packages(&["nghttp2-client"]),
+    program! {
+        "h2load" from "nghttp2-client", Interop | Benchmarks: "sends HTTP/2 requests through the mesh",
+        version("h2load", "--version", "nghttp2/")
     },
     Need {
         name: "Python gRPC",
@@ -378,52 +298,28 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["python3-grpcio", "python3-websockets"]),
     },
     python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
-    Need {
-        name: "pip",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "fetches aioquic for a test, and Zig and Wasmtime for a benchmark",
-        probe: || version("pip", "--version", "pip "),
-        remedy: |system| system.packages(&["python3-pip"]),
+    program! {
+        "pip" from "python3-pip", Interop | Benchmarks: "fetches aioquic for a test, and Zig and Wasmtime for a benchmark",
+        version("pip", "--version", "pip ")
     },
-    Need {
-        name: "wrk",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "asks web servers as fast as they answer",
-        probe: || process::find_program("wrk").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["wrk"]),
-    },
+    program! { "wrk" from "wrk", Interop | Benchmarks: "asks web servers as fast as they answer" },
     program! { "wasm-opt" from "binaryen", Interop: "prepares programs for live migration" },
-    Need {
-        name: "fio",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "reads and writes the Linux guest's disk",
-        probe: || version("fio", "--version", "fio-"),
-        remedy: |system| system.packages(&["fio"]),
+    program! {
+        "fio" from "fio", Interop | Benchmarks: "reads and writes the Linux guest's disk",
+        version("fio", "--version", "fio-")
     },
     program! { "s3cmd" from "s3cmd", Interop: "is a client of distributed storage" },
     python! { "boto3" from "python3-boto3": "is a client of distributed storage" },
     program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },
-    Need {
-        name: "etcd",
-        purposes: &[Purpose::Benchmarks],
-        serves: "is what a cluster is compared with",
-        probe: || version("etcd", "--version", "Version: "),
-        remedy: |system| system.packages(&["etcd-server"]),
+    program! {
+        "etcd" from "etcd-server", Benchmarks: "is what a cluster is compared with",
+        version("etcd", "--version", "Version: ")
     },
-    Need {
-        name: "PostgreSQL",
-        purposes: &[Purpose::Benchmarks],
-        serves: "is what transactions are compared with",
-        probe: || super::postgres_home().map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["postgresql"]),
+    program! {
+        "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
+        super::postgres_home().map(|path| path.display().to_string())
     },
-    Need {
-        name: "mkfs.ext4",
-        purposes: &[Purpose::Benchmarks],
-        serves: "formats the disks of Linux guests",
-        probe: || process::find_program("mkfs.ext4").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["e2fsprogs"]),
-    },
+    program! { "mkfs.ext4" from "e2fsprogs", Benchmarks: "formats the disks of Linux guests" },
     Need {
         name: "busybox",
         purposes: &[Purpose::Interop, Purpose::Benchmarks],
@@ -438,12 +334,9 @@ pub static NEEDS: &[Need] = &[
         probe: linux::kernel_version,
         remedy: |_| Remedy::LinuxKernel,
     },
-    Need {
-        name: "gdb",
-        purposes: &[Purpose::Debugging],
-        serves: "looks into a running kernel (run --gdb)",
-        probe: || version("gdb", "--version", "GNU gdb "),
-        remedy: |system| system.packages(&["gdb"]),
+    program! {
+        "gdb" from "gdb", Debugging: "looks into a running kernel (run --gdb)",
+        version("gdb", "--version", "GNU gdb ")
     },
 ];
 
@@ -453,7 +346,7 @@ mod tests {
 
     #[test]
     fn every_purpose_has_a_need_and_every_need_a_name_of_its_own() {
-        for purpose in Purpose::ALL {
+        for purpose in Purpose::value_variants() {
             assert!(
                 NEEDS.iter().any(|need| need.purposes.contains(purpose)),
                 "{purpose:?}"

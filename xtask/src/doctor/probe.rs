@@ -17,11 +17,8 @@ pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
 }
 
 pub fn cargo_component(subcommand: &str, before: &str) -> Option<String> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command
-        .current_dir(crate::workspace::root())
-        .args([subcommand, "--version"]);
+    let mut command = crate::workspace::cargo();
+    command.args([subcommand, "--version"]);
     first_line_after(&mut command, before)
 }
 

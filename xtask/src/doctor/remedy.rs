@@ -18,14 +18,6 @@ const DEBIAN_TOOLCHAIN: &[&str] = &[
     "rust-web-llvm",
     "lld-22",
 ];
-const DEBIAN_BOOT_LOADER: &[&str] = &[
-    "rustc-web",
-    "cargo-web",
-    "rust-web-src",
-    "rust-web-llvm",
-    "lld-22",
-    "llvm-22",
-];
 
 /// A way to install a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +140,7 @@ impl System {
 
     pub fn boot_loader_compiler(&self) -> Remedy {
         if self.is_debian_12 {
-            return self.packages(DEBIAN_BOOT_LOADER);
+            return self.packages(&[DEBIAN_TOOLCHAIN, &["llvm-22"]].concat());
         }
         if !self.has_rustup {
             return Remedy::Advice(
