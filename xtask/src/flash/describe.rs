@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::device::{Device, Kind, Rejection, Use};
+use super::device::{Device, Kind, Use};
 use crate::outcome::Unusable;
 
 /// Unit of the sizes in `/sys`, regardless of the device's sector size.
@@ -14,15 +14,13 @@ const SYS_UNIT_BYTES: u64 = 512;
 
 /// Describes the block device at `path`; fails for anything else.
 pub fn describe(path: &Path) -> anyhow::Result<Device> {
+    let reject = |path: &Path, why| Err(Unusable(format!("{} {why}", path.display())).into());
     let Ok(path) = path.canonicalize() else {
-        return Err(Unusable::from(Rejection::NotFound {
-            path: path.to_path_buf(),
-        })
-        .into());
+        return reject(path, "does not exist; `lsblk` lists the devices");
     };
     let node = fs::metadata(&path).with_context(|| format!("cannot access {}", path.display()))?;
     if !node.file_type().is_block_device() {
-        return Err(Unusable::from(Rejection::NotABlockDevice { path }).into());
+        return reject(&path, "is not a block device; `lsblk` lists them");
     }
     let number = node.rdev();
     let entry = PathBuf::from(format!(

@@ -1,9 +1,6 @@
 //! Decides whether a device may be overwritten.
 
-use std::fmt;
 use std::path::PathBuf;
-
-use crate::outcome::Unusable;
 
 /// A device as the system describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,43 +36,6 @@ pub enum Use {
     Held { part: String, by: String },
 }
 
-/// Why a device is not written to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rejection {
-    NotFound {
-        path: PathBuf,
-    },
-    NotABlockDevice {
-        path: PathBuf,
-    },
-    Partition {
-        name: String,
-        disk: String,
-    },
-    Loop {
-        name: String,
-    },
-    NotRemovable {
-        name: String,
-    },
-    ReadOnly {
-        name: String,
-    },
-    InUse {
-        name: String,
-        by: Use,
-    },
-    Sectors {
-        name: String,
-        bytes: u64,
-    },
-    TooSmall {
-        name: String,
-        size_bytes: u64,
-        needed_bytes: u64,
-    },
-}
-
 impl Device {
     /// The name that is shown and must be typed: `sdb`.
     pub fn name(&self) -> String {
@@ -86,130 +46,38 @@ impl Device {
     }
 
     /// Why this device must not be overwritten with an image of this size, or `None` when it may be.
-    pub fn rejection(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<Rejection> {
-        let name = self.name();
-        match &self.kind {
-            Kind::Partition { disk } => {
-                return Some(Rejection::Partition {
-                    name,
-                    disk: disk.clone(),
-                });
+    pub fn rejection(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<String> {
+        let (name, size_bytes, sector_bytes) = (self.name(), self.size_bytes, self.sector_bytes);
+        Some(match (&self.kind, self.uses.first()) {
+            (Kind::Partition { disk }, _) => {
+                format!("{name} is a partition; the image needs the whole device, {disk}")
             }
-            Kind::Loop if !loop_is_allowed => return Some(Rejection::Loop { name }),
-            Kind::Disk if !self.is_removable => return Some(Rejection::NotRemovable { name }),
-            Kind::Disk | Kind::Loop => {}
-        }
-        if let Some(by) = self.uses.first() {
-            return Some(Rejection::InUse {
-                name,
-                by: by.clone(),
-            });
-        }
-        if self.is_read_only {
-            return Some(Rejection::ReadOnly { name });
-        }
-        if self.sector_bytes != 512 {
-            return Some(Rejection::Sectors {
-                name,
-                bytes: self.sector_bytes,
-            });
-        }
-        if self.size_bytes < needed_bytes {
-            return Some(Rejection::TooSmall {
-                name,
-                size_bytes: self.size_bytes,
-                needed_bytes,
-            });
-        }
-        None
-    }
-}
-
-impl fmt::Display for Rejection {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Rejection::NotFound { path } => {
-                write!(
-                    formatter,
-                    "{} does not exist; `lsblk` lists the devices",
-                    path.display()
-                )
+            (Kind::Loop, _) if !loop_is_allowed => {
+                format!("{name} is a loop device; use --allow-loop to allow that")
             }
-            Rejection::NotABlockDevice { path } => {
-                write!(
-                    formatter,
-                    "{} is not a block device; `lsblk` lists them",
-                    path.display()
-                )
-            }
-            Rejection::Partition { name, disk } => write!(
-                formatter,
-                "{name} is a partition; the image needs the whole device, {disk}"
+            (Kind::Disk, _) if !self.is_removable => format!(
+                "{name} is not removable; choose a USB stick, `lsblk -o NAME,RM,SIZE,MODEL` lists them"
             ),
-            Rejection::Loop { name } => {
-                write!(
-                    formatter,
-                    "{name} is a loop device; use --allow-loop to allow that"
-                )
+            (_, Some(Use::Mounted { part, on })) => {
+                format!("{part} is mounted on {on}; unmount it with `umount /dev/{part}`")
             }
-            Rejection::NotRemovable { name } => {
-                write!(
-                    formatter,
-                    "{name} is not removable; choose a USB stick, `lsblk -o NAME,RM,SIZE,MODEL` lists them"
-                )
+            (_, Some(Use::Swap { part })) => {
+                format!("{part} is in use as swap; run `swapoff /dev/{part}`")
             }
-            Rejection::ReadOnly { name } => {
-                write!(
-                    formatter,
-                    "{name} is write-protected; check for a switch on the stick or its adapter"
-                )
+            (_, Some(Use::Held { part, by })) => {
+                format!("{part} is part of {by}; remove that first (dmsetup, mdadm)")
             }
-            Rejection::InUse {
-                by: Use::Mounted { part, on },
-                ..
-            } => {
-                write!(
-                    formatter,
-                    "{part} is mounted on {on}; unmount it with `umount /dev/{part}`"
-                )
+            _ if self.is_read_only => {
+                format!("{name} is write-protected; check for a switch on the stick or its adapter")
             }
-            Rejection::InUse {
-                by: Use::Swap { part },
-                ..
-            } => {
-                write!(
-                    formatter,
-                    "{part} is in use as swap; run `swapoff /dev/{part}`"
-                )
+            _ if sector_bytes != 512 => {
+                format!("{name} has sectors of {sector_bytes} bytes; the images need 512")
             }
-            Rejection::InUse {
-                by: Use::Held { part, by },
-                ..
-            } => {
-                write!(
-                    formatter,
-                    "{part} is part of {by}; remove that first (dmsetup, mdadm)"
-                )
+            _ if size_bytes < needed_bytes => {
+                format!("{name} is too small: {size_bytes} bytes, and the image has {needed_bytes}")
             }
-            Rejection::Sectors { name, bytes } => write!(
-                formatter,
-                "{name} has sectors of {bytes} bytes; the images need 512"
-            ),
-            Rejection::TooSmall {
-                name,
-                size_bytes,
-                needed_bytes,
-            } => write!(
-                formatter,
-                "{name} is too small: {size_bytes} bytes, and the image has {needed_bytes}"
-            ),
-        }
-    }
-}
-
-impl From<Rejection> for Unusable {
-    fn from(rejection: Rejection) -> Self {
-        Unusable(rejection.to_string())
+            (Kind::Disk | Kind::Loop, None) => return None,
+        })
     }
 }
 
@@ -231,10 +99,7 @@ mod tests {
     }
 
     fn refused(device: Device) -> String {
-        device
-            .rejection(1 << 20, false)
-            .map(|rejection| rejection.to_string())
-            .unwrap()
+        device.rejection(1 << 20, false).unwrap()
     }
 
     #[test]
@@ -335,12 +200,7 @@ mod tests {
             is_removable: false,
             ..stick()
         };
-        assert_eq!(
-            device.rejection(0, false),
-            Some(Rejection::Loop {
-                name: "sdb".to_string()
-            })
-        );
+        assert!(refused(device.clone()).starts_with("sdb is a loop device"));
         assert_eq!(device.rejection(0, true), None);
         let used = Device {
             uses: vec![Use::Swap {
@@ -348,9 +208,6 @@ mod tests {
             }],
             ..device
         };
-        assert!(matches!(
-            used.rejection(0, true),
-            Some(Rejection::InUse { .. })
-        ));
+        assert!(used.rejection(0, true).unwrap().contains("in use as swap"));
     }
 }

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 
-pub use self::device::{Device, Kind, Rejection, Use};
+pub use self::device::{Device, Kind, Use};
 use crate::kernel::{self, Build};
 use crate::outcome::{Outcome, Unusable};
 use crate::{image, workspace};
@@ -107,7 +107,7 @@ pub fn flash(
 fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Result<Device> {
     let device = describe::describe(path)?;
     match device.rejection(needed_bytes, loop_is_allowed) {
-        Some(rejection) => Err(Unusable::from(rejection).into()),
+        Some(rejection) => Err(Unusable(rejection).into()),
         None => Ok(device),
     }
 }
