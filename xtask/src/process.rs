@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -193,7 +193,7 @@ pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
 /// the test thread that booted it.
 pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
     type SpawnRequest = (Command, Sender<io::Result<Child>>);
-    static SPAWNER: OnceLock<Mutex<Sender<SpawnRequest>>> = OnceLock::new();
+    static SPAWNER: OnceLock<Sender<SpawnRequest>> = OnceLock::new();
     let gone = || io::Error::other("the thread that starts processes is gone");
     let spawner = SPAWNER.get_or_init(|| {
         let (requests, inbox) = channel::<SpawnRequest>();
@@ -207,14 +207,10 @@ pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
                 }
             }
         });
-        Mutex::new(requests)
+        requests
     });
     let (reply, answer) = channel();
-    spawner
-        .lock()
-        .map_err(|_| gone())?
-        .send((command, reply))
-        .map_err(|_| gone())?;
+    spawner.send((command, reply)).map_err(|_| gone())?;
     answer.recv().map_err(|_| gone())?
 }
 

@@ -75,11 +75,7 @@ struct Compiler {
 /// Looks for a way to build the kernel.
 pub fn search() -> Search {
     let active = active_compiler();
-    let debian = compiler(
-        Path::new("/usr/bin/cargo"),
-        Path::new("/usr/bin/rustc"),
-        Environment::Debian,
-    );
+    let debian = debian_compiler();
     choose(
         active.as_ref().ok(),
         debian.as_ref().ok(),
@@ -150,9 +146,7 @@ impl Compiler {
     }
 
     fn has_source(&self) -> bool {
-        self.sysroot
-            .join("lib/rustlib/src/rust/library/core/Cargo.toml")
-            .exists()
+        has_source(&self.sysroot)
     }
 
     /// Whether the compiler brings the linker that the target's description names.

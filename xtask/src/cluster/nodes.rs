@@ -1,7 +1,7 @@
 //! Several machines that are the nodes of one cluster, each with its own disk, on one switch.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -114,14 +114,6 @@ impl Plan {
     }
 }
 
-/// Creates a node's disk image if it is missing, even if it was deleted on purpose.
-fn make(image: &Path) -> anyhow::Result<()> {
-    let mut options = File::options();
-    let file = options.create(true).truncate(false).write(true).open(image);
-    let result = file.and_then(|file| file.set_len(DISK_BYTES.max(file.metadata()?.len())));
-    result.with_context(|| format!("cannot create {}", image.display()))
-}
-
 /// A machine that runs or is off.
 #[derive(Debug)]
 pub struct Node {
@@ -175,7 +167,7 @@ impl Cluster {
             if node.session.is_some() {
                 bail!("node {number} runs already");
             }
-            make(&node.image)?;
+            persistent_disk::make(&node.image, DISK_BYTES)?;
             node.session = Some(Session::start(&node.shape, BOOT_TIMEOUT)?);
         }
         let deadline = Deadline::after(BOOT_TIMEOUT);
@@ -295,7 +287,7 @@ impl Node {
                 return forward::open_free(machine, &self.shape, *guest_port, deadline);
             }
             let usual = first + u16::from(number) - 1;
-            forward::open_near(machine, &self.shape, (usual, *guest_port), deadline)
+            forward::open_near(machine, &self.shape, usual, *guest_port, deadline)
         });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
         Ok(())

@@ -3,7 +3,7 @@
 //! Each QEMU sends its frames to a Unix socket, one per datagram, and a single thread forwards them. A stalled machine
 //! delays only its own frames.
 
-use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -152,30 +152,10 @@ fn switch_socket(directory: &Path, index: usize) -> PathBuf {
 struct Port {
     socket: UnixDatagram,
     machine: PathBuf,
-    /// Delayed frames, with the earliest on top.
-    held: BinaryHeap<Held>,
+    /// Delayed frames, by due time and sequence number.
+    held: BTreeMap<(Instant, u64), Vec<u8>>,
     /// Frames that are due but not yet sent.
     due: VecDeque<Vec<u8>>,
-}
-
-/// A delayed frame.
-#[derive(Debug, PartialEq, Eq)]
-struct Held {
-    due: Instant,
-    number: u64,
-    frame: Vec<u8>,
-}
-
-impl Ord for Held {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.due, other.number).cmp(&(self.due, self.number))
-    }
-}
-
-impl PartialOrd for Held {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
 }
 
 impl Port {
@@ -186,15 +166,15 @@ impl Port {
         Ok(Port {
             socket,
             machine: machine_socket(directory, index),
-            held: BinaryHeap::new(),
+            held: BTreeMap::new(),
             due: VecDeque::new(),
         })
     }
 
     /// Sends the frames that are due and returns the next deadline.
     fn deliver(&mut self, now: Instant, refused: &mut u64) -> Option<Instant> {
-        while self.held.peek().is_some_and(|held| held.due <= now) {
-            self.due.extend(self.held.pop().map(|held| held.frame));
+        while let Some(held) = self.held.first_entry().filter(|it| it.key().0 <= now) {
+            self.due.push_back(held.remove());
         }
         while let Some(frame) = self.due.front() {
             match self.socket.send_to(frame, &self.machine) {
@@ -205,7 +185,7 @@ impl Port {
             }
             self.due.pop_front();
         }
-        self.held.peek().map(|held| held.due)
+        self.held.keys().next().map(|(due, _)| *due)
     }
 }
 
@@ -257,10 +237,7 @@ impl Forwarder {
     }
 
     fn forward(&mut self, from: usize, frame: &[u8]) {
-        let Some(([to, source], _)) = frame
-            .split_first_chunk::<12>()
-            .map(|(head, rest)| (addresses(head), rest))
-        else {
+        let (&[to, source, ..], _) = frame.as_chunks::<6>() else {
             return;
         };
         self.mac_table.insert(source, from);
@@ -293,19 +270,9 @@ impl Forwarder {
         }
         for _ in 0..1 + usize::from(is_hit(faults.doubled_percent)) {
             self.count += 1;
-            port.held.push(Held {
-                due,
-                number: self.count,
-                frame: frame.to_vec(),
-            });
+            port.held.insert((due, self.count), frame.to_vec());
         }
     }
-}
-
-/// Destination and source of a frame.
-fn addresses(head: &[u8; 12]) -> [[u8; 6]; 2] {
-    let [a, b, c, d, e, f, g, h, i, j, k, l] = *head;
-    [[a, b, c, d, e, f], [g, h, i, j, k, l]]
 }
 
 #[cfg(test)]

@@ -42,14 +42,12 @@ pub fn open(
     shape: &Shape,
     deadline: Deadline,
 ) -> anyhow::Result<Vec<Forward>> {
-    let Some(backend) = user_network(shape) else {
+    if user_network(shape).is_none() {
         return Ok(Vec::new());
-    };
+    }
     DEFAULT_PORTS
         .iter()
-        .map(|(host_port, guest_port)| {
-            open_one(machine, &backend, *host_port, *guest_port, deadline)
-        })
+        .map(|&(host, guest)| open_near(machine, shape, host, guest, deadline))
         .collect()
 }
 
@@ -57,47 +55,12 @@ pub fn open(
 pub fn open_near(
     machine: &mut Machine,
     shape: &Shape,
-    (host_port, guest_port): (u16, u16),
+    mut host_port: u16,
+    guest_port: u16,
     deadline: Deadline,
 ) -> anyhow::Result<Forward> {
     let backend =
         user_network(shape).context("the machine is not connected to QEMU's user network")?;
-    open_one(machine, &backend, host_port, guest_port, deadline)
-}
-
-/// Forwards a free host port to `guest_port`.
-pub fn open_free(
-    machine: &mut Machine,
-    shape: &Shape,
-    guest_port: u16,
-    deadline: Deadline,
-) -> anyhow::Result<Forward> {
-    open_near(machine, shape, (free_port()?, guest_port), deadline)
-}
-
-/// The backend name of the device on QEMU's user network.
-pub fn user_network(shape: &Shape) -> Option<String> {
-    let mut devices = shape.virtio.iter();
-    let network = devices.find(|device| {
-        matches!(
-            device.role,
-            Role::Network {
-                backend: Backend::User,
-                ..
-            }
-        )
-    });
-    network.map(|device| device.backend_name())
-}
-
-fn open_one(
-    machine: &mut Machine,
-    backend: &str,
-    preferred: u16,
-    guest_port: u16,
-    deadline: Deadline,
-) -> anyhow::Result<Forward> {
-    let mut host_port = preferred;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
         let output = machine.qmp().execute(
@@ -122,6 +85,31 @@ fn open_one(
         host_port = free_port()?;
     }
     bail!("cannot forward a host port to the machine's port {guest_port}")
+}
+
+/// Forwards a free host port to `guest_port`.
+pub fn open_free(
+    machine: &mut Machine,
+    shape: &Shape,
+    guest_port: u16,
+    deadline: Deadline,
+) -> anyhow::Result<Forward> {
+    open_near(machine, shape, free_port()?, guest_port, deadline)
+}
+
+/// The backend name of the device on QEMU's user network.
+pub fn user_network(shape: &Shape) -> Option<String> {
+    let mut devices = shape.virtio.iter();
+    let network = devices.find(|device| {
+        matches!(
+            device.role,
+            Role::Network {
+                backend: Backend::User,
+                ..
+            }
+        )
+    });
+    network.map(|device| device.backend_name())
 }
 
 fn free_port() -> anyhow::Result<u16> {

@@ -49,7 +49,7 @@ pub struct Ending {
 
 #[derive(Debug)]
 pub struct Machine {
-    child: Child,
+    child: KillOnDrop,
     qmp: Qmp,
     serial: Option<UnixStream>,
     scratch: Scratch,
@@ -124,18 +124,16 @@ impl Machine {
             .stdout(Stdio::null())
             .stderr(stderr);
         let started = Instant::now();
-        let mut child = KillOnDrop(Some(
-            process::spawn_from_lasting_thread(command).context("cannot start QEMU")?,
-        ));
+        let mut child =
+            KillOnDrop(process::spawn_from_lasting_thread(command).context("cannot start QEMU")?);
         let mut accept = |listener| {
-            accept(listener, child.get(), deadline)
+            accept(listener, &mut child.0, deadline)
                 .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))
         };
         let serial = accept(&serial_listener)?;
         let control = accept(&control_listener)?;
         let qmp = Qmp::handshake(control, deadline)
             .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))?;
-        let child = child.0.take().context("QEMU is gone")?;
         Ok(Machine {
             child,
             qmp,
@@ -156,7 +154,7 @@ impl Machine {
 
     /// QEMU's process.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     pub fn qmp(&mut self) -> &mut Qmp {
@@ -186,7 +184,7 @@ impl Machine {
     /// Waits until QEMU has ended by itself; `None` when it still runs at the deadline.
     pub fn wait(&mut self, deadline: Deadline) -> io::Result<Option<Ending>> {
         if self.ending.is_none()
-            && let Some(status) = process::wait(&mut self.child, deadline)?
+            && let Some(status) = process::wait(&mut self.child.0, deadline)?
         {
             let reason = self.qmp.shutdown_reason(Deadline::after(DRAIN_TIMEOUT));
             self.ending = Some(Ending {
@@ -204,45 +202,31 @@ impl Machine {
             self.qmp.quit(deadline);
         }
         if !matches!(self.wait(deadline), Ok(Some(_))) {
-            process::stop(&mut self.child);
+            process::stop(&mut self.child.0);
         }
     }
 }
 
-impl Drop for Machine {
-    fn drop(&mut self) {
-        process::stop(&mut self.child);
-    }
-}
-
-/// A child that is killed when the start of the machine fails half-way.
-struct KillOnDrop(Option<Child>);
-
-impl KillOnDrop {
-    fn get(&mut self) -> Option<&mut Child> {
-        self.0.as_mut()
-    }
-}
+/// A child that is killed when it is dropped.
+#[derive(Debug)]
+struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        if let Some(child) = &mut self.0 {
-            process::stop(child);
-        }
+        process::stop(&mut self.0);
     }
 }
 
 /// Waits for QEMU to connect; fails if QEMU exits first.
 fn accept(
     listener: &UnixListener,
-    child: Option<&mut Child>,
+    child: &mut Child,
     deadline: Deadline,
 ) -> anyhow::Result<UnixStream> {
     let slice = Timespec {
         tv_sec: 0,
         tv_nsec: 20_000_000,
     };
-    let child = child.context("not started")?;
     loop {
         let mut sockets = [PollFd::new(listener, PollFlags::IN)];
         match poll(&mut sockets, Some(&slice)) {

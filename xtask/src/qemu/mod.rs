@@ -13,6 +13,7 @@ pub mod tpm;
 pub use machine::{Ending, Exit, Machine};
 pub use media::{Payload, firmware};
 pub use qmp::Qmp;
+pub(crate) use qmp::is_retryable;
 pub use shape::{Boot, Display, Medium, Platform, Shape, UEFI_MIN_MIB, can_use_kvm};
 pub use tpm::{Swtpm, TpmInterface};
 

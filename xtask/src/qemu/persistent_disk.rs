@@ -29,7 +29,7 @@ pub fn take(directory: &Path) -> anyhow::Result<PersistentDisk> {
         );
     };
     let image = directory.join(format!("disk{number}.img"));
-    make(&image).with_context(|| format!("cannot create {}", image.display()))?;
+    make(&image, IMAGE_BYTES)?;
     Ok(PersistentDisk { image, lock })
 }
 
@@ -55,16 +55,11 @@ pub(super) fn take_number(
     Ok(None)
 }
 
-fn make(image: &Path) -> std::io::Result<()> {
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(image)?;
-    if file.metadata()?.len() < IMAGE_BYTES {
-        file.set_len(IMAGE_BYTES)?;
-    }
-    Ok(())
+/// Creates the image if it is missing, and grows it to at least `bytes`.
+pub(crate) fn make(image: &Path, bytes: u64) -> anyhow::Result<()> {
+    let file = File::options().create(true).append(true).open(image);
+    let result = file.and_then(|file| file.set_len(bytes.max(file.metadata()?.len())));
+    result.with_context(|| format!("cannot create {}", image.display()))
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl Qmp {
 }
 
 /// Timeouts are retried until the deadline; an interrupted call had no effect.
-fn is_retryable(error: &io::Error) -> bool {
+pub(crate) fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted

@@ -34,7 +34,6 @@ pub enum Boot {
 /// How a boot image is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Medium {
-    Virtio,
     Ide,
     /// A stick on an xHCI controller, as on real hardware.
     UsbStorage,
@@ -312,7 +311,6 @@ impl Shape {
             image,
         ));
         match self.medium {
-            Medium::Virtio => arguments.add(["-device", "virtio-blk-pci,drive=boot,bootindex=0"]),
             Medium::Ide => arguments.add(["-device", "ide-hd,drive=boot,bootindex=0"]),
             Medium::UsbStorage => arguments.add([
                 "-device",

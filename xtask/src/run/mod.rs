@@ -105,12 +105,13 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let mut forwards = forward::open(&mut machine, &shape, Deadline::after(START_TIMEOUT))?;
     for port in &options.forward {
         let deadline = Deadline::after(START_TIMEOUT);
-        let forward = forward::open_near(&mut machine, &shape, (*port, *port), deadline)?;
+        let forward = forward::open_near(&mut machine, &shape, *port, *port, deadline)?;
         forwards.push(forward);
     }
     if options.ssh.is_some() {
+        let (host, guest) = ssh::PORTS;
         let deadline = Deadline::after(START_TIMEOUT);
-        let forward = forward::open_near(&mut machine, &shape, ssh::PORTS, deadline)?;
+        let forward = forward::open_near(&mut machine, &shape, host, guest, deadline)?;
         eprintln!("{}", ssh::hint(forward.host_port));
         forwards.push(forward);
     }

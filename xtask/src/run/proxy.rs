@@ -20,7 +20,7 @@ use super::keys::{Key, Keys};
 use super::terminal_mode::RawMode;
 use crate::deadline::Deadline;
 use crate::outcome::Outcome;
-use crate::qemu::{Exit, Machine};
+use crate::qemu::{Exit, Machine, is_retryable};
 use crate::session::PROMPT;
 
 /// After this long without a prompt, input is sent anyway.
@@ -35,6 +35,7 @@ const CAN: u8 = 0x18;
 const CTRL_C: u8 = 0x03;
 
 /// Proxy state, derived from the bytes passing in both directions.
+#[derive(Default)]
 struct Traffic {
     keys: Option<Keys>,
     /// Typed and not yet taken by the serial line.
@@ -54,14 +55,9 @@ impl Traffic {
     fn new(is_terminal: bool, waits_for_prompts: bool) -> Self {
         Traffic {
             keys: is_terminal.then(Keys::default),
-            to_kernel: Vec::new(),
-            tail: Vec::new(),
             waits_for_prompts,
             prompt: waits_for_prompts.then(|| Deadline::after(PROMPT_TIMEOUT)),
-            is_line_begun: false,
-            has_input_ended: false,
-            has_panicked: false,
-            wants_to_quit: false,
+            ..Traffic::default()
         }
     }
 
@@ -343,13 +339,6 @@ fn resizes() -> anyhow::Result<Arc<AtomicBool>> {
     signal_hook::flag::register(signal_hook::consts::SIGWINCH, resized.clone())
         .context("a signal cannot be waited for")?;
     Ok(resized)
-}
-
-fn is_retryable(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-    )
 }
 
 #[cfg(test)]

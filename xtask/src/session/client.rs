@@ -120,7 +120,7 @@ impl Session {
             .map_err(|failure| self.end(failure))?;
         loop {
             let waiting_for = format!("answer to \"{line}\"");
-            match self.next_event_with(deadline, &waiting_for, timeout, on_data)? {
+            match self.next_event(deadline, &waiting_for, timeout, on_data)? {
                 Event::Answer { output, ok } => return Ok(Answer { output, ok }),
                 // `Ready` instead of a response means that the kernel lost the line.
                 Event::Ready => {
@@ -135,7 +135,7 @@ impl Session {
     pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
         let deadline = Deadline::after(timeout);
         loop {
-            match self.next_event(deadline, "end of the machine", timeout) {
+            match self.next_event(deadline, "end of the machine", timeout, &mut |_| ()) {
                 Ok(_) => {}
                 Err(Failure::Ended(ending)) => return Ok(ending),
                 Err(failure) => return Err(failure),
@@ -160,7 +160,7 @@ impl Session {
 
     fn expect_ready(&mut self, deadline: Deadline, timeout: Duration) -> Result<(), Failure> {
         while !self.is_ready {
-            match self.next_event(deadline, "prompt", timeout)? {
+            match self.next_event(deadline, "prompt", timeout, &mut |_| ())? {
                 Event::Ready => self.is_ready = true,
                 Event::Answer { .. } => {
                     return Err(self.end(Failure::Garbled("an answer without a question".into())));
@@ -173,15 +173,6 @@ impl Session {
 
     /// The next event. Once the session has ended, always returns its failure.
     fn next_event(
-        &mut self,
-        deadline: Deadline,
-        waiting_for: &str,
-        timeout: Duration,
-    ) -> Result<Event, Failure> {
-        self.next_event_with(deadline, waiting_for, timeout, &mut |_| ())
-    }
-
-    fn next_event_with(
         &mut self,
         deadline: Deadline,
         waiting_for: &str,

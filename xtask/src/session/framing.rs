@@ -26,8 +26,9 @@ pub enum Event {
     Violation(String),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum State {
+    #[default]
     Log,
     Output(Vec<u8>),
     /// The output is complete, and the status byte is expected next.
@@ -36,19 +37,10 @@ enum State {
 }
 
 /// Turns bytes into events.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Decoder {
     state: State,
     log: Vec<u8>,
-}
-
-impl Default for Decoder {
-    fn default() -> Self {
-        Decoder {
-            state: State::Log,
-            log: Vec::new(),
-        }
-    }
 }
 
 impl Decoder {

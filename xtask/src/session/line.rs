@@ -11,7 +11,7 @@ use anyhow::Context;
 use super::failure::Failure;
 use crate::deadline::Deadline;
 use crate::kernel;
-use crate::qemu::{Ending, Exit, Machine, Payload, Shape};
+use crate::qemu::{Ending, Exit, Machine, Payload, Shape, is_retryable};
 use crate::workspace;
 
 /// Time allowed for QEMU to exit after the serial line closes.
@@ -152,13 +152,6 @@ impl Line {
 
 fn broken(error: io::Error) -> Failure {
     Failure::Broken(error.to_string())
-}
-
-fn is_retryable(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted
-    )
 }
 
 fn is_peer_gone(error: &io::Error) -> bool {
