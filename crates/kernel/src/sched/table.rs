@@ -117,9 +117,12 @@ impl Thread {
         }
     }
 
-    fn stack_high_water(&self, stack: Stack, now: Instant) -> u64 {
+    fn stack_high_water(&self, slot: usize, stack: Stack, now: Instant) -> u64 {
         let scanned_at = Instant::from_nanos(self.stack_scanned_at.load(Relaxed));
-        if scanned_at == Instant::ZERO || now.since(scanned_at) >= STACK_SCAN_INTERVAL {
+        // Each slot's interval begins a second earlier, so that one tick does not scan all stacks.
+        let offset = Duration::from_secs(slot as u64);
+        let interval = |at: Instant| (at + offset).as_nanos() / STACK_SCAN_INTERVAL.as_nanos();
+        if scanned_at == Instant::ZERO || interval(now) != interval(scanned_at) {
             let bytes = stack.high_water_bytes();
             self.stack_high_water.store(bytes, Relaxed);
             self.stack_scanned_at.store(now.as_nanos(), Relaxed);
@@ -236,7 +239,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
             waited: Duration::from_nanos(thread.waited_nanos.load(Relaxed)),
             longest_wait: Duration::from_nanos(thread.longest_wait_nanos.load(Relaxed)),
             stack_bytes: stack.map_or(0, |stack| stack.bytes()),
-            stack_high_water_bytes: stack.map_or(0, |stack| thread.stack_high_water(stack, now)),
+            stack_high_water_bytes: stack.map_or(0, |it| thread.stack_high_water(slot, it, now)),
         };
         // Cannot fail: the view has a row for each slot.
         let _ = view.threads.push(row);

@@ -304,6 +304,10 @@ fn series_of<'s>(
     measurement: &Measurement<'_>,
     sample: &RawSample,
 ) -> Option<&'s mut AlertSeries> {
+    // The common case, which saves formatting the labels.
+    if !needs_series(&watch.rule, sample) && all.iter().all(|it| it.rule != watch.number) {
+        return None;
+    }
     let mut labels = AlertLabels::new();
     for (index, (key, value)) in measurement.labels.iter().enumerate() {
         let comma = if index > 0 { "," } else { "" };
