@@ -54,7 +54,7 @@ mod tests {
 
     /// The source code of each subsystem: its folder without nested subsystems, or its only file.
     fn sources() -> Vec<String> {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let workspace = Path::new("../..");
         let roots = Vec::from_iter(REGISTRY.iter().map(|entry| {
             let mut path = workspace.join(entry.file);
             if path.ends_with("mod.rs") || path.ends_with("subsystem.rs") {

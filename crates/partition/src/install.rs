@@ -1,4 +1,4 @@
-//! Recognises a boot image of RayOS, and makes room for it on a disk being formatted.
+//! Recognises a RayOS boot image, and reserves space for it when formatting.
 //!
 //! The boot partition and the update slots precede the usual three partitions. The BIOS loader reads only the master
 //! boot record, so such a disk gets a hybrid MBR: the loader's two entries, then the protective one.

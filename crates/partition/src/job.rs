@@ -1,4 +1,6 @@
-//! Probes or formats one disk. `DiskLayouts` polls the job and submits its requests, one at a time.
+//! Probes or formats one disk.
+//!
+//! `DiskLayouts` polls the job and submits its requests, one at a time.
 
 use crate::content::{
     DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,

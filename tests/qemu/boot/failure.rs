@@ -41,8 +41,9 @@ fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     ensure!(frames.len() >= 3, "hardly a backtrace:\n{}", report.text());
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
-        // Assembly has symbols but no line numbers.
-        let has_location = frame.source.is_some() || function.starts_with("rayos_platform::arch::");
+        // Assembly has symbols but no line numbers, and neither has `core` in the quick kernel.
+        let is_exempt = ["rayos_platform::arch::", "core::"].map(|it| function.starts_with(it));
+        let has_location = frame.source.is_some() || is_exempt.contains(&true);
         ensure!(
             !function.is_empty() && has_location,
             "{:#x} has no name or no place:\n{}",

@@ -1,4 +1,6 @@
-//! Connects the client with its running procedure: an `async fn` that sends one command at a time.
+//! Connects the client with its running procedure.
+//!
+//! A procedure is an `async fn` that sends one command at a time.
 
 use super::job::{TpmError, TpmJob, TpmOutput};
 use super::{nv_load, nv_write, pcrs, quote, random};
