@@ -9,8 +9,6 @@ use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::oneshot::channel;
 use rayos_base::time::{Duration, Instant};
 
-/// Trap messages of both engines for an access outside the memory or stack.
-const MEMORY_TRAPS: [&str; 2] = ["out of bounds", "call stack exhausted"];
 /// Prefix of the method names of the Stratum mining protocol.
 const MINING_METHOD: &[u8] = b"\"mining.";
 const INSPECTED_BYTES: usize = 96;
@@ -76,7 +74,7 @@ impl Container {
         }
         let since = now.since(core::mem::replace(&mut self.behaviour.slice_ended, now));
         let cpu_time = match &slice.outcome {
-            SliceOutcome::Failed(why) if MEMORY_TRAPS.iter().any(|trap| why.contains(trap)) => {
+            SliceOutcome::MemoryTrap(_) => {
                 report(SuspectAction::MemoryTrap);
                 slice.elapsed
             }

@@ -68,7 +68,9 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
                 let diagnostics = String::from_utf8_lossy(&diagnostics);
                 return Err(diagnostics.trim().trim_start_matches("Error: ").to_string());
             }
-            SliceOutcome::Failed(error) => return Err(format!("the compiler failed: {error}")),
+            SliceOutcome::MemoryTrap(error) | SliceOutcome::Failed(error) => {
+                return Err(format!("the compiler failed: {error}"));
+            }
         }
     }
     let files = &mut instance.wasi_mut().files;

@@ -193,7 +193,7 @@ impl Container {
             SliceOutcome::Exited(code) => {
                 return self.end(now, State::Failed, format_args!("exit code {code}"));
             }
-            SliceOutcome::Failed(error) => {
+            SliceOutcome::MemoryTrap(error) | SliceOutcome::Failed(error) => {
                 return self.end(now, State::Failed, format_args!("{error}"));
             }
         };

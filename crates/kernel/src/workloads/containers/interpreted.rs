@@ -15,10 +15,10 @@ use rayos_base::digest::Digest;
 use rayos_base::heap;
 use rayos_wasi::transit::{self, InstanceState, Transit};
 use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
-use wasmi::errors::LimiterError;
+use wasmi::errors::{ErrorKind, InstantiationError, LimiterError, TableError};
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
-    ResumableCall, ResumableCallHostTrap, ResumableCallOutOfFuel, Store, Val, ValType,
+    ResumableCall, ResumableCallHostTrap, ResumableCallOutOfFuel, Store, TrapCode, Val, ValType,
 };
 
 /// Approximate instructions per slice: a few milliseconds.
@@ -278,6 +278,20 @@ impl HostState {
     }
 }
 
+fn is_memory_trap(error: &Error) -> bool {
+    match error.kind() {
+        // wasmi has no trap code for these out-of-bounds table accesses.
+        ErrorKind::Instantiation(InstantiationError::ElementSegmentDoesNotFit { .. })
+        | ErrorKind::Table(TableError::CopyOutOfBounds) => true,
+        kind => matches!(
+            kind.as_trap_code(),
+            Some(
+                TrapCode::MemoryOutOfBounds | TrapCode::TableOutOfBounds | TrapCode::StackOverflow
+            )
+        ),
+    }
+}
+
 impl EngineInstance for Instance {
     fn wasi_mut(&mut self) -> &mut WasiContext {
         &mut self.store.data_mut().wasi
@@ -291,6 +305,7 @@ impl EngineInstance for Instance {
     fn run(&mut self) -> SliceOutcome {
         match self.advance() {
             Ok(outcome) => outcome,
+            Err(error) if is_memory_trap(&error) => SliceOutcome::MemoryTrap(error.to_string()),
             Err(error) => SliceOutcome::Failed(error.to_string()),
         }
     }

@@ -29,7 +29,7 @@ use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
-    ResourceLimiter, Store, Val, ValType,
+    ResourceLimiter, Store, Trap, Val, ValType,
 };
 
 /// Fiber stack size; half is available for the program's own call frames.
@@ -428,7 +428,15 @@ impl EngineInstance for Instance {
             (None, _) => return SliceOutcome::Preempted,
             (Some(Ok(())), _) => SliceOutcome::Exited(0),
             (Some(Err(_)), Some(WasiStop::Exit(code))) => SliceOutcome::Exited(code),
-            (Some(Err(error)), _) => SliceOutcome::Failed(error.root_cause().to_string()),
+            (Some(Err(error)), _) => {
+                let message = error.root_cause().to_string();
+                match error.downcast_ref::<Trap>() {
+                    Some(
+                        Trap::MemoryOutOfBounds | Trap::TableOutOfBounds | Trap::StackOverflow,
+                    ) => SliceOutcome::MemoryTrap(message),
+                    _ => SliceOutcome::Failed(message),
+                }
+            }
         };
         self.call = None;
         outcome

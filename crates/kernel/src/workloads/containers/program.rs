@@ -77,6 +77,8 @@ pub enum SliceOutcome {
     /// Blocked until the deadline, or until the WASI context changes.
     Blocked(Option<Instant>),
     Exited(u32),
+    /// Trapped on an out-of-bounds access or a stack overflow.
+    MemoryTrap(ProgramError),
     Failed(ProgramError),
 }
 

@@ -151,7 +151,9 @@ impl HttpHandler {
             SliceOutcome::Exited(code) => {
                 self.finish(now, Err((FAILED, &format!("exit code {code}"))))
             }
-            SliceOutcome::Failed(error) => self.finish(now, Err((FAILED, &error))),
+            SliceOutcome::MemoryTrap(error) | SliceOutcome::Failed(error) => {
+                self.finish(now, Err((FAILED, &error)))
+            }
         }
         None
     }
