@@ -9,10 +9,6 @@ use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 
 impl Files {
-    pub const NO_DISK: &str = "no disk is formatted for RayOS; see storage format";
-    pub const BUSY: &str = "too many file commands are running; try again later";
-    pub const CHANGED: &str = "the file was changed meanwhile";
-
     /// Whether another command can start.
     pub fn has_free_slot(&self) -> bool {
         self.operations[..FILE_WORKS_MAX]
@@ -25,7 +21,7 @@ impl Files {
         &mut self,
         request: FileRequest,
         notifier: Option<Sender<()>>,
-    ) -> Result<FileId, &'static str> {
+    ) -> Result<FileId, FileError> {
         self.drop_abandoned();
         if let State::Failed(_, Some(volume)) = &self.state {
             // Retry the mount; the error may have been transient.
@@ -33,7 +29,7 @@ impl Files {
             self.has_more = true;
         }
         let failure = match &self.state {
-            State::NoDisk => return Err(Self::NO_DISK),
+            State::NoDisk => return Err(FileError::NoDisk),
             State::Failed(reason, _) => Some(*reason),
             State::Mounting(_) | State::Mounted(_) => None,
         };
@@ -45,7 +41,7 @@ impl Files {
         let free = slots.find(|slot| slot.is_none());
         let Some((slot, buffer)) = free.and_then(|slot| Some((slot, self.spare.pop()?))) else {
             self.counts.works_refused += 1;
-            return Err(Self::BUSY);
+            return Err(FileError::Busy);
         };
         self.counts.works += 1;
         let id = FileId(self.counts.works);

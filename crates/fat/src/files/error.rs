@@ -1,6 +1,7 @@
 //! Errors of commands on files.
 
 use crate::FatError;
+use alloc::string::{String, ToString};
 use rayos_block::IoError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -21,6 +22,25 @@ pub enum FileError {
     /// The caller cancelled the operation.
     #[error("cancelled")]
     Cancelled,
+    #[error("no disk is formatted for RayOS; see storage format")]
+    NoDisk,
+    #[error("too many file commands are running; try again later")]
+    Busy,
+    /// The data read so far is stale.
+    #[error("the file was changed meanwhile")]
+    Changed,
+    /// The `FileId` refers to no suitable operation.
+    #[error("the file was given up")]
+    NotOpen,
+    /// The contents exceed the reader's limit or the free memory.
+    #[error("the file is too large")]
+    TooLarge,
+}
+
+impl From<FileError> for String {
+    fn from(error: FileError) -> Self {
+        error.to_string()
+    }
 }
 
 /// Why an exchange partition cannot be used.

@@ -1,7 +1,6 @@
 //! Polled whole-file reads and writes for subsystems.
 
-use super::{FileAction, FileRequest, Files};
-use alloc::string::{String, ToString};
+use super::{FileAction, FileError, FileRequest, Files};
 use alloc::vec::Vec;
 use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::heap::TryGrow;
@@ -25,7 +24,7 @@ impl FileTask {
         path: &str,
         action: FileAction,
         max: usize,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, FileError> {
         Self::start(files, path, action, Kind::Read(Vec::new(), max))
     }
 
@@ -35,7 +34,7 @@ impl FileTask {
         path: &str,
         action: FileAction,
         bytes: Vec<u8>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, FileError> {
         Self::start(files, path, action, Kind::Write(bytes, 0))
     }
 
@@ -44,8 +43,8 @@ impl FileTask {
         path: &str,
         action: FileAction,
         kind: Kind,
-    ) -> Result<Self, String> {
-        let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
+    ) -> Result<Self, FileError> {
+        let request = FileRequest::new(path, action)?;
         let id = files.start(request, None)?;
         Ok(Self { id, kind })
     }
@@ -55,17 +54,17 @@ impl FileTask {
     }
 
     /// Returns the contents once a read is complete, or an empty vector once a write is durable.
-    pub fn step(&mut self, files: &mut Files) -> Option<Result<Vec<u8>, String>> {
+    pub fn step(&mut self, files: &mut Files) -> Option<Result<Vec<u8>, FileError>> {
         let result = match &mut self.kind {
             Kind::Read(contents, max) => loop {
                 match files.read(self.id) {
                     None => break Ok(core::mem::take(contents)),
-                    Some(Err(error)) => break Err(error.as_str().into()),
+                    Some(Err(error)) => break Err(error),
                     Some(Ok(chunk)) if chunk.is_empty() => return None,
                     Some(Ok(chunk)) => {
                         let fits = contents.len() + chunk.len() <= *max;
                         if !fits || contents.try_grow(chunk.len()).is_err() {
-                            break Err("the file is too large".into());
+                            break Err(FileError::TooLarge);
                         }
                         contents.extend_from_slice(&chunk);
                     }
@@ -76,11 +75,7 @@ impl FileTask {
                 if *taken == bytes.len() {
                     files.end(self.id);
                 }
-                let outcome = files.outcome(self.id)?;
-                return Some(match outcome {
-                    Ok(_) => Ok(Vec::new()),
-                    Err(error) => Err(error.as_str().into()),
-                });
+                return Some(files.write_result(self.id)?.map(|_| Vec::new()));
             }
         };
         files.cancel(self.id);

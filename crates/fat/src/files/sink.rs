@@ -1,6 +1,6 @@
 //! Streams file contents to and from other parts of the kernel.
 
-use super::Files;
+use super::{FileError, Files};
 use alloc::vec::Vec;
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 
@@ -30,37 +30,40 @@ impl FileSink for Files {
     }
 
     fn outcome(&mut self, id: FileId) -> Option<Result<u64, SinkError>> {
-        let operation = self
-            .operation(id)
-            .filter(|operation| !operation.streams_output());
-        let Some(operation) = operation else {
-            return Some(Err(SinkError::truncated("the file was given up")));
-        };
-        if !operation.is_ended() {
-            return None;
-        }
-        let outcome = match operation.result {
-            Ok(()) => Ok(operation.size),
-            Err(error) => Err(SinkError::format(format_args!("{error}"))),
-        };
-        operation.abandon();
-        self.drop_ended();
-        Some(outcome)
+        let result = self.write_result(id)?;
+        Some(result.map_err(|error| SinkError::format(format_args!("{error}"))))
     }
 }
 
 impl Files {
+    /// Returns the file's size once it is durable, or the error; `None` while pending.
+    pub fn write_result(&mut self, id: FileId) -> Option<Result<u64, FileError>> {
+        let operation = self
+            .operation(id)
+            .filter(|operation| !operation.streams_output());
+        let Some(operation) = operation else {
+            return Some(Err(FileError::NotOpen));
+        };
+        if !operation.is_ended() {
+            return None;
+        }
+        let outcome = operation.result.map(|()| operation.size);
+        operation.abandon();
+        self.drop_ended();
+        Some(outcome)
+    }
+
     /// Returns the bytes read since the last call, possibly none; `None` at the end of the file. The caller is notified
     /// when there are more.
-    pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, SinkError>> {
+    pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, FileError>> {
         let Some(operation) = self.operation(id) else {
-            return Some(Err(SinkError::truncated("the file was given up")));
+            return Some(Err(FileError::NotOpen));
         };
         if operation.take_stale() {
-            return Some(Err(SinkError::truncated(Self::CHANGED)));
+            return Some(Err(FileError::Changed));
         }
         if let Err(error) = operation.result {
-            return Some(Err(SinkError::format(format_args!("{error}"))));
+            return Some(Err(error));
         }
         if !operation.needs_caller() {
             return Some(Ok(Vec::new()));

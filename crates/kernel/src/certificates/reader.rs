@@ -4,12 +4,12 @@ use super::{TLS_FILES_BYTES_MAX, TLS_FILES_MAX};
 use crate::storage::Storage;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileTask, Files, listing};
+use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
 
 pub const DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";
@@ -67,7 +67,7 @@ impl TlsDirectoryReader {
             return Some(Err("the disk does not answer".into()));
         }
         if !storage.files.is_mounted() && self.work.is_none() {
-            return (!storage.is_preparing()).then(|| Err(Files::NO_DISK.into()));
+            return (!storage.is_preparing()).then(|| Err(FileError::NoDisk.into()));
         }
         while let Some(step) = self.steps.front() {
             let work = self
@@ -76,7 +76,7 @@ impl TlsDirectoryReader {
                 .map_or_else(|| self.start(step, &mut storage.files), Ok);
             let result = match work {
                 Ok(work) => self.work.insert(work).step(&mut storage.files)?,
-                Err(why) if why == Files::BUSY => return None,
+                Err(FileError::Busy) => return None,
                 Err(why) => Err(why),
             };
             self.work = None;
@@ -87,7 +87,7 @@ impl TlsDirectoryReader {
         Some(Ok(core::mem::take(&mut self.found)))
     }
 
-    fn start(&self, step: &Step, files: &mut Files) -> Result<FileTask, String> {
+    fn start(&self, step: &Step, files: &mut Files) -> Result<FileTask, FileError> {
         let path = |name: &str| format!("{DIRECTORY}/{name}");
         match step {
             Step::List => FileTask::read(files, DIRECTORY, FileAction::List, self.bytes_left),
@@ -106,9 +106,9 @@ impl TlsDirectoryReader {
         }
     }
 
-    fn on_done(&mut self, result: Result<Vec<u8>, String>) -> Result<(), String> {
+    fn on_done(&mut self, result: Result<Vec<u8>, FileError>) -> Result<(), String> {
         match self.steps.pop_front() {
-            Some(Step::List) if result == Err(FatError::NotFound.to_string()) => {
+            Some(Step::List) if result == Err(FatError::NotFound.into()) => {
                 if let Some(secret) = self.secret.take() {
                     self.steps.extend([Step::MakeDirectory, Step::Save(secret)]);
                 }
@@ -116,11 +116,13 @@ impl TlsDirectoryReader {
             Some(Step::List) => self.plan(&result?)?,
             Some(Step::Read(name)) => {
                 self.bytes_left -= result.as_ref().map_or(0, Vec::len);
-                self.found.insert(name, result);
+                self.found.insert(name, result.map_err(String::from));
             }
             Some(Step::Save(secret)) => {
-                self.found
-                    .insert(SECRET_FILE.into(), result.map(|_| secret));
+                self.found.insert(
+                    SECRET_FILE.into(),
+                    result.map(|_| secret).map_err(String::from),
+                );
             }
             Some(Step::MakeDirectory) | None => drop(result?),
         }

@@ -141,7 +141,7 @@ pub async fn get(
         if let (Err(_), Some(file)) = (&begun, file) {
             kernel.get_mut::<Storage>().files.cancel(file);
         }
-        begun
+        begun.map_err(Failure::from)
     });
     let fetched = fetched.await;
     cx.with(|kernel, _| end_span(kernel, span, &fetched));

@@ -225,7 +225,7 @@ fn operations_run_concurrently_up_to_the_limit() {
     let request = FileRequest::new("big", FileAction::Show).unwrap();
     assert_eq!(
         bench.files.start(request, None),
-        Err(super::super::Files::BUSY)
+        Err(super::super::FileError::Busy)
     );
     for id in ids {
         bench.wait_for(id).unwrap();

@@ -220,7 +220,7 @@ fn a_missing_disk_and_a_foreign_one_give_different_errors() {
     bench.files.unmount();
     assert_eq!(
         bench.run("x", FileAction::Show),
-        Err(super::super::Files::NO_DISK.into())
+        Err(FileError::NoDisk.into())
     );
     let at = super::bench::FIRST as usize * 512;
     bench.rig.disks[0][at + 510] = 0;

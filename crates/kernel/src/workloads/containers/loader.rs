@@ -13,7 +13,6 @@ use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::compiler::Compiler;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hashed, Hex};
 use rayos_base::failure::Failure;
@@ -23,7 +22,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::FileAction;
-use rayos_fat::files::FileTask;
+use rayos_fat::files::{FileError, FileTask};
 
 /// Maximum program size; a web server in Go is about 10 MiB.
 pub const PROGRAM_BYTES_MAX: usize = 32 << 20;
@@ -186,7 +185,12 @@ impl Load {
         let storage = cx.get_mut::<Storage>();
         match storage.is_preparing() {
             true => Err("the disk is not ready".into()),
-            false => FileTask::read(&mut storage.files, &path, FileAction::Send, max_bytes),
+            false => Ok(FileTask::read(
+                &mut storage.files,
+                &path,
+                FileAction::Send,
+                max_bytes,
+            )?),
         }
     }
 
@@ -240,7 +244,7 @@ impl Load {
 }
 
 /// Runs a file operation to its end.
-pub async fn finish_file(cx: &mut TaskContext, mut file: FileTask) -> Result<Vec<u8>, String> {
+pub async fn finish_file(cx: &mut TaskContext, mut file: FileTask) -> Result<Vec<u8>, FileError> {
     cx.poll(|kernel| file.step(&mut kernel.get_mut::<Storage>().files))
         .await
 }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::FileTask;
-use rayos_fat::files::{FileAction, Files, listing};
+use rayos_fat::files::{FileAction, FileError, Files, listing};
 use rayos_fat::{FatError, LongName};
 use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, WritebackState};
 
@@ -20,6 +20,21 @@ use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, WritebackState};
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval while the file system is busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Why a load or write-back failed.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+enum SyncError {
+    #[error("{0}")]
+    File(#[from] FileError),
+    #[error("{0}: {1}")]
+    Write(String, FileError),
+    #[error("its files are in use")]
+    InUse,
+    #[error("a folder is missing")]
+    NoParent,
+    #[error("its files need more memory than a volume has")]
+    NoMemory,
+}
 
 /// FAT restricts names and ignores case.
 fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), Errno> {
@@ -123,14 +138,14 @@ impl ContainerVolume {
         }
         self.advance(now, files).unwrap_or_else(|why| {
             if !self.needs_resync {
-                on_error(&self.name, &why);
+                on_error(&self.name, &why.to_string());
             }
             self.fail(now, why);
             true
         })
     }
 
-    fn advance(&mut self, now: Instant, files: &mut Files) -> Result<bool, String> {
+    fn advance(&mut self, now: Instant, files: &mut Files) -> Result<bool, SyncError> {
         if let Some((_, _, work)) = &mut self.running {
             let Some(result) = work.step(files) else {
                 return Ok(false);
@@ -163,7 +178,7 @@ impl ContainerVolume {
         true
     }
 
-    fn fail(&mut self, now: Instant, why: String) {
+    fn fail(&mut self, now: Instant, why: SyncError) {
         self.steps.clear();
         (self.planned, self.needs_resync, self.next_at) = (None, true, now + WRITEBACK_INTERVAL);
         let writeback = self.tree.as_mut().and_then(|tree| tree.writeback.as_mut());
@@ -174,16 +189,17 @@ impl ContainerVolume {
             ..
         }) = writeback
         {
-            let is_full = why.ends_with(&FatError::Full.to_string());
+            const FULL: FileError = FileError::Fat(FatError::Full);
+            let is_full = matches!(why, SyncError::File(FULL) | SyncError::Write(_, FULL));
             *failure = Some(if is_full { Errno::NoSpace } else { Errno::Io });
             (*is_requested, *failures) = (false, *failures + 1);
         }
         if !self.is_loaded {
-            self.failure = Some(why);
+            self.failure = Some(why.to_string());
         }
     }
 
-    fn start(&mut self, now: Instant, step: Step, files: &mut Files) -> Result<(), String> {
+    fn start(&mut self, now: Instant, step: Step, files: &mut Files) -> Result<(), SyncError> {
         // Schedule a retry; this is undone if the step starts now.
         let at = core::mem::replace(&mut self.next_at, now + RETRY_INTERVAL);
         let Some(tree) = &self.tree else {
@@ -222,8 +238,8 @@ impl ContainerVolume {
         };
         match work {
             Ok(work) => (self.running, self.next_at) = (Some((step, version, work)), at),
-            Err(why) if why == Files::BUSY => self.steps.push_front(step),
-            Err(why) => return Err(why),
+            Err(FileError::Busy) => self.steps.push_front(step),
+            Err(why) => return Err(why.into()),
         }
         Ok(())
     }
@@ -232,8 +248,8 @@ impl ContainerVolume {
         &mut self,
         step: Step,
         version: u64,
-        result: Result<Vec<u8>, String>,
-    ) -> Result<(), String> {
+        result: Result<Vec<u8>, FileError>,
+    ) -> Result<(), SyncError> {
         match step {
             // The directory may exist already; after any other error, the next steps fail.
             Step::MakeDirectory(path) => drop(self.on_disk.insert(path, None)),
@@ -244,7 +260,7 @@ impl ContainerVolume {
                 self.on_disk.remove(&path);
             }
             Step::Write(path) => {
-                result.map_err(|why| format!("{path}: {why}"))?;
+                result.map_err(|why| SyncError::Write(path.clone(), why))?;
                 self.on_disk.insert(path, Some(version));
             }
             Step::List(path) => {
@@ -268,14 +284,14 @@ impl ContainerVolume {
     }
 
     /// Adds a file or directory read from disk to the tree.
-    fn add(&mut self, path: &str, content: InodeContent) -> Result<(), String> {
-        let tree = self.tree.as_mut().ok_or("its files are in use")?;
+    fn add(&mut self, path: &str, content: InodeContent) -> Result<(), SyncError> {
+        let tree = self.tree.as_mut().ok_or(SyncError::InUse)?;
         let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let parent = find(tree, directory).ok_or("a folder is missing")?;
+        let parent = find(tree, directory).ok_or(SyncError::NoParent)?;
         let is_file = matches!(content, InodeContent::File(_));
         let id = tree
             .create(parent, name, content, 0)
-            .map_err(|_| "its files need more memory than a volume has")?;
+            .map_err(|_| SyncError::NoMemory)?;
         let version = tree.node(id).map_or(0, |node| node.version);
         self.on_disk.insert(path.into(), is_file.then_some(version));
         Ok(())

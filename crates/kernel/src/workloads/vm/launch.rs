@@ -16,7 +16,7 @@ use rayos_base::file_sink::FileId;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::subject::Subject;
-use rayos_fat::files::{FileAction, Files};
+use rayos_fat::files::{FileAction, FileError, Files};
 use rayos_platform::memory::guest::GuestMemory;
 
 pub struct VmLaunch {
@@ -89,7 +89,7 @@ impl VmLaunch {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
                 match files.start(request(path, FileAction::Send)?, Some(notifier)) {
-                    Err(Files::BUSY) => {}
+                    Err(FileError::Busy) => {}
                     started => self.file = Some((started?, notified)),
                 }
                 return Ok(false);

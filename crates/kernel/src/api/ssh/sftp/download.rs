@@ -2,13 +2,13 @@
 //!
 //! Files on the exchange partition are read sequentially, so seeking backwards restarts the read.
 
+use super::error::SftpError;
 use super::location::SftpLocation;
 use super::{files, volumes};
 use crate::subsystem::TaskContext;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, Files};
+use rayos_fat::files::{FileAction, FileError};
 use rayos_ssh::sftp::Attributes;
 use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
@@ -26,7 +26,7 @@ pub struct SftpDownload {
 }
 
 impl SftpDownload {
-    pub async fn open(cx: &mut TaskContext, location: SftpLocation) -> Result<Self, Failure> {
+    pub async fn open(cx: &mut TaskContext, location: SftpLocation) -> Result<Self, SftpError> {
         let attributes = location.stat(cx).await?;
         Ok(Self {
             location,
@@ -44,7 +44,7 @@ impl SftpDownload {
         cx: &mut TaskContext,
         offset: u64,
         bytes: u32,
-    ) -> Result<Option<Vec<u8>>, Failure> {
+    ) -> Result<Option<Vec<u8>>, SftpError> {
         if offset >= self.size {
             return Ok(None);
         }
@@ -70,14 +70,14 @@ impl SftpDownload {
                     self.read_ahead.drain(..(end - offset) as usize).collect(),
                 ));
             }
-            let chunk = self.fetch(cx).await?.ok_or(Files::CHANGED)?;
+            let chunk = self.fetch(cx).await?.ok_or(FileError::Changed)?;
             self.fetched += chunk.len() as u64;
             self.read_ahead.extend(chunk);
         }
     }
 
     /// Fetches the next chunk; `None` if the file has changed since it was opened.
-    async fn fetch(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
+    async fn fetch(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, SftpError> {
         let offset = self.fetched;
         match &self.location {
             SftpLocation::File(path) => {

@@ -1,16 +1,15 @@
 //! The exchange partition for SFTP.
 
+use super::error::SftpError;
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_ready, request};
 use crate::subsystem::TaskContext;
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, Files, listing};
+use rayos_fat::files::{FileAction, FileError, Files, listing};
 use rayos_ssh::sftp::{Attributes, Name};
 
 /// A listing restarts if any directory changes meanwhile.
@@ -34,7 +33,7 @@ impl SftpFileOperation {
         cx: &mut TaskContext,
         path: &str,
         action: FileAction,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, SftpError> {
         let request = request(path, action)?;
         cx.until(|kernel| is_ready(kernel) && kernel.get::<Storage>().files.has_free_slot())
             .await;
@@ -45,7 +44,7 @@ impl SftpFileOperation {
     }
 
     /// The next chunk; `None` at the end.
-    pub async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
+    pub async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, SftpError> {
         loop {
             match with_files(cx, |files| files.read(self.id)).transpose()? {
                 Some(chunk) if chunk.is_empty() => self.wakeups.recv().await?,
@@ -54,9 +53,9 @@ impl SftpFileOperation {
         }
     }
 
-    pub async fn write(&mut self, cx: &mut TaskContext, mut bytes: &[u8]) -> Result<(), Failure> {
+    pub async fn write(&mut self, cx: &mut TaskContext, mut bytes: &[u8]) -> Result<(), SftpError> {
         loop {
-            with_files(cx, |files| files.outcome(self.id)).transpose()?;
+            with_files(cx, |files| files.write_result(self.id)).transpose()?;
             bytes = &bytes[with_files(cx, |files| files.write(self.id, bytes))..];
             if bytes.is_empty() {
                 return Ok(());
@@ -66,9 +65,9 @@ impl SftpFileOperation {
     }
 
     /// Waits until the change is durable.
-    pub async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         with_files(cx, |files| files.end(self.id));
-        while with_files(cx, |files| files.outcome(self.id))
+        while with_files(cx, |files| files.write_result(self.id))
             .transpose()?
             .is_none()
         {
@@ -78,11 +77,10 @@ impl SftpFileOperation {
     }
 }
 
-pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, Failure> {
-    let is_a_file = |failure: &Failure| failure.text == FatError::NotADirectory.to_string();
+pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, SftpError> {
     match list(cx, &format!("{path}/"), 1).await {
         Ok(_) => Ok(Attributes::default()),
-        Err(failure) if is_a_file(&failure) => {
+        Err(SftpError::File(FileError::Fat(FatError::NotADirectory))) => {
             let file = list(cx, path, 1).await?.pop().ok_or(FatError::NotFound)?;
             Ok(file.attributes)
         }
@@ -91,17 +89,17 @@ pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, Failur
 }
 
 /// Lists a directory's entries, or the file itself; stops once `limit` is reached.
-pub async fn list(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, Failure> {
+pub async fn list(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, SftpError> {
     for _ in 1..LISTING_TRIES {
         match list_once(cx, path, limit).await {
-            Err(failure) if failure.text == Files::CHANGED => {}
+            Err(SftpError::File(FileError::Changed)) => {}
             listed => return listed,
         }
     }
     list_once(cx, path, limit).await
 }
 
-async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, Failure> {
+async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, SftpError> {
     let (mut operation, mut names) = (
         SftpFileOperation::start(cx, path, FileAction::List).await?,
         Vec::new(),

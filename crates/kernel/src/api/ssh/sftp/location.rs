@@ -1,18 +1,17 @@
 //! SFTP paths: resolution, authorisation and metadata operations.
 
+use super::error::{SftpError, unsupported};
 use super::{files, volumes};
 use crate::storage::commands;
 use crate::subsystem::{CommandRequest, TaskContext};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_base::subject::Subject;
-use rayos_base::verdict::Verdict;
 use rayos_fat::FatError;
 use rayos_fat::files::FileAction;
-use rayos_ssh::sftp::{Attributes, Name, Status};
-use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey};
+use rayos_ssh::sftp::{Attributes, Name};
+use rayos_volumes::{self as pool, KeyOperation, VolumeKey};
 
 const FILES: &str = "files";
 const VOLUMES: &str = "volumes";
@@ -58,27 +57,13 @@ pub fn directory(name: &str) -> Name {
     }
 }
 
-pub fn unsupported(text: &str) -> Failure {
-    Failure::malformed(format_args!("{text}"))
-}
-
-pub fn status_of(failure: &Failure) -> Status {
-    let is = |error: &dyn ToString| failure.text == error.to_string();
-    match failure.verdict {
-        Verdict::Forbidden => Status::Denied,
-        Verdict::Malformed => Status::Unsupported,
-        _ if is(&FatError::NotFound) || is(&VolumeError::NoObject) => Status::NotFound,
-        _ => Status::Failed,
-    }
-}
-
 impl SftpLocation {
     /// Resolves a path, if the gate allows this access to it.
     pub async fn resolve(
         cx: &mut TaskContext,
         path: &str,
         access: SftpAccess,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, SftpError> {
         let path = absolute(path);
         let (top, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
         let location = match (top, rest) {
@@ -109,7 +94,7 @@ impl SftpLocation {
         Ok(location)
     }
 
-    fn command_for(&self, access: SftpAccess) -> Result<(&'static str, &'static str), Failure> {
+    fn command_for(&self, access: SftpAccess) -> Result<(&'static str, &'static str), SftpError> {
         Ok(match (self, access) {
             (Self::File(_), SftpAccess::List) => ("ls", ""),
             (Self::File(_), SftpAccess::Read) => ("cat", ""),
@@ -133,7 +118,7 @@ impl SftpLocation {
         })
     }
 
-    pub async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, Failure> {
+    pub async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, SftpError> {
         let size_bytes = match self {
             Self::Root | Self::Volumes => None,
             Self::File(path) => return files::stat(cx, path).await,
@@ -146,7 +131,7 @@ impl SftpLocation {
         })
     }
 
-    pub async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, Failure> {
+    pub async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, SftpError> {
         match self {
             Self::Root => Ok([FILES, VOLUMES].map(directory).into()),
             Self::Volumes => Ok(volumes::all(cx).await),
@@ -161,7 +146,7 @@ impl SftpLocation {
         cx: &mut TaskContext,
         path: &str,
         is_directory: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), SftpError> {
         let location = Self::resolve(cx, path, SftpAccess::Remove).await?;
         match (is_directory, location.stat(cx).await?.size_bytes) {
             (true, Some(_)) => Err(FatError::NotADirectory.into()),
@@ -171,7 +156,7 @@ impl SftpLocation {
     }
 
     /// Applies `action`: remove, move or make directory.
-    pub async fn change(&self, cx: &mut TaskContext, action: FileAction) -> Result<(), Failure> {
+    pub async fn change(&self, cx: &mut TaskContext, action: FileAction) -> Result<(), SftpError> {
         match (self, action) {
             (Self::File(path), action) => {
                 files::SftpFileOperation::start(cx, path, action)

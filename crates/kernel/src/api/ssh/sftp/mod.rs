@@ -7,6 +7,7 @@
 //! Invariant: every request is authorised as the equivalent shell command.
 
 mod download;
+mod error;
 mod files;
 mod location;
 mod session;

@@ -1,7 +1,8 @@
 //! One SFTP session, which handles its requests in order.
 
 use super::download::SftpDownload;
-use super::location::{self, SftpAccess, SftpLocation, unsupported};
+use super::error::{SftpError, unsupported};
+use super::location::{self, SftpAccess, SftpLocation};
 use super::upload::SftpUpload;
 use super::{FileLock, OpenPaths};
 use crate::subsystem::{SharedPipe, TaskContext};
@@ -9,7 +10,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::{IntoIter, Vec};
 use rayos_base::console::Console;
-use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
@@ -113,23 +113,23 @@ impl SftpSession {
     }
 
     /// OpenSSH shows only the status, so the reason goes to the standard error as well.
-    fn error_response(&mut self, failure: Failure, is_quiet: bool) -> Response {
-        let status = location::status_of(&failure);
-        if status != Status::NotFound && !is_quiet && failure.text != self.last_error {
-            self.last_error.clone_from(&failure.text);
+    fn error_response(&mut self, failure: SftpError, is_quiet: bool) -> Response {
+        let (status, text) = (failure.status(), failure.to_string());
+        if status != Status::NotFound && !is_quiet && text != self.last_error {
+            self.last_error.clone_from(&text);
             self.pipe
                 .borrow_mut()
                 .errors
                 .extend(format!("error: {}\n", self.last_error).as_bytes());
         }
-        Response::Status(status, failure.text)
+        Response::Status(status, text)
     }
 
     async fn handle_request(
         &mut self,
         cx: &mut TaskContext,
         request: Request<'_>,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, SftpError> {
         match request {
             Request::Init => return Ok(Response::Version),
             Request::RealPath(path) => {
@@ -198,7 +198,7 @@ impl SftpSession {
         cx: &mut TaskContext,
         path: &str,
         mode: Mode,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, SftpError> {
         if self.file.is_some() {
             return Err("a session can have only one file open".into());
         }
@@ -226,7 +226,7 @@ impl SftpSession {
         &mut self,
         cx: &mut TaskContext,
         path: &str,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, SftpError> {
         if self.directory.is_some() {
             return Err("a session can have only one directory open".into());
         }
@@ -238,7 +238,7 @@ impl SftpSession {
         Ok(Response::Handle(self.last_handle))
     }
 
-    fn read_directory(&mut self, handle: u32) -> Result<Response, Failure> {
+    fn read_directory(&mut self, handle: u32) -> Result<Response, SftpError> {
         let (_, entries) = self
             .directory
             .as_mut()
@@ -250,7 +250,7 @@ impl SftpSession {
         })
     }
 
-    fn file(&mut self, handle: u32) -> Result<&mut OpenFile, Failure> {
+    fn file(&mut self, handle: u32) -> Result<&mut OpenFile, SftpError> {
         Ok(&mut self
             .file
             .as_mut()
@@ -259,14 +259,14 @@ impl SftpSession {
             .1)
     }
 
-    fn upload(&mut self, handle: u32) -> Result<&mut SftpUpload, Failure> {
+    fn upload(&mut self, handle: u32) -> Result<&mut SftpUpload, SftpError> {
         match self.file(handle)? {
             OpenFile::Writing(upload) => Ok(upload),
             OpenFile::Reading(_) => Err("the file is open for reading".into()),
         }
     }
 
-    async fn close(&mut self, cx: &mut TaskContext, handle: u32) -> Result<(), Failure> {
+    async fn close(&mut self, cx: &mut TaskContext, handle: u32) -> Result<(), SftpError> {
         if self.directory.take_if(|it| it.0 == handle).is_some() {
             return Ok(());
         }

@@ -2,12 +2,11 @@
 //!
 //! Invariant: a file or value is replaced atomically on close. A block volume is written in place.
 
-use super::location::{SftpLocation, status_of, unsupported};
+use super::error::{SftpError, unsupported};
+use super::location::SftpLocation;
 use super::{files, volumes};
 use crate::subsystem::TaskContext;
-use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_fat::FatError;
 use rayos_fat::files::FileAction;
 use rayos_ssh::sftp::{Mode, Status};
@@ -23,7 +22,7 @@ pub struct SftpUpload {
     pending: Vec<u8>,
     /// The minimum final size that the client expects.
     expected: u64,
-    failure: Option<String>,
+    failure: Option<SftpError>,
 }
 
 impl SftpUpload {
@@ -31,11 +30,11 @@ impl SftpUpload {
         cx: &mut TaskContext,
         location: SftpLocation,
         mode: Mode,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, SftpError> {
         let old = match location.stat(cx).await {
             Ok(_) if mode.is_exclusive => return Err(FatError::Exists.into()),
             Ok(attributes) => attributes.size_bytes.ok_or(FatError::IsADirectory)?,
-            Err(failure) if mode.creates && status_of(&failure) == Status::NotFound => 0,
+            Err(failure) if mode.creates && failure.status() == Status::NotFound => 0,
             Err(failure) => return Err(failure),
         };
         let retained = if mode.truncates { 0 } else { old };
@@ -61,7 +60,7 @@ impl SftpUpload {
     }
 
     /// `scp` truncates after its last write, not on open.
-    pub fn set_size(&mut self, size: u64) -> Result<(), Failure> {
+    pub fn set_size(&mut self, size: u64) -> Result<(), SftpError> {
         if size < self.received {
             return self.record_failure(Err(unsupported(ONLY_WHOLE)));
         }
@@ -74,7 +73,7 @@ impl SftpUpload {
         cx: &mut TaskContext,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), SftpError> {
         self.check()?;
         let written = match offset == self.received {
             true => self.append(cx, bytes).await,
@@ -83,17 +82,20 @@ impl SftpUpload {
         self.record_failure(written)
     }
 
-    fn record_failure(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
-        result.inspect_err(|failure| self.failure = Some(failure.text.clone()))
+    fn record_failure(&mut self, result: Result<(), SftpError>) -> Result<(), SftpError> {
+        result.inspect_err(|failure| self.failure = Some(failure.clone()))
     }
 
-    fn check(&self) -> Result<(), Failure> {
-        self.failure
-            .as_ref()
-            .map_or(Ok(()), |text| Err(text.into()))
+    fn check(&self) -> Result<(), SftpError> {
+        match self.failure.clone() {
+            None => Ok(()),
+            // Only the original request was unsupported; later ones just fail.
+            Some(SftpError::Other(_, text)) => Err(SftpError::Other(Status::Failed, text)),
+            Some(error) => Err(error),
+        }
     }
 
-    async fn append(&mut self, cx: &mut TaskContext, bytes: &[u8]) -> Result<(), Failure> {
+    async fn append(&mut self, cx: &mut TaskContext, bytes: &[u8]) -> Result<(), SftpError> {
         self.received += bytes.len() as u64;
         if let Some(operation) = &mut self.operation {
             return operation.write(cx, bytes).await;
@@ -105,7 +107,7 @@ impl SftpUpload {
         Ok(())
     }
 
-    async fn store_block(&mut self, cx: &mut TaskContext, is_last: bool) -> Result<(), Failure> {
+    async fn store_block(&mut self, cx: &mut TaskContext, is_last: bool) -> Result<(), SftpError> {
         let offset = self.received - self.pending.len() as u64;
         let count = self.pending.len().min(BLOCK_BYTES);
         let mut block: Vec<u8> = self.pending.drain(..count).collect();
@@ -146,7 +148,7 @@ impl SftpUpload {
     }
 
     /// Returns once all data is durable.
-    pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         let finished = self.finish(cx).await;
         if finished.is_err() {
             self.abort(cx).await;
@@ -154,7 +156,7 @@ impl SftpUpload {
         finished
     }
 
-    async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         self.check()?;
         if self.received < self.expected && !matches!(self.location, SftpLocation::Blocks(..)) {
             return Err(unsupported(ONLY_WHOLE));

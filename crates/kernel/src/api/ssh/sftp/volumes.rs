@@ -1,5 +1,6 @@
 //! SFTP view of volumes: block volumes are files, the others directories.
 
+use super::error::SftpError;
 use super::location::{SftpLocation, directory};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_ready;
@@ -7,7 +8,6 @@ use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_fat::FatError;
 use rayos_ssh::sftp::Name;
 use rayos_volumes::commands::{VolumeCommand, VolumeOutput};
@@ -38,7 +38,7 @@ pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
 }
 
 /// `path` is `VOLUME` or `VOLUME/KEY`.
-pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, Failure> {
+pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, SftpError> {
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
     let volume = all(cx).await.into_iter().find(|it| it.name == name);
     let name = pool::VolumeName::truncated(name);
@@ -50,7 +50,10 @@ pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, Fail
     }
 }
 
-pub async fn submit(cx: &mut TaskContext, request: VolumeCommand) -> Result<VolumeOutput, Failure> {
+pub async fn submit(
+    cx: &mut TaskContext,
+    request: VolumeCommand,
+) -> Result<VolumeOutput, SftpError> {
     cx.until(|kernel| kernel.get::<Storage>().volumes.can_start_command())
         .await;
     let served = cx.request(|kernel, sender| {
@@ -68,7 +71,7 @@ pub async fn submit_object(
     key: &VolumeKey,
     action: KeyOperation,
     bytes: &[u8],
-) -> Result<VolumeOutput, Failure> {
+) -> Result<VolumeOutput, SftpError> {
     let (volume, key, bytes) = (volume.clone(), key.clone(), bytes.into());
     submit(
         cx,
@@ -87,7 +90,7 @@ pub async fn size(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, SftpError> {
     if key.is_empty() {
         return Ok(None);
     }
@@ -104,7 +107,7 @@ async fn list_prefix(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
-) -> Result<pool::KeyListing, Failure> {
+) -> Result<pool::KeyListing, SftpError> {
     if key.len() >= VOLUME_KEY_MAX {
         return Ok(pool::KeyListing::default());
     }
@@ -118,7 +121,7 @@ pub async fn list(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
-) -> Result<Vec<Name>, Failure> {
+) -> Result<Vec<Name>, SftpError> {
     let listing = list_prefix(cx, volume, key).await?;
     if listing.count > listing.keys.len() as u64 {
         return Err("too many keys to list; name a subdirectory".into());
