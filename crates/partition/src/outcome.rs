@@ -32,6 +32,7 @@ pub enum FormatOutcome {
 }
 
 /// Returns the new layout of a disk that may be formatted.
+#[expect(clippy::result_large_err, reason = "called once for each format")]
 pub(crate) fn plan_format(
     job: &LayoutJob,
     content: DiskContents,

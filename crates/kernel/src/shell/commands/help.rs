@@ -39,7 +39,7 @@ fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failur
     if *word == SEARCH {
         return search(rest, report);
     }
-    let group = Group::parse(*word);
+    let group = Group::parse(word);
     match (catalog::find(word), group) {
         (Some(command), _) => explain(command, rest, report)?,
         (None, Some(_)) => {}
